@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Annotated, Any
 
 import msgspec
@@ -45,3 +46,17 @@ Signatures = Annotated[
     list[NewSignature],
     Meta(max_length=MAX_SIGNATURES, description="A signed request needs an `id` or a `key`"),
 ]
+
+
+def load_unique(text: bytes | str) -> object:
+    """Decode JSON. Raises ValueError for a duplicate key, which parsers resolve differently."""
+    return json.loads(text, object_pairs_hook=_unique)
+
+
+def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    members: dict[str, object] = {}
+    for name, value in pairs:
+        if name in members:
+            raise ValueError(f"a JSON object has the duplicate key {name!r:.80}")
+        members[name] = value
+    return members

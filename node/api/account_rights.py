@@ -13,7 +13,6 @@ from bitnexus.consensus.accounts.operations import (
     Open,
     Transfer,
     Update,
-    debited_accounts,
     decode_operation,
 )
 from bitnexus.node.api.authorization import derived_id_error, is_in_scope
@@ -78,7 +77,9 @@ def _require_accounts(name: str, scope: Users, operation: Operation, path: str) 
     terms = operation.terms
     named = [] if isinstance(terms, FollowUp) else [operation.user_id]
     if isinstance(terms, Transfer):
-        named = [*debited_accounts(terms.postings), *(account for account, _ in terms.if_version)]
+        # Netting would let a customer list a credit to another account and cancel it again.
+        named = [one.account for one in terms.postings if one.amount.startswith("-")]
+        named += [account for account, _ in terms.if_version]
     for account in named:
         if account not in scope:
             detail = f"{name} has no access to account {account!r}"

@@ -6,6 +6,7 @@ Table rows are truncated only on a terminal. rich is slow to import, so only pro
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 from contextlib import contextmanager
@@ -26,6 +27,10 @@ _PROGRESS_STEPS: Final = 500
 _UNKNOWN_STRIDE: Final = 1_000
 """The number of steps between updates if the total is unknown."""
 _TABLE_ROWS: Final = 1_000
+_UNSAFE_IN_JSON: Final = re.compile(
+    r"[\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]"
+)
+"""The control, direction and invisible characters that JSON allows in a string."""
 _GAP: Final = "  "
 _CUT: Final = "…"
 _BOLD: Final = "\x1b[1m{}\x1b[0m"
@@ -33,8 +38,9 @@ _BOLD: Final = "\x1b[1m{}\x1b[0m"
 
 def write_json(document: object) -> None:
     """Write one line of JSON to stdout in UTF-8, regardless of the terminal's encoding."""
+    text = _UNSAFE_IN_JSON.sub(lambda one: f"\\u{ord(one[0]):04x}", encode_exact(document).decode())
     sys.stdout.flush()
-    sys.stdout.buffer.write(encode_exact(document) + b"\n")
+    sys.stdout.buffer.write(f"{text}\n".encode())
     sys.stdout.buffer.flush()
 
 

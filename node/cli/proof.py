@@ -62,7 +62,7 @@ class TrustOptions:
         typer.Option(
             "--majority",
             help="Require the signatures of a majority of the voters. Needs --cluster-id or "
-            "--genesis.",
+            "--genesis. (default cluster: BITNEXUS_CLUSTER_ID)",
         ),
     ] = False
     policy: Annotated[
@@ -77,11 +77,17 @@ class TrustOptions:
         ),
     ] = None
 
-    def read(self) -> tuple[bytes | None, Policy | None]:
-        """Return the expected cluster id and the policy, if specified. Raises CommandError."""
+    def read(self, *, needed_by: str | None = None) -> tuple[bytes | None, Policy | None]:
+        """Return the expected cluster id and the policy, if specified. Raises CommandError.
+
+        `needed_by` names an option that requires a cluster id, as --majority does.
+        """
         from bitnexus.node.input.identifiers import to_hash
 
         known = known_cluster(self.genesis, self.cluster_id)
+        needed_by = "--majority" if self.majority else needed_by
+        if needed_by is not None and known is None and self.policy is None:
+            known = _pinned_cluster(needed_by)
         if not self.majority and self.policy is None:
             if self.accept_recovery:
                 raise CommandError("--accept-recovery needs --majority or --policy", ExitCode.USAGE)
@@ -100,9 +106,7 @@ class TrustOptions:
         from bitnexus.node.proofs.policy import MAX_POLICY_BYTES, Policy
 
         if self.policy is None:
-            if known is None:
-                detail = "--majority needs --cluster-id or --genesis, which determine the voters"
-                raise CommandError(detail, ExitCode.USAGE)
+            assert known is not None, "`read` requires a cluster id for --majority"
             return Policy(known)
         if self.majority:
             raise CommandError("specify only one of --majority and --policy", ExitCode.USAGE)
@@ -112,6 +116,62 @@ class TrustOptions:
             return Policy.from_json(text)
         except ValueError as error:
             raise CommandError(f"{self.policy} is not a policy: {error}", ExitCode.INPUT) from None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PaymentOptions:
+    """The options that specify the payment that a proof must show."""
+
+    paid: Annotated[
+        tuple[str, str, str] | None,
+        typer.Option(
+            metavar="ACCOUNT AMOUNT CURRENCY",
+            help="Require a transfer or a capture that credited exactly this net amount. Needs "
+            "--cluster-id, --genesis, --policy or BITNEXUS_CLUSTER_ID.",
+        ),
+    ] = None
+    reference: Annotated[
+        str | None, typer.Option(metavar="TEXT", help="With --paid: require this reference.")
+    ] = None
+
+    def check(self, allow: list[str] | None) -> None:
+        """Raise CommandError for options that would have no effect."""
+        if self.paid is None and self.reference is not None:
+            raise CommandError("--reference needs --paid", ExitCode.USAGE)
+        if self.paid is not None and allow:
+            raise CommandError("specify only one of --paid and --allow", ExitCode.USAGE)
+
+    def verify(
+        self,
+        raw: bytes,
+        known: bytes | None,
+        policy: Policy | None,
+        keys: list[bytes],
+        *,
+        as_json: bool,
+    ) -> None:
+        """Verify the payment and print it. Raises ProofError, or CommandError for a bad --paid."""
+        from bitnexus.consensus.payload import InvalidTransactionError
+        from bitnexus.node.proofs.payments import verify_payment
+
+        assert self.paid is not None
+        try:
+            proved = verify_payment(
+                raw,
+                *self.paid,
+                reference=self.reference,
+                cluster_id=known,
+                policy=policy,
+                signed_by=keys,
+            )
+        except InvalidTransactionError as error:
+            raise CommandError(f"--paid: {error}", ExitCode.USAGE) from None
+        account, amount, currency = self.paid
+        conclusion = (
+            f"The proof is valid: {account} received {amount} {currency}. It cannot show a later "
+            f"reversal. Accept the id {proved.id} only once."
+        )
+        report_decision(proved, is_known=True, as_json=as_json, conclusion=conclusion)
 
 
 class ProofGroup(OneLineGroup):
@@ -137,7 +197,9 @@ def get(
     account: Annotated[
         str | None,
         typer.Option(
-            metavar="NAME", help="The account whose resulting balance to show. Default: the payer."
+            metavar="NAME",
+            help="The account whose resulting balance to show. Fails if the transfer does not "
+            "affect it. Default: the payer.",
         ),
     ] = None,
     out: Annotated[
@@ -156,6 +218,7 @@ def get(
     from bitnexus.node.cli.ledger import parse_id
     from bitnexus.node.client.errors import NotFoundError
     from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision
+    from bitnexus.node.proofs.errors import PaymentError
 
     wanted = parse_id(transaction_id, "ID")
     (known, policy), allowed = trust.read(), allowed_outcomes(allow)
@@ -165,6 +228,8 @@ def get(
             return await ledger.decision_proof(
                 wanted, account=account, allow=OUTCOMES, cluster_id=known, policy=policy
             )
+        except PaymentError as error:
+            raise CommandError(error.detail, ExitCode.NOT_A_PAYMENT) from error
         except NotFoundError:
             if account is not None:
                 raise
@@ -190,6 +255,7 @@ def verify(
         Path, typer.Argument(metavar="FILE", help="A proof saved with --out or --proof.")
     ],
     *,
+    payment: PaymentOptions,
     allow: AllowOption = None,
     signed_by: Annotated[
         list[str] | None,
@@ -200,17 +266,18 @@ def verify(
 ) -> None:
     """Verify the proof of a record, a transfer, a balance or a statement offline.
 
-    Exits with code 19 if it is invalid, and with code 31 if it proves a decline or a hold. Without
-    --genesis or --cluster-id, compare the printed cluster id with the expected id yourself.
+    Exits with code 19 if it is invalid, and with code 31 if it proves a decline or a hold, or not
+    the payment in --paid. Without --genesis or --cluster-id, compare the printed cluster id with
+    the expected id yourself.
     """
     from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
-    from bitnexus.node.proofs.errors import PolicyError
     from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
     from bitnexus.node.proofs.statements import verify_statement
     from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
 
-    (known, policy), allowed = trust.read(), allowed_outcomes(allow)
-    is_known = known is not None
+    payment.check(allow)
+    known, policy = trust.read(needed_by="--paid" if payment.paid else None)
+    allowed, is_known = allowed_outcomes(allow), known is not None
     with reading(file), file.open("rb") as opened:
         raw = opened.read(MAX_PROOF_BYTES + 1)
         is_whole = len(raw) <= MAX_PROOF_BYTES
@@ -218,7 +285,9 @@ def verify(
     stated = format_of(raw)
     keys = _required_keys(signed_by or [], is_statement=stated == STATEMENT_FORMAT)
     try:
-        if stated == STATEMENT_FORMAT:
+        if payment.paid:
+            payment.verify(raw, known, policy, keys, as_json=as_json)
+        elif stated == STATEMENT_FORMAT:
             with naming(file), BytesIO(raw) if is_whole else file.open("rb") as pages:
                 statement = verify_statement(pages, cluster_id=known, policy=policy)
             report_statement(statement, is_known=is_known, as_json=as_json)
@@ -235,12 +304,7 @@ def verify(
             else:
                 _show(record, is_known=is_known)
     except ProofError as error:
-        what = (
-            "does not satisfy the policy"
-            if isinstance(error, PolicyError)
-            else "is not a valid proof"
-        )
-        raise CommandError(f"{file} {what}: {error}", ExitCode.VERIFY_FAILED) from error
+        raise _failure(file, error) from error
 
 
 @proof_app.command()
@@ -266,6 +330,16 @@ def checker(
         print_fields([("file", str(file)), ("sha256", digest)])
 
 
+def _failure(file: Path, error: ValueError) -> CommandError:
+    from bitnexus.node.proofs.errors import PaymentError, PolicyError
+
+    if isinstance(error, PaymentError):
+        return CommandError(f"{file} does not prove this payment: {error}", ExitCode.NOT_A_PAYMENT)
+    is_policy = isinstance(error, PolicyError)
+    what = "does not satisfy the policy" if is_policy else "is not a valid proof"
+    return CommandError(f"{file} {what}: {error}", ExitCode.VERIFY_FAILED)
+
+
 def _required_keys(given: list[str], *, is_statement: bool) -> list[bytes]:
     """Convert the values of `--signed-by`. Raises CommandError."""
     from bitnexus.node.input.identifiers import to_hash
@@ -289,21 +363,34 @@ def _is_id(text: str) -> bool:
 
 def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
     """Return the cluster id from `--genesis` or `--cluster-id`, or None. Raises CommandError."""
-    from bitnexus.consensus.block import HASH_BYTES
     from bitnexus.consensus.membership.members import genesis_block
 
     if genesis is not None and cluster_id is not None:
         raise CommandError("specify only one of --genesis and --cluster-id", ExitCode.USAGE)
     if genesis is not None:
         return genesis_block(read_genesis(genesis)).hash
-    if cluster_id is None:
-        return None
+    return None if cluster_id is None else _parse_cluster_id(cluster_id, "--cluster-id")
+
+
+def _pinned_cluster(option: str) -> bytes:
+    """Return the cluster id in the environment, which `option` requires. Raises CommandError."""
+    from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, pinned_cluster_id
+
+    if (pinned := pinned_cluster_id()) is None:
+        detail = f"{option} needs --cluster-id or --genesis, or {CLUSTER_ID_VARIABLE}"
+        raise CommandError(f"{detail}, to identify the trusted cluster", ExitCode.USAGE)
+    return _parse_cluster_id(pinned, CLUSTER_ID_VARIABLE)
+
+
+def _parse_cluster_id(text: str, source: str) -> bytes:
+    from bitnexus.consensus.block import HASH_BYTES
+
     try:
-        known = bytes.fromhex(cluster_id)
+        known = bytes.fromhex(text)
     except ValueError:
         known = b""
     if len(known) != HASH_BYTES:
-        raise CommandError(f"--cluster-id: {cluster_id!r} is not 64 hex digits", ExitCode.USAGE)
+        raise CommandError(f"{source}: {text!r} is not 64 hex digits", ExitCode.USAGE)
     return known
 
 
@@ -344,7 +431,7 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
     ]
     print_fields(rows)
     conclude(
-        "The proof is valid: the transaction is in this cluster's chain.",
+        "The proof is valid: the transaction is in this cluster's chain. It is not a transfer.",
         proved,
         is_known=is_known,
     )

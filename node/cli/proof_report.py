@@ -36,7 +36,7 @@ AllowOption = Annotated[
 ]
 _CONCLUSIONS: Final = {
     "posted": "The proof is valid: this transfer was posted.",
-    "recorded": "The proof is valid: this record is in the cluster's chain.",
+    "recorded": "The proof is valid: this record is in the cluster's chain. It is not a transfer.",
     "applied": "The proof is valid: this account operation was accepted. It moved no money.",
     "declined": "NOT A PAYMENT: this request was declined.",
     "held": "NOT A PAYMENT: this hold only reserved money.",
@@ -44,6 +44,7 @@ _CONCLUSIONS: Final = {
     "expired": "NOT A PAYMENT: a hold expired.",
     "undisclosed": "NOT A PAYMENT: the proof withholds the operation.",
 }
+_REVERSED: Final = "The proof is valid: this reversal returned the money of an earlier transfer."
 _ENTRY_COLUMNS: Final = ("VERSION", "RECORDED", "OUTCOME", "AMOUNT", "BALANCE", "HELD", "MEMO")
 
 
@@ -58,8 +59,12 @@ def allowed_outcomes(given: list[str] | None) -> set[str]:
     return {*FINAL_OUTCOMES, *(given or ())}
 
 
-def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) -> None:
+def report_decision(
+    proved: ProvedDecision, *, is_known: bool, as_json: bool, conclusion: str | None = None
+) -> None:
     """Print a decision and what its proof withholds. Call `require_outcome` afterwards."""
+    from bitnexus.node.proofs.decisions import requested_amounts
+
     summary = {"outcome": proved.outcome, "reason": proved.reason, "id": str(proved.id)}
     state = _state_fields(proved.state)
     place = {
@@ -75,18 +80,23 @@ def report_decision(proved: ProvedDecision, *, is_known: bool, as_json: bool) ->
             "operation": proved.operation,
             "state": state,
         }
-        parts |= {"signed_by": proved.signed_by}
+        parts |= {"net_amounts": proved.net_amounts, "signed_by": proved.signed_by}
         write_json({**summary, **parts, "withheld_results": proved.withheld_results, **place})
     else:
         operation = dict(proved.operation or {})
-        for number, posting in enumerate(operation.pop("postings", ()), 1):
-            operation[f"posting {number}"] = "{amount} {currency} {account}".format_map(posting)
+        operation.pop("postings", None)
+        amounts = proved.net_amounts or requested_amounts(proved)
+        label = "posting" if proved.net_amounts else "requested"
+        for number, one in enumerate(amounts, 1):
+            operation[f"{label} {number} (net)"] = f"{one.amount:f} {one.currency} {one.account}"
         withheld = ["the operation"] * (proved.operation is None)
         withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
         signed = {"signed_by": proved.signed_by}
         hidden = {"withheld": " and ".join(withheld) or None}
         _print_rows(summary, proved.facts, operation, signed, state or {}, hidden, place)
-        conclude(_CONCLUSIONS[proved.outcome], proved, is_known=is_known)
+        is_reversal = proved.outcome == "posted" and operation.get("type") == "reverse"
+        usual = _REVERSED if is_reversal else _CONCLUSIONS[proved.outcome]
+        conclude(conclusion or usual, proved, is_known=is_known)
 
 
 def require_outcome(proved: ProvedDecision, allowed: Collection[str]) -> None:
@@ -116,7 +126,8 @@ def report_statement(proved: ProvedStatement, *, is_known: bool, as_json: bool) 
     }
     if as_json:
         entries = [_entry_fields(entry) for entry in proved.entries]
-        write_json({**summary, "balance_only": proved.balance_only, "entries": entries})
+        flags = {"balance_only": proved.balance_only, "starts_after_head": proved.starts_after_head}
+        write_json({**summary, **flags, "entries": entries})
         return
     if proved.entries:
         rows = map(_entry_row, proved.entries)
@@ -132,6 +143,8 @@ def report_statement(proved: ProvedStatement, *, is_known: bool, as_json: bool) 
     if proved.attested_by is not None:
         end = " The note that no later entry exists satisfies the policy." * bool(proved.cosigners)
         end += f" Blocks after {proved.head.size - 1} are not covered."
+    if proved.starts_after_head:
+        end += " The statement's period starts later, so nothing is proved about that period."
     conclude(
         f"The proof is valid: {claim} {summary['through']}.{end}",
         proved,

@@ -27,7 +27,7 @@ from bitnexus.node.client.outcomes import record_operation, validating, with_id
 from bitnexus.node.client.write_requests import body_of, operation_of
 from bitnexus.node.input import account_requests as requests
 from bitnexus.node.input.signing import keyed_signers, sign_all
-from bitnexus.node.json_types import Hash
+from bitnexus.node.json_types import Hash, load_unique
 
 if TYPE_CHECKING:
     from bitnexus.node.input.signing import SignerLike
@@ -77,7 +77,7 @@ class Prepared:
         if isinstance(text, str):
             text = text.removeprefix("\ufeff")  # an editor's byte order mark
         try:
-            file = msgspec.convert(json.loads(text, object_pairs_hook=_unique), _File)
+            file = msgspec.convert(load_unique(text), _File)
             raw = _encode(file.action, dict(file.request))
         except UnicodeDecodeError:
             raise UsageError("not a valid prepared request: save the file as UTF-8") from None
@@ -165,12 +165,6 @@ def _encode(action: _Action, request: dict[str, Any]) -> bytes:
             new = msgspec.convert(request, requests.NewCapture)
             raw = requests.encode_follow_up(action, original, new)
     return requests.signed_as(raw, new)
-
-
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(members := dict(pairs)) < len(pairs):
-        raise ValueError("a JSON object has a duplicate key")
-    return members
 
 
 def _quoted(text: str) -> str:

@@ -61,11 +61,12 @@ class ProofCalls(HttpCalls):
 
         Raises:
             OutcomeError: the outcome is a decline or a hold, and `allow` does not contain it.
+            PaymentError: the transfer does not affect `account`, because its postings cancel out.
             NotFoundError: no operation with this id is committed.
             NotProvedError: the node returned an invalid proof.
         """
         from bitnexus.node.proofs.anchor import ProofError
-        from bitnexus.node.proofs.decisions import OutcomeError, verify_decision
+        from bitnexus.node.proofs.decisions import OutcomeError, require_effect, verify_decision
 
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
@@ -89,6 +90,8 @@ class ProofCalls(HttpCalls):
             or size not in {None, proved.head.size}
         ):
             raise NotProvedError(f"{response.host} returned another proof than the requested one")
+        if account is not None:
+            require_effect(proved, account)
         return proved
 
     async def statement_proof(

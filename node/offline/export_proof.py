@@ -37,6 +37,7 @@ from bitnexus.consensus.block import FORMAT_VERSION, HASH_BYTES, ZERO_HASH, is_f
 from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.merkle import CompactRange
 from bitnexus.node.files.staged import sync_directory
+from bitnexus.node.json_types import Hash, load_unique
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -67,7 +68,7 @@ class ProofHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     format: Literal["bitnexus-export/1", "bitnexus-export/2"]
     what: Literal["blocks", "transactions"]
-    cluster_id: str
+    cluster_id: Hash
 
 
 class HeaderFields(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -157,9 +158,12 @@ def checksum_of(line: bytes) -> str:
 def read_opening(stream: BinaryIO, path: Path) -> ProofHeader:
     """Read the first line of a proof file. Raises ExportProofError."""
     try:
-        return _OPENING_DECODER.decode(stream.readline(MAX_LINE_BYTES))
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        line = stream.readline(MAX_LINE_BYTES)
+        opening = _OPENING_DECODER.decode(line)
+        load_unique(line)
+    except ValueError as error:
         raise ExportProofError(f"{path} is not an export proof: {error}") from error
+    return opening
 
 
 def read_lines(stream: BinaryIO, path: Path) -> Iterator[tuple[bytes, HeaderFields | Mark]]:
@@ -170,8 +174,10 @@ def read_lines(stream: BinaryIO, path: Path) -> Iterator[tuple[bytes, HeaderFiel
         try:
             if not line.endswith(b"\n"):
                 raise ValueError("the line is truncated")  # noqa: TRY301 - reported like other errors
-            is_rest = line.startswith(b"[")
-            yield line, (_REST_DECODER if is_rest else _MARK_DECODER).decode(line)
+            part = (_REST_DECODER if line.startswith(b"[") else _MARK_DECODER).decode(line)
+            if isinstance(part, Mark):
+                load_unique(line)
+            yield line, part
         except ValueError as error:
             raise ExportProofError(f"{path}: line {number}: {error}") from error
 

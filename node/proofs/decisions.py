@@ -7,6 +7,8 @@ clients' signatures on a disclosed operation are verified too, so they do not de
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final, Literal, get_args
@@ -14,11 +16,12 @@ from uuid import UUID
 
 import msgspec
 
-from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, UNITS_LIMIT, format_units
+from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, UNITS_LIMIT, format_units, to_units
 from bitnexus.consensus.accounts.operations import (
     MAX_SIGNATURES,
     Expire,
     Open,
+    Posting,
     RecordTerms,
     Transfer,
     Update,
@@ -49,11 +52,11 @@ from bitnexus.node.proofs.anchor import (
     from_hex,
     signers_of,
 )
-from bitnexus.node.proofs.errors import PolicyError
+from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.shapes import DecisionProof
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import Result
@@ -73,6 +76,7 @@ OUTCOMES: Final[tuple[Outcome, ...]] = get_args(Outcome)
 FINAL_OUTCOMES: Final = ("posted", "recorded", "applied")
 """The outcomes that need no opt-in. Each other outcome could be mistaken for a payment."""
 _VERDICTS: Final = frozenset({ACCEPTED, *DeclineReason})
+_AMOUNT: Final = re.compile(r"-?[0-9]{1,38}(\.[0-9]{1,18})?")
 
 
 class OutcomeError(ProofError):
@@ -82,6 +86,15 @@ class OutcomeError(ProofError):
         advice = f"Pass allow=[{outcome!r}] to accept it"
         super().__init__("outcome", f"is {outcome!r}, which does not prove a payment. {advice}")
         self.outcome = outcome
+
+
+@dataclass(frozen=True, slots=True)
+class NetAmount:
+    """The sum of one account's postings in a transfer. It is negative for a debit."""
+
+    account: str
+    amount: Decimal
+    currency: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +170,15 @@ class Disclosed:
             return "voided" if isinstance(terms, Void) else "expired"
         return "held" if isinstance(terms, Transfer) and terms.hold_s is not None else "posted"
 
+    @property
+    def postings(self) -> tuple[Posting, ...]:
+        """The requested postings, or else the change of the only account that is disclosed."""
+        if self.operation is not None and isinstance(self.operation.terms, Transfer):
+            return self.operation.terms.postings
+        if (state := self.state) is None or not state.amount:
+            return ()
+        return (Posting(state.name, format_units(state.amount, state.decimals), state.currency),)
+
     def describe_operation(self) -> dict[str, Any] | None:
         """Return the operation's type, scope, terms and payload as JSON values, without nulls."""
         operation = self.operation
@@ -184,7 +206,7 @@ class Disclosed:
 
 @dataclass(frozen=True, slots=True)
 class ProvedDecision:
-    """A decision whose proof has been verified. It is a payment only if `outcome` is "posted"."""
+    """A decision whose proof has been verified. Only `net_amounts` shows that money moved."""
 
     document: bytes
     """The proof as JSON, for saving to a file."""
@@ -196,7 +218,7 @@ class ProvedDecision:
     facts: dict[str, str]
     """The disclosed facts behind a decline: `account`, `available` and `last`."""
     operation: dict[str, Any] | None
-    """The operation's `type` and terms, such as `postings`, or None if it is withheld."""
+    """The operation's `type` and terms, such as the requested `postings`, or None if withheld."""
     signed_by: tuple[str, ...]
     """The public keys in hex whose signatures on the disclosed operation were verified."""
     state: ProvedBalance | None
@@ -216,6 +238,9 @@ class ProvedDecision:
     """The members whose signatures satisfy the policy. Empty without a policy."""
     witnesses: tuple[Cosignature, ...]
     """The cosignatures of the policy's witnesses."""
+    net_amounts: tuple[NetAmount, ...] = ()
+    """The change of each balance. Empty unless the outcome is "posted". Only the account in `state`
+    is listed for a capture, a reversal or a withheld operation."""
 
 
 def verify_decision(
@@ -272,7 +297,36 @@ def verify_decision(
         recoveries=anchor.recoveries,
         cosigners=anchor.cosigners,
         witnesses=anchor.witnesses,
+        net_amounts=net_amounts_of(disclosed.postings) if outcome == "posted" else (),
     )
+
+
+def net_amounts_of(postings: Iterable[Posting]) -> tuple[NetAmount, ...]:
+    """Sum the postings of each account, in the order in which the accounts first occur."""
+    sums: Counter[tuple[str, str]] = Counter()
+    for one in postings:
+        sums[one.account, one.currency] += to_units(one.amount, MAX_DECIMALS) or 0
+    texts = (format_units(units, MAX_DECIMALS).rstrip("0").rstrip(".") for units in sums.values())
+    return tuple(
+        NetAmount(account, Decimal(text), currency)
+        for (account, currency), text in zip(sums, texts, strict=True)
+    )
+
+
+def requested_amounts(proved: ProvedDecision) -> tuple[NetAmount, ...]:
+    """Return the net amounts that a disclosed transfer requested, whatever its outcome."""
+    return net_amounts_of(Posting(**one) for one in (proved.operation or {}).get("postings", ()))
+
+
+def require_effect(proved: ProvedDecision, account: str) -> None:
+    """Raise PaymentError if a posted transfer or a hold has no net amount for `account`.
+
+    `proved` must be a proof that was requested for `account`.
+    """
+    amounts = proved.net_amounts or requested_amounts(proved)
+    is_affected = any(one.account == account and one.amount for one in amounts)
+    if not is_affected and proved.outcome in {"posted", "held"}:
+        raise PaymentError("account", f"the transfer does not affect {account!r}")
 
 
 def require_signers(
@@ -329,6 +383,9 @@ def _part(field: str, text: str, hashes: Collection[bytes]) -> bytes:
 def _read_operation(raw: bytes) -> Operation:
     operation = decode_operation(raw)
     check_payload(bytes(operation.payload))
+    postings = operation.terms.postings if isinstance(operation.terms, Transfer) else ()
+    if not all(_AMOUNT.fullmatch(one.amount) for one in postings):
+        raise InvalidTransactionError("postings", "has an invalid amount")
     if operation_bytes(operation) != raw:
         raise InvalidTransactionError("operation", "is not in its canonical encoding")
     return operation

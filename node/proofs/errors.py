@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from bitnexus.consensus.errors import PicklableError
 from bitnexus.node.errors import LedgerError
+from bitnexus.node.printable import printable
 
 
 class ProofError(PicklableError, ValueError):
     """A proof failed verification. `field` is the path of the invalid part."""
 
     def __init__(self, field: str, detail: str) -> None:
+        detail = printable(detail)  # it can quote the proof
         super().__init__(f"{field}: {detail}")
         self.field = field
         self.detail = detail
@@ -17,6 +19,10 @@ class ProofError(PicklableError, ValueError):
 
 class PolicyError(ProofError):
     """A proof lacks signatures that the policy requires, or shows an unaccepted recovery."""
+
+
+class PaymentError(ProofError):
+    """A proof does not show the expected payment, or any effect on the expected account."""
 
 
 class NoMajorityError(LedgerError):

@@ -4,6 +4,9 @@ Each change gives an account its next version, so consecutive versions leave no 
 entry. The start is closed by version 1 or by the last entry before the period. The end is closed by
 the first entry after the period, or by a member's signed note that no later entry exists. A balance
 proof is a statement whose period contains no entries.
+
+Nothing signs the period, so the holder of a proof can move it. The result therefore contains only
+the part of the period that the entries and the note reach.
 """
 
 from __future__ import annotations
@@ -72,8 +75,9 @@ class ProvedStatement:
     balance_only: bool
     from_us: int | None
     to_us: int | None
+    """None if the period is open, or if the head's last block is not later than its end."""
     through_us: int
-    """`to_us`, or the time of the head's last block if the period is open or ends later."""
+    """`to_us`, or else the time of the head's last block."""
     opening_balance: Decimal
     closing_balance: Decimal
     closing: ProvedBalance | None
@@ -90,6 +94,9 @@ class ProvedStatement:
     """The members whose signatures satisfy the policy. The closing note must satisfy it too."""
     witnesses: tuple[Cosignature, ...] = ()
     """The cosignatures of the policy's witnesses."""
+    starts_after_head: bool = False
+    """True if the proof states a period that starts after `through_us`. Nothing is proved about
+    that period, so the result is that of a balance proof as of `through_us`."""
 
 
 def verify_statement(
@@ -122,6 +129,7 @@ class StatementVerifier:
         self._through_us: int | None = None
         """Set when the end of the statement is closed."""
         self._attested_by: Member | None = None
+        self._ends_at_head = False
 
     def add(self, raw: bytes) -> StatementPage:
         """Verify the next page, and return it. Raises ProofError."""
@@ -161,14 +169,16 @@ class StatementVerifier:
         (page, anchor, signer), state = self._last, self._previous[0]
         zero = Decimal(format_units(0, state.decimals))
         closing = self._entries[-1] if self._entries else self._opening
+        starts_after_head = (page.from_us or 0) > self._through_us
         return ProvedStatement(
             document=document,
             cluster_id=anchor.cluster_id,
             account=page.account,
             currency=state.currency,
-            balance_only=page.balance_only,
-            from_us=page.from_us,
-            to_us=page.to_us,
+            balance_only=page.balance_only or starts_after_head,
+            from_us=None if starts_after_head else page.from_us,
+            to_us=None if self._ends_at_head else page.to_us,
+            starts_after_head=starts_after_head,
             through_us=self._through_us,
             opening_balance=zero if self._opening is None else self._opening.state.balance,
             closing_balance=zero if closing is None else closing.state.balance,
@@ -253,6 +263,7 @@ class StatementVerifier:
             raise ProofError("newest", detail)
         self._attested_by = anchor.signer_of("newest", signed)
         self._through_us = min(time_us, _end_us(page))
+        self._ends_at_head = time_us <= _end_us(page)
 
 
 def _end_us(page: StatementPage) -> int:

@@ -179,8 +179,8 @@ def format_of(raw: bytes | str) -> str | None:
     start = raw[:MAX_PROOF_BYTES]
     for text in (start, *start.splitlines()[:1]):
         try:
-            return decode_proof(text, _Labelled).format
-        except ProofError:
+            return msgspec.json.decode(text, type=_Labelled).format
+        except (ValueError, RecursionError):
             continue
     return None
 

@@ -1,12 +1,13 @@
 // The account view: the balance and its chart, the open holds and the latest entries.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { BalanceChart } from "./balance_chart.js";
 import { Day, ErrorNote, Freshness, Keys, PageLink, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { LiveList } from "./live_list.js";
-import { Money, isEqual, negate, signOf, sumOf } from "./money.js";
+import { Money, isEqual, negate, netPostings, signOf, sumOf } from "./money.js";
 import { BalanceProof } from "./page_proofs.js";
 import { Names, kindText, transferAddress } from "./transfers.js";
 import { count, zonedMoment } from "./format.js";
@@ -69,7 +70,7 @@ function Holds({ account: { account: name, held, currency } }) {
         <tbody>${page.transfers.map((hold) => html`<tr key=${hold.id}>
           <td class="date"><${Day} date=${hold.date} /></td>
           <td class="what"><a href=${transferAddress(hold.id)} dir="auto">${hold.memo || "Hold"}</a><small><bdi>${hold.reference}</bdi></small></td>
-          <td class="party"><${Names} names=${hold.postings.filter(({ amount }) => signOf(amount) > 0).map(({ account }) => account)} /></td>
+          <td class="party"><${Names} names=${netPostings(hold.postings).filter(({ amount }) => signOf(amount) > 0).map(({ account }) => account)} /></td>
           <td class="party" data-label="Expires"><${Timestamp} at=${hold.expires_at} show=${zonedMoment} /></td>
           <td class="n amount"><${Money} amount=${reserved(hold)} currency=${currency} /></td></tr>`)}</tbody></table>
         ${page.next && !isComplete() && html`<p class="rest"><button type="button" class="link" disabled=${isBusy} onClick=${readMore}>${isBusy ? "Searching…" : "Show older holds"}</button></p>`}

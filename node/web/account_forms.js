@@ -1,6 +1,7 @@
 // The forms that open an account and record a transfer.
 
-import { html, useEffect } from "./vendor/preact.js";
+import { useEffect } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { fetchJson } from "./api.js";
 import { ErrorNote, StatusIcon, Title, TransactionLink, useAction, useQuery } from "./components.js";

@@ -13,6 +13,7 @@ const STATEMENT_FORMAT = "bitnexus-statement/1";
 const SALT_BYTES = 16;
 const SIGNATURE_TAG = encode("bitnexus-transaction/1\n");
 const MAX_SIGNATURES = 32;
+const MAX_DECIMALS = 18;
 const RECORDS = ["condition", "record"];
 const VERDICTS = `accepted insufficient_funds unknown_account account_exists account_closed account_not_empty currency_mismatch
   too_many_decimals overflow condition_failed unknown_transfer not_held hold_expired exceeds_hold not_divisible already_reversed
@@ -20,7 +21,7 @@ const VERDICTS = `accepted insufficient_funds unknown_account account_exists acc
 const FINAL_OUTCOMES = ["posted", "recorded", "applied"];
 const SUMMARIES = {
   posted: "The proof is valid: this transfer was posted",
-  recorded: "The proof is valid: this record is in the ledger",
+  recorded: "The proof is valid: this record is in the ledger. It is not a transfer between accounts",
   applied: "The proof is valid: this account operation was accepted. It moved no money",
   declined: "Not a payment: this request was declined",
   held: "Not a payment: this hold only reserved money",
@@ -28,6 +29,7 @@ const SUMMARIES = {
   expired: "Not a payment: a hold expired",
   undisclosed: "Not a payment: the proof withholds the operation",
 };
+const REVERSED = "The proof is valid: this reversal was posted. It returned the money of an earlier transfer";
 
 /** Verify a proof of any format, given as text or bytes. Resolves like checkProof, checkDecision or checkStatement. */
 export async function checkFile(proof, clusterId, options) {
@@ -41,7 +43,7 @@ export async function checkFile(proof, clusterId, options) {
 /**
  * Verify the proof of a transfer, an account operation or a conditional or signed record (`/ledger/proofs/{id}/decision`).
  *
- * Resolves to `{ ok, steps, summary, decision, block, head }`. Only `decision.outcome === "posted"` is a payment. For an
+ * Resolves to `{ ok, steps, summary, decision, block, head }`. Only `decision.net_amounts` shows that money moved. For an
  * authentic decline, hold, void, expiry or withheld operation, `decision` is set but `ok` is false, unless `allow` lists
  * the outcome. For an invalid proof, only `ok` and `steps` are set. `decision.signed_by` lists the clients' keys whose
  * signatures were verified.
@@ -62,7 +64,7 @@ export async function checkDecision(given, clusterId, { allow = [], policy } = {
     });
     return {
       ok: [...FINAL_OUTCOMES, ...allow].includes(decision.outcome),
-      summary: SUMMARIES[decision.outcome],
+      summary: decision.outcome === "posted" && decision.operation?.type === "reverse" ? REVERSED : SUMMARIES[decision.outcome],
       decision,
       block: describeBlock(block, proof.decision.position),
       head: { ...describeHead(head), signer },
@@ -95,7 +97,7 @@ export async function checkStatement(given, clusterId, { policy } = {}) {
       return ["The versions are consecutive, and each balance is the previous balance plus the entry's amount."];
     });
     const described = await step("No later entry is missing", () => statement.finish());
-    const summary = `The proof is valid: ${first.balance_only ? "this is the account's balance" : "this statement is complete"}`;
+    const summary = `The proof is valid: ${described.balance_only ? "this was the account's balance" : "this statement is complete through the time shown"}`;
     return { summary, statement: described, head: { ...describeHead(statement.head), signer: statement.signer } };
   });
 }
@@ -108,7 +110,7 @@ class Statement {
     this.end = first.to_us ?? LATEST_US;
     this.start = first.balance_only ? this.end + 1n : first.from_us ?? 0n;
     this.entries = [];
-    this.head = this.previous = this.opening = this.through = this.attestedBy = null;
+    this.head = this.previous = this.opening = this.through = this.attestedBy = this.noteTime = null;
   }
 
   /** Verify a page's head and members, and that the page belongs to the same statement as the previous page. */
@@ -178,20 +180,26 @@ class Statement {
       fail("newest", `The signed note does not state that version ${state.version} is the newest at this head.`);
     }
     this.attestedBy = await namesOf(note, this.roster, "newest");
+    this.noteTime = time;
     this.through = time < this.end ? time : this.end;
   }
 
   finish() {
     const { version, currency, decimals } = this.previous.state;
     if (this.through === null) fail("newest", `The statement stops at version ${version}, so later entries may be missing.`);
-    const { account, balance_only, from_us: from, to_us: to } = this.first;
+    // Nothing signs the period, so an end of it that the entries and the note do not reach is not reported.
+    const { account, from_us: start, to_us: end } = this.first;
+    const startsAfterHead = start !== null && start > this.through;
+    const [from, to] = [startsAfterHead ? null : start, this.noteTime !== null && this.noteTime <= this.end ? null : end];
     const closing = (this.entries.at(-1) ?? this.opening)?.state ?? null;
     const zero = formatUnits(0n, decimals);
     const detail = this.attestedBy === null
       ? "The account's next entry was recorded after the period."
       : `${list(this.attestedBy)} signed that version ${version} is the newest as of block ${this.head.size - 1n}. Later blocks are not covered.`;
-    return [`It is proved through ${showTime(isoOf(this.through))}. ${detail}`, {
-      account, currency, balance_only, closing,
+    return [`It is proved through ${showTime(isoOf(this.through))}. ${detail}${startsAfterHead ? " The period in the file starts later, so nothing is proved about that period." : ""}`, {
+      account, currency, closing,
+      balance_only: this.first.balance_only || startsAfterHead,
+      starts_after_head: startsAfterHead,
       from: from === null ? null : isoOf(from),
       to: to === null ? null : isoOf(to),
       through: isoOf(this.through),
@@ -250,20 +258,38 @@ function outcomeOf({ verdict, operation, state }) {
   return outcomes[type] ?? (hold === null ? "posted" : "held");
 }
 
+/** Sum the postings of each account. If the request has no postings, only the disclosed account's change is known. */
+function netAmountsOf({ operation, state }) {
+  const changed = state?.amount ? [{ account: state.name, amount: formatUnits(state.amount, state.decimals), currency: state.currency }] : [];
+  const sums = new Map();
+  for (const { account, amount, currency } of operation?.terms.postings ?? changed) {
+    const [key, [whole, fraction = ""]] = [JSON.stringify([account, currency]), amount.split(".")];
+    sums.set(key, (sums.get(key) ?? 0n) + BigInt(whole + fraction.padEnd(MAX_DECIMALS, "0")));
+  }
+  return Array.from(sums, ([key, units]) => {
+    const [account, currency] = JSON.parse(key);
+    return { account, amount: formatUnits(units, MAX_DECIMALS).replace(/\.?0*$/, ""), currency };
+  });
+}
+
 function describeDecision(read) {
   const { id, verdict, facts, withheld } = read;
   const operation = describeOperation(read.operation);
   const shown = operation && new Map(operation);
-  if (shown?.has("postings")) shown.set("postings", read.operation.terms.postings.map((one) => `${one.account}: ${one.amount} ${one.currency}`).join("\n"));
-  if (shown?.has("keys")) shown.set("keys", shown.get("keys").join("\n") || "none");
+  shown?.delete("postings");
+  if (shown?.has("keys")) shown.set("keys", shown.get("keys").join(" ") || "none");
+  const [outcome, net] = [outcomeOf(read), netAmountsOf(read)];
+  const label = outcome === "posted" ? "posting (net)" : "requested (net)";
+  const postings = net.flatMap(({ account, amount, currency }) => toFields(new Map([[label, `${amount} ${currency} ${account}`]])));
   return {
     id,
-    outcome: outcomeOf(read),
+    outcome,
+    net_amounts: outcome === "posted" ? net : [],
     reason: verdict === "accepted" ? null : verdict,
     facts: Object.fromEntries(Object.entries(facts ?? {}).filter(([name, value]) => name !== "type" && value !== null)),
     operation: toPlain(operation),
     operation_json: toJson(operation),
-    fields: shown && toFields(shown),
+    fields: shown && [...toFields(shown), ...postings],
     signed_by: signedBy(read),
     state: read.state && describeState(read.state),
     withheld_results: withheld,
@@ -344,6 +370,7 @@ const asBytesOf = (length) => when((value) => asBytes(value)?.length === length)
 const asInteger = when((value) => typeof value === "bigint");
 const asBoolean = when((value) => typeof value === "boolean");
 const asUnits = (value) => (/^(0|-?[1-9][0-9]{0,37})$/.test(asText(value)) ? BigInt(value) : undefined);
+const asAmount = when((value) => /^-?[0-9]{1,38}(\.[0-9]{1,18})?$/.test(asText(value)));
 const asMicros = orNull(when((value) => asUnsigned(value) <= LATEST_US));
 
 /** Parse an array with exactly the fields of `shape`, in order, into an object. */
@@ -384,7 +411,7 @@ const OPERATION = asFields({
     update: { sets_floor: asBoolean, floor: orNull(asText), closed: orNull(asBoolean) },
     transfer: {
       ...BOOKING,
-      postings: asList(asFields({ account: asText, amount: asText, currency: asText })),
+      postings: asList(asFields({ account: asText, amount: asAmount, currency: asText })),
       hold_s: orNull(asInteger),
       if_version: asList(asFields({ account: asText, version: asInteger })),
     },

@@ -1,6 +1,7 @@
 // The statement of an account, with its print layout, its CSV file and its proof. The node selects the rows.
 
-import { html, useRef, useState } from "./vendor/preact.js";
+import { useRef, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { Day, ErrorNote, QueryResult, Timestamp, Title, saveFile, useAction, useQuery } from "./components.js";
 import { statementCsv } from "./csv.js";

@@ -1,6 +1,7 @@
 // The accounts view: a searchable tree that groups accounts by their ":"-separated names, with subtotals per currency.
 
-import { html, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
+import { useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountLink, Freshness, QueryResult, Title, useLiveQuery } from "./components.js";
 import { fetchFresh } from "./history.js";

@@ -1,6 +1,7 @@
 // A step chart of an account's balance. Only the coordinates use floating point. Each displayed balance is exact.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { QueryResult, useLiveQuery } from "./components.js";
 import { accountPath, fetchFresh } from "./history.js";
 import { Money, sumOf } from "./money.js";

@@ -1,6 +1,6 @@
 // The block view: timestamp, sealer, hashes and a paginated list of transactions.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";

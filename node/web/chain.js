@@ -1,6 +1,6 @@
 // The chain view: the block list, the signed head and the membership history.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { fetchJson } from "./api.js";
 import { HeadCheck } from "./head_check.js";

@@ -1,6 +1,7 @@
 // Components and hooks shared by several views.
 
-import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, isBack, isFirstVisit } from "./router.js";
 import { label, moment, number, shortDay, utc } from "./format.js";
 

@@ -1,7 +1,8 @@
 // The draft of a form that records something. A draft has its id from the start and survives a
 // reload, so a double click or a repeated request cannot record a duplicate.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 
 /** Return the `draft` that this tab stores under `key`, with functions to `change` it, `discard` it and render a text `field`. */
 export function useDraft(key, empty) {

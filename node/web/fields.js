@@ -1,6 +1,6 @@
 // Renders a payload as labelled fields. Lists of objects become tables and ids become links.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { Copy, TransactionLink, UserLink } from "./components.js";
 import { amountOf } from "./money.js";
 import { label, number } from "./format.js";

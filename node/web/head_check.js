@@ -1,6 +1,7 @@
 // Downloads the signed head of the chain, and verifies the chain against a previously saved head.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { fetchJson, fetchText } from "./api.js";
 import { historyPath } from "./history.js";
 import { ErrorNote, saveFile, useAction } from "./components.js";

@@ -1,6 +1,6 @@
 // The page header (ledger name, search, navigation, health, signed-in client) and footer.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { verdictOf } from "./cluster.js";
 import { Code, StatusIcon, Logo } from "./components.js";

@@ -1,6 +1,6 @@
 // The health view: cluster health, node status, throughput and the latest blocks.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
 import { StaleNotice, OtherNodes } from "./stale_notice.js";
 import { LatestBlocks } from "./latest_blocks.js";

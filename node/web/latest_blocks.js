@@ -1,6 +1,6 @@
 // The table of blocks, and the list of the latest blocks.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
 import { BlockLink, Timestamp, useLiveQuery } from "./components.js";

@@ -1,7 +1,8 @@
 // A list of the latest items. It stops updating while it is hovered or focused, and never updates
 // automatically on touch screens, so that a row cannot move just before a click or tap.
 
-import { html, useRef, useState } from "./vendor/preact.js";
+import { useRef, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 
 /**
  * Render the items in `latest` with `children`. The list keeps its items while `latest` is undefined.

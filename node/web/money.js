@@ -1,6 +1,6 @@
 // Parses, adds and formats amounts as exact decimals. docs/money.md defines the amount of a plain record.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { groupDigits } from "./format.js";
 
 const DECIMAL = /^[+-]?\d{1,40}(\.\d{1,40})?$/;
@@ -58,6 +58,16 @@ export function groupBy(items, keyOf) {
 }
 
 export const byCurrency = (items) => groupBy(items, ({ currency }) => currency);
+
+/** Return one posting per account and currency, with the sum of its amounts. Postings can cancel each other. */
+export function netPostings(postings) {
+  const net = new Map();
+  for (const posting of postings) {
+    const key = `${posting.currency} ${posting.account}`;
+    net.set(key, { ...posting, amount: sumOf([net.get(key)?.amount ?? "0", posting.amount]) });
+  }
+  return [...net.values()];
+}
 
 /** Return -1, 0 or 1. */
 export const signOf = (decimal) => Math.sign(Number(decimal));

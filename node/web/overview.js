@@ -1,6 +1,6 @@
 // The overview: totals per currency, and the latest transfers and declines. A ledger without accounts shows its health instead.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountTree, NewButtons, useAccounts } from "./accounts.js";
 import { recordingOf } from "./cluster.js";

@@ -1,7 +1,8 @@
 // The explorer's entry point: handles sign-in and renders the view selected by the URL fragment.
 // It uses only this node's HTTP API. Ledger data is always rendered as text, never as markup.
 
-import { html, render, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
+import { render, useEffect, useLayoutEffect, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { followAddress, readAddress, restoreScroll } from "./router.js";
 import { BlockView } from "./block.js";
 import { fetchJson, setToken, onUnauthorized } from "./api.js";
@@ -18,6 +19,7 @@ import { Overview } from "./overview.js";
 import { TransferView } from "./transfer.js";
 import { TransfersView } from "./transfers.js";
 import { Title, focusTitle, clearCache } from "./components.js";
+import { printable } from "./printable.js";
 import { RecordView } from "./record.js";
 import { SignIn } from "./sign_in.js";
 import { StatementView } from "./statement.js";
@@ -84,7 +86,7 @@ function Page() {
   const [View, titleOf] = find(address);
   const ledger = clusterState.cluster?.name ?? "Ledger";
   useEffect(() => {
-    document.title = refusal === null ? `${titleOf(address.subject)} · ${ledger}` : `Sign in · ${ledger}`;
+    document.title = refusal === null ? printable(`${titleOf(address.subject)} · ${ledger}`) : `Sign in · ${ledger}`;
   });
 
   if (access === null && refusal === null) return null;

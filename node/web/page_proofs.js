@@ -1,6 +1,6 @@
 // The proofs of the things that the explorer shows: how to fetch each proof, and how to compare it with the page.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { writeJson } from "./api.js";
 import { accountPath, fetchFreshText } from "./history.js";
 import { isEqual, showAmount, signOf } from "./money.js";
@@ -9,18 +9,23 @@ import { ProofCheck } from "./proof_check.js";
 import { fileName, number } from "./format.js";
 
 const proofPath = (id) => `api/v1/ledger/proofs/${id}`;
+const TEXTS = ["memo", "reference"];
+/** A follow-up without its own memo or reference is displayed with those of its original, which its proof does not contain. */
+const provedTexts = (operation) => TEXTS.filter((name) => !operation.original || name in operation);
+const listOf = (parts) => parts.filter(Boolean).join(", ");
 const comparison = (ok, compared, summary) => ({
   ok, summary, detail: ok ? `The ${compared} are identical.` : `The proof differs from this page in at least one of these: ${compared}.`,
 });
 
-export function RecordProof({ transaction, cluster }) {
+export function RecordProof({ transaction, receipt, cluster }) {
   const { id } = transaction;
   // A record with a condition or a signature is proved as a decision.
   const read = (query) => fetchFreshText(proofPath(id), query).catch((error) => (error.status === 404 ? fetchFreshText(`${proofPath(id)}/decision`, query) : Promise.reject(error)));
-  const compare = ({ transaction: plain, decision }) => {
+  const compare = ({ transaction: plain, decision, block }) => {
     const proved = plain ?? (decision?.outcome === "recorded" ? { id: decision.id, payload: null, ...decision.operation } : {});
-    const ok = textOf(proved) === textOf(transaction) && isSameList(decision?.signed_by ?? [], transaction.signers ?? [], Object.is);
-    return comparison(ok, "user, kind, payload and signers", "this transaction is in the ledger, as shown above");
+    const ok = textOf(proved) === textOf(transaction) && isSameList(decision?.signed_by ?? [], transaction.signers ?? [], Object.is)
+      && isSamePlace(block, receipt);
+    return comparison(ok, "user, kind, payload, signers, time and block", "this transaction is in the ledger, as shown above");
   };
   return html`<${ProofCheck} noun="transaction" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
 }
@@ -28,18 +33,26 @@ export function RecordProof({ transaction, cluster }) {
 export function TransferProof({ transfer, cluster }) {
   const { id, kind, postings } = transfer;
   const recordedAs = transfer.status === "declined" ? "declined" : { hold: "held", void: "voided", expire: "expired" }[kind] ?? "posted";
-  const compare = ({ decision }) => {
+  const compare = ({ decision, block }) => {
     const { operation, state } = decision ?? {};
-    const isSame = Boolean(operation) && decision.id === id && decision.outcome === recordedAs && decision.reason === transfer.reason
-      && ["memo", "reference", "original"].every((name) => (operation[name] ?? null) === transfer[name])
-      && isSameList(decision.signed_by, transfer.signers, Object.is);
-    const summary = `this request was recorded as ${recordedAs}. The proof does not cover later changes of its status`;
-    if (!isSame || operation.postings || postings.length === 0) {
-      return comparison(isSame && isSameList(operation.postings ?? [], postings, isSamePosting), "outcome, postings, signers, memo and reference", summary);
-    }
-    // The request for a capture or a reversal has no postings, and a proof discloses the result of only one account.
-    const ok = state !== null && postings.some((posting) => isSamePosting(posting, state));
-    return comparison(ok, `outcome, signers, memo, reference and the posting to ${state?.account}`, summary);
+    if (!operation) return { ok: false, detail: "The proof withholds the operation, so it cannot be compared with this page." };
+    const texts = provedTexts(operation);
+    // Only the request for a transfer or a hold has postings, and a proof discloses the result of only one account.
+    const isPartial = !operation.postings && recordedAs === "posted";
+    const hasPostings = isPartial
+      ? state !== null && postings.filter(({ account }) => account === state.account).map((one) => isSamePosting(one, state)).join() === "true"
+      : !operation.postings || isSameList(operation.postings, postings, isSamePosting);
+    const ok = hasPostings && decision.id === id && decision.outcome === recordedAs && decision.reason === transfer.reason
+      && operation.type === (kind === "hold" ? "transfer" : kind) && isSamePlace(block, transfer) && dateOf(operation, block.time) === transfer.date
+      && [...texts, "original"].every((name) => (operation[name] ?? null) === transfer[name])
+      && jsonOf(operation.metadata ?? null) === jsonOf(transfer.metadata) && isSameList(decision.signed_by, transfer.signers, Object.is);
+    const compared = ["outcome", operation.postings && "postings", isPartial && `posting to ${state?.account}`, ...texts, "metadata, signers, dates and block"];
+    const uncovered = [
+      ...TEXTS.filter((name) => transfer[name] && !texts.includes(name)).map((name) => `the ${name} of the original transfer`),
+      !operation.postings && postings.length > 0 && (isPartial ? "the other postings" : "the postings"),
+      "the balances and deadlines on this page, or later changes of the status",
+    ];
+    return comparison(ok, listOf(compared), `this request was recorded as ${recordedAs}. The proof does not cover ${listOf(uncovered)}`);
   };
   const read = (query) => fetchFreshText(`${proofPath(id)}/decision`, query);
   return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
@@ -51,7 +64,7 @@ export function BalanceProof({ account, cluster }) {
   const read = (query) => fetchFreshText(`${accountPath(name)}/proof`, { ...query, balance_only: true, size: index + 1 });
   const compare = ({ statement }) => {
     const isCurrent = statement?.to === null && statement.closing !== null;
-    const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor", "threshold"].every((one) => statement.closing[one] === account[one])
+    const ok = isCurrent && ["account", "currency", "version", "balance", "held", "available", "floor", "closed", "threshold"].every((one) => statement.closing[one] === account[one])
       && isSameList(statement.closing.keys, account.keys, Object.is);
     return comparison(ok, "balance, held amount, floor, keys and version", `the balance was ${showAmount(account.balance, "")} ${currency} as of block ${number(index)}`);
   };
@@ -72,13 +85,21 @@ export function StatementProof({ statement, period, cluster }) {
     return { ...page, text: lines.join("") };
   };
   const compare = ({ statement: proved }) => {
-    const isSamePeriod = proved?.balance_only === false && ["from", "to"].every((end) => Object.is(Date.parse(proved[end]), Date.parse(range[end])));
-    const ok = isSamePeriod && ["account", "currency", "opening_balance", "closing_balance"].every((name) => proved[name] === statement[name])
+    const ok = Boolean(proved) && isSamePeriod(proved, range) && ["account", "currency", "opening_balance", "closing_balance"].every((name) => proved[name] === statement[name])
       && isSameList(transfersIn(proved, statement).slice(0, statement.next ? rows.length : undefined), rows, isSameRow);
-    const summary = `no entry is missing or changed as of block ${number(index)}. The proof does not cover the status marks`;
+    const summary = proved?.starts_after_head
+      ? `this was the balance as of block ${number(index)}. The period starts after that block, so the proof does not cover the period`
+      : `no entry is missing or changed as of block ${number(index)}. The proof does not cover status marks, or text and accounts that a row takes from another transfer`;
     return comparison(ok, "period, balances and rows", summary);
   };
   return html`<${ProofCheck} noun="statement" file="statement-${fileName(account)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
+}
+
+/** The verifier omits each end of the period that lies beyond the proof's last block. */
+function isSamePeriod(proved, range) {
+  const isSame = (end) => Object.is(Date.parse(proved[end]), Date.parse(range[end]));
+  const isBeyond = (end) => proved[end] === null && Date.parse(range[end]) >= Date.parse(proved.through);
+  return (proved.starts_after_head ? isBeyond("from") : !proved.balance_only && isSame("from")) && (isSame("to") || isBeyond("to"));
 }
 
 /** Return the proved entries that a statement must list. If a proof withholds an operation, the entry's effect decides. */
@@ -92,15 +113,19 @@ function transfersIn({ entries }, { rows, opening_held: openingHeld }) {
 function isSameRow({ id, time, state, operation }, row) {
   const others = operation?.postings && [...new Set(operation.postings.map(({ account }) => account))].filter((name) => name !== state.account);
   return id === row.transfer && time === row.timestamp && ["version", "amount", "balance", "held"].every((name) => state[name] === row[name])
-    && (!operation || ["memo", "reference"].every((name) => (operation[name] ?? null) === row[name]))
+    && (!operation || (dateOf(operation, time) === row.date && provedTexts(operation).every((name) => (operation[name] ?? null) === row[name])))
     && (!others || isSameList(others, row.counterparties, Object.is));
 }
 
+const dateOf = (operation, time) => operation.date ?? time.slice(0, "2026-12-20".length);
+const isSamePlace = (block, shown) => block.time === shown.timestamp && block.index === shown.index && block.position === shown.position;
 const isSameList = (one, two, isSame) => one.length === two.length && one.every((item, place) => isSame(item, two[place]));
 const isSamePosting = (one, two) => one.account === two.account && one.currency === two.currency && isEqual(one.amount, two.amount);
 
-/** Serialize a transaction with sorted keys, for comparison. */
-function textOf({ id, user_id: user, kind, payload }) {
+const textOf = ({ id, user_id: user, kind, payload }) => jsonOf([id, user, kind, payload]);
+
+/** Serialize a value with sorted keys, for comparison. */
+function jsonOf(document) {
   const sort = (value) => {
     // Browsers without JSON.rawJSON round large integers when parsing, so round the proved value too.
     if (typeof value === "bigint" && !JSON.rawJSON) return Number(value);
@@ -108,5 +133,5 @@ function textOf({ id, user_id: user, kind, payload }) {
     if (Array.isArray(value)) return value.map(sort);
     return Object.keys(value).sort().map((name) => [name, sort(value[name])]);
   };
-  return writeJson([id, user, kind, sort(payload)], 0);
+  return writeJson(sort(document), 0);
 }

@@ -1,7 +1,7 @@
 // The period of a statement: its form, its description, and the limits of a day in a time zone.
 // As on the command line, a day is a day in UTC unless the filter `tz` names another time zone.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { day, timeZone } from "./format.js";
 
 const MINUTE_MS = 60_000;

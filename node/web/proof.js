@@ -6,6 +6,7 @@
 // browsers disagree on edge-case keys and signatures, and some lack Ed25519.
 
 import { Point } from "./vendor/noble.js";
+import { printable } from "./printable.js";
 
 const FORMAT = "bitnexus-proof/1";
 const RECOVERED_FORMAT = "bitnexus-proof/2";
@@ -786,6 +787,7 @@ function readShape(entries, shape, place) {
   if (!(entries instanceof Entries)) fail("$", `Invalid proof: ${place} is not an object.`);
   const read = {};
   for (const [name, value] of entries) {
+    if (Object.hasOwn(read, name)) fail("$", `Invalid proof: ${place}.${name} occurs more than once.`);
     const known = Object.hasOwn(shape, name) ? shape[name](value, `${place}.${name}`) : undefined;
     read[name] = known === undefined ? fail("$", `Invalid proof: ${place}.${name} does not conform to the format.`) : known;
   }
@@ -988,10 +990,10 @@ function toJson(value) {
   return typeof value === "bigint" ? String(value) : JSON.stringify(value);
 }
 
-/** Return the fields of a payload as `[name, text]` pairs for display. */
+/** Return the fields of a payload as `[name, text]` pairs for display, each on one line. */
 function toFields(payload) {
-  const show = (value) => (typeof value === "string" ? value : toJson(value));
-  return payload instanceof Map ? Array.from(payload, ([name, value]) => [name, show(value)]) : [["payload", show(payload)]];
+  const show = (value) => printable(typeof value === "string" ? value : toJson(value));
+  return payload instanceof Map ? Array.from(payload, ([name, value]) => [show(name), show(value)]) : [["payload", show(payload)]];
 }
 
 // The public functions are checkProof, checkHead, parseHead and showTime. The other names serve account_proof.js.

@@ -1,7 +1,8 @@
 // Verifies a proof in the browser and compares it with the page. The user supplies the cluster id from an
 // independent source, because a malicious node could report a false one.
 
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { useEffect, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { Copy, StatusIcon, ErrorNote, saveFile, useAction } from "./components.js";
 import { Steps } from "./steps.js";
 import { moment } from "./format.js";

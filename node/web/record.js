@@ -1,7 +1,8 @@
 // The form that records a transaction. The id is generated up front and reused until a receipt
 // arrives, so resubmitting after any failure cannot record a duplicate.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { fetchJson, readJson, writeJson } from "./api.js";
 import { BlockLink, Code, Facts, StatusIcon, Timestamp, Title, TransactionLink, ErrorNote, UserLink, useAction } from "./components.js";
 import { isOutcomeUnknown, newId, useDraft } from "./draft.js";

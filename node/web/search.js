@@ -1,6 +1,7 @@
 // The search box. It accepts an account, a reference, a user, an id, a block number or a block hash.
 
-import { html, useEffect, useRef, useState } from "./vendor/preact.js";
+import { useEffect, useRef, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { fetchFresh } from "./history.js";
 

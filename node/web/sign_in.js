@@ -1,6 +1,7 @@
 // The sign-in form, shown when the token is missing or invalid.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { setToken } from "./api.js";
 import { StatusIcon, Logo, asSentence, useAction } from "./components.js";
 

@@ -1,6 +1,6 @@
 // The warning shown when this node's data may be stale, with links to the other nodes.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
 import { StatusIcon } from "./components.js";
 import { number } from "./format.js";

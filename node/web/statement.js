@@ -1,6 +1,6 @@
 // The printable statement of a user's records, and the sheet that it shares with the statement of an account.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { fetchText } from "./api.js";
 import { readSelected, selectionOf } from "./history.js";

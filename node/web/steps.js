@@ -1,6 +1,7 @@
 // Shows the steps of a verification one by one, followed by the result.
 
-import { html, useEffect, useRef, useState } from "./vendor/preact.js";
+import { useEffect, useRef, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { StatusIcon } from "./components.js";
 
 const STEP_MS = 220;

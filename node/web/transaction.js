@@ -1,6 +1,6 @@
 // The transaction view: a summary, the payload, the position in the chain and the proof.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { fetchJson } from "./api.js";
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
@@ -42,7 +42,7 @@ const Recorded = ({ transaction, receipt, clusterState }) => html`
       ["Id", html`<${Code} text=${transaction.id} what="the id" isWhole />`],
     ]} />
   </section></div>
-  <${RecordProof} transaction=${transaction} cluster=${clusterState.cluster} />`;
+  <${RecordProof} transaction=${transaction} receipt=${receipt} cluster=${clusterState.cluster} />`;
 
 /** A one-sentence summary for common kinds of transaction. The ledger itself does not interpret kinds. */
 function Summary({ transaction: { user_id: user, kind, payload }, at }) {

@@ -1,11 +1,11 @@
 // The transfer view: status, postings, links to related transfers, and the proof.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountLink, BlockLink, Code, Day, Facts, Freshness, Keys, QueryResult, StatusIcon, Timestamp, Title, useLiveQuery } from "./components.js";
 import { Payload } from "./fields.js";
 import { fetchFresh } from "./history.js";
-import { Money, negate, signOf } from "./money.js";
+import { Money, negate, netPostings, signOf } from "./money.js";
 import { TransferProof } from "./page_proofs.js";
 import { Status, TransferAmount, declineText, kindText, transferAddress } from "./transfers.js";
 import { zonedMoment } from "./format.js";
@@ -27,7 +27,7 @@ export function TransferView({ subject: id, clusterState: { cluster } }) {
       ${transfer.postings.length ? html`<${TransferAmount} transfer=${transfer} />` : kindText(transfer.kind)}<//><${Status} status=${transfer.status} /></div>
     <${Freshness} data=${{ ...transfer, read_index: cluster?.applied_index }} />
     <${Outcome} transfer=${transfer} />
-    ${transfer.postings.length > 0 && html`<section aria-label="Postings" class="panel"><${Postings} postings=${transfer.postings} /></section>`}
+    ${transfer.postings.length > 0 && html`<section aria-label="Postings" class="panel"><${Postings} postings=${netPostings(transfer.postings)} /></section>`}
     <section class="card"><h2>Details</h2><${Details} transfer=${transfer} /></section>
     ${transfer.metadata !== null && html`<section class="card"><h2>Metadata</h2><${Payload} payload=${transfer.metadata} /></section>`}
     <${TransferProof} transfer=${transfer} cluster=${cluster} />`}<//>`;
@@ -51,7 +51,7 @@ export const Decline = ({ decline }) => html`
   ${decline.reason === "signature_required" && html`<p>The request did not have enough signatures of the account's keys.
     Signatures cannot be added to it, so send a new request with <code>bitnexus transfer --sign KEYFILE</code> or from a program.</p>`}
   ${decline.account && html`<p>${decline.available
-    ? html`<${AccountLink} account=${decline.account} /> had <${Money} amount=${decline.available} /> available.`
+    ? html`<${AccountLink} account=${decline.account} /> had <${Money} amount=${decline.available} /> available. The debit would have left less than the account's floor.`
     : html`Account: ${decline.reason === "signature_required" ? html`<${AccountLink} account=${decline.account} />` : html`<bdi>${decline.account}</bdi>`}`}</p>`}`;
 
 const Postings = ({ postings }) => html`

@@ -1,11 +1,11 @@
 // The transfers view, which lists the latest transfers or the transfers with a reference, and the parts of a transfer's row.
 
-import { html } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { NewButtons } from "./accounts.js";
 import { AccountLink, Day, Freshness, PageLink, QueryResult, Title, useQuery } from "./components.js";
 import { fetchFresh } from "./history.js";
-import { Money, byCurrency, signOf, sumOf } from "./money.js";
+import { Money, byCurrency, netPostings, signOf, sumOf } from "./money.js";
 import { label, number } from "./format.js";
 
 export const ACTIVITY_PATH = "api/v1/ledger/activity";
@@ -71,8 +71,8 @@ export const Names = ({ names }) => html`
   ${names.slice(0, SHOWN_NAMES).map((name) => html`<div><${AccountLink} account=${name} /></div>`)}
   ${names.length > SHOWN_NAMES && html`<small>and ${number(names.length - SHOWN_NAMES)} more</small>`}`;
 
-/** The sum of a transfer's credits in each currency. */
-export const TransferAmount = ({ transfer }) => byCurrency(transfer.postings.filter(({ amount }) => signOf(amount) > 0)).map(([currency, credits]) => html`
+/** The sum of a transfer's net credits in each currency. */
+export const TransferAmount = ({ transfer }) => byCurrency(netPostings(transfer.postings).filter(({ amount }) => signOf(amount) > 0)).map(([currency, credits]) => html`
   <${Money} amount=${sumOf(credits.map(({ amount }) => amount))} currency=${currency} />`);
 
-const accountsOf = ({ postings }, sign) => [...new Set(postings.filter(({ amount }) => signOf(amount) === sign).map(({ account }) => account))];
+const accountsOf = ({ postings }, sign) => netPostings(postings).filter(({ amount }) => signOf(amount) === sign).map(({ account }) => account);

@@ -1,6 +1,7 @@
 // The user view: totals, filters and a paginated list of transactions with expandable payloads.
 
-import { html, useState } from "./vendor/preact.js";
+import { useState } from "./vendor/preact.js";
+import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { writeJson } from "./api.js";
 import { Payload } from "./fields.js";

@@ -9,12 +9,14 @@ import msgspec
 from bitnexus import OutcomeError, ProofError, verify_decision, verify_statement
 from bitnexus.consensus.decisions import decode_stored
 from bitnexus.consensus.leaves import leaves_of
+from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.proof_cases import VECTORS, Chain, changed_cases
 from tests.node.proofs.bank import Bank, lines, time_of
 from tests.node.proofs.tampering import (
     BANK,
+    SHOP,
     SIGNED,
     edited,
     tampered_decisions,
@@ -34,6 +36,8 @@ def account_cases():
         proof = BANK.decision(name, "ada")
         cases[f"decision {name}"] = json.dumps(proof)
         cases[f"withheld {name}"] = json.dumps(edited(proof, "decision.operation", None))
+    for name in ("netted", "capture", "forged"):
+        cases[f"shop {name}"] = json.dumps(SHOP.decision(name, "shop"))
     for name in SIGNED.ids:
         cases[f"signed {name}"] = json.dumps(SIGNED.decision(name, "vault"))
     cases |= {
@@ -65,6 +69,9 @@ def sealed_cases():
         (path, start + end) for end in ends for path, start in [("0.4", opening), ("1", state)]
     ]
     changes += [("0.4", ["record"]), ("0.4", ["record", keys]), ("0.4", "record")]
+    changes += [
+        ("0.4.4.0.1", text) for text in ("", "x", "1e3", "1\n", "-0", "01.50", "0." + "1" * 19)
+    ]
     for path, value in changes:
         parts = edited([operation, state], path, value)
         salted = [bytes(16) + msgspec.msgpack.encode(part) for part in parts]
@@ -92,7 +99,7 @@ def python_verdict(text):
 
 def javascript_verdict(result):
     if "decision" in result:
-        names = ("outcome", "reason", "facts", "signed_by", "state")
+        names = ("outcome", "reason", "facts", "signed_by", "state", "net_amounts")
         shown = {name: result["decision"][name] for name in names}
         operation = json.loads(result["decision"]["operation_json"])
         return shown | {"ok": result["ok"], "operation": operation}
@@ -116,6 +123,7 @@ def _decision(text):
     shown = {name: getattr(proved, name) for name in ("outcome", "reason", "facts", "operation")}
     return shown | {
         "ok": ok,
+        "net_amounts": json.loads(encode_exact(proved.net_amounts)),
         "signed_by": list(proved.signed_by),
         "state": proved.state and _state(proved.state),
     }

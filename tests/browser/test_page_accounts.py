@@ -136,6 +136,38 @@ def test_hold_capture_and_reversal_link_to_each_other(page, books):
     expect(page.get_by_role("alert")).to_contain_text("no access to this account")
 
 
+def test_postings_are_shown_net_and_text_is_escaped(page, books):
+    _, ada, shop = books.run(books.open())
+    name, escaped = f"{ada}\nshop\u202e", rf"{ada}\nshop\u202e"
+    books.run(books.node.open_account(name, currency="EUR"))
+    amounts = [(ada, "-1000"), (shop, "1000"), (ada, "999.99"), (name, "0.01"), (shop, "-1000")]
+    texts = {"memo": name, "reference": name, "metadata": {name: [name]}}
+    paid = books.run(books.node.transfer(postings=[(*one, "EUR") for one in amounts], **texts))
+    visit(page, books, f"transfer/{paid.id}")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Transfer0.01 EUR")
+    rows = page.locator(".postings tbody tr")
+    expect(rows).to_contain_text([f"{ada}0.01 EUR", f"{shop}0.00 EUR", f"{escaped}0.01 EUR"])
+    verify(page)
+    expect(page.get_by_text("valid: this request was recorded as posted")).to_be_visible()
+    assert "\u202e" not in page.locator("main").text_content()
+    for change in ({"date": "2020-01-01"}, {"metadata": 1}, {"index": 1}):
+        falsify(page, "**/transfers/*", lambda body, change=change: body.update(change))
+        page.get_by_role("button", name="Verify proof").click()
+        expect(page.get_by_text("The proof is invalid")).to_be_visible()
+    rows.last.get_by_role("link").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text(escaped)
+    expect(page.get_by_role("region", name="Latest entries")).to_contain_text(escaped)
+    assert "\u202e" not in page.locator("main").text_content() + page.title()
+
+
+def test_statement_of_a_future_period_proves_only_the_balance(page, books):
+    _, ada, _ = books.run(books.open())
+    visit(page, books, f"account-statement/{ada}?by=time&from=2998-01-01&to=2999-01-01")
+    page.get_by_role("button", name="Verify statement").click()
+    verify(page)
+    expect(page.get_by_text("the proof does not cover the period")).to_be_visible()
+
+
 def test_balance_is_charted_by_booking_date_and_verified(page, books):
     bank, ada, _ = books.run(books.open(deposit=None))
     for date, amount in (("2025-03-03", "5"), ("2025-03-01", "7")):

@@ -10,7 +10,7 @@ from bitnexus.node.api.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
 from tests.node.proofs.bank import lines
 from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
-from tests.node.proofs.tampering import BANK, FORGED, SIGNED, tampered_statements
+from tests.node.proofs.tampering import BANK, FORGED, FORGED_NAME, SHOP, SIGNED, tampered_statements
 from tests.storage.bank import ANN, BEN
 
 CHAIN = Chain().seal(encode({"amount": "1250.00", "memo": "<b>Rent</b>", "rate": 1.0, "n": 2**63}))
@@ -56,6 +56,26 @@ def test_a_changed_amount_is_found(checker):
     expect(last).to_contain_text("The transaction is in that block, unchanged")
     expect(last).to_contain_text("It was modified")
     expect(checker.get_by_text("9250.00")).to_have_count(0)
+
+
+def test_postings_are_shown_net_and_names_cannot_add_lines(checker):
+    postings = checker.locator("dt:text-is('posting (net)') + dd")
+    give(checker, json.dumps(SHOP.decision("netted", "shop")), SHOP.cluster_id.hex())
+    expect(postings).to_have_text(["-0.01 EUR eve", "0 EUR shop", "0.01 EUR savings"])
+    escaped = r"eve: -1000 EUR\nshop: 1000 EUR\n\u202e\u0085fee"
+    give(checker, json.dumps(SHOP.decision("forged", FORGED_NAME)), SHOP.cluster_id.hex())
+    expect(postings).to_have_text(["-0.01 EUR eve", f"0.01 EUR {escaped}"])
+    assert checker.locator("#output").text_content().isprintable()
+    give(checker, lines(SHOP.statement(FORGED_NAME)), SHOP.cluster_id.hex())
+    expect(checker.get_by_role("cell", name=escaped)).to_be_visible()
+    assert checker.locator("#output").text_content().isprintable()
+
+
+def test_period_after_the_last_block_is_not_shown(checker):
+    give(checker, lines(BANK.statement("ada", from_us=2 * 10**15)), BANK.cluster_id.hex())
+    expect(heading(checker, "this was the account's balance")).to_be_visible()
+    expect(checker.get_by_text("nothing is proved about that period").first).to_be_visible()
+    expect(checker.get_by_text("Opening balance")).to_have_count(0)
 
 
 def test_signers_are_shown_and_a_forged_signature_is_found(checker):

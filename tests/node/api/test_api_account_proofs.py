@@ -13,6 +13,7 @@ from bitnexus import (
     NotFoundError,
     NotProvedError,
     OutcomeError,
+    PaymentError,
     ProofError,
     verify_decision,
     verify_proof,
@@ -57,6 +58,21 @@ async def test_transfer_proof_shows_one_balance(books, ledger):
         await ledger.decision_proof(uuid4())
     with pytest.raises(NotProvedError, match="another cluster"):
         await ledger.decision_proof(paid.id, cluster_id="00" * 32)
+
+
+async def test_credit_that_is_cancelled_again_is_forbidden_and_proves_nothing(books, ledger):
+    _, ada, shop = await books.open()
+    _, savings, _ = await books.open()
+    amounts = [(ada, "-1000"), (shop, "1000"), (ada, "999.99"), (savings, "0.01"), (shop, "-1000")]
+    body = {"postings": [{"account": n, "amount": a, "currency": "EUR"} for n, a in amounts]}
+    for path, content in [("transfers", body), ("transfers/batch", {"transfers": [body]})]:
+        problem = problem_of(await books.post(path, content, token="ada"), 403, "forbidden")
+        assert shop in problem["detail"]
+    for terms in ({}, {"hold_s": 60}):
+        netted = (await books.post("transfers", body | terms)).json()["id"]
+        await ledger.decision_proof(netted, account=savings, allow=["held"])
+        with pytest.raises(PaymentError, match=f"does not affect '{shop}'"):
+            await ledger.decision_proof(netted, account=shop, allow=["held"])
 
 
 async def test_decline_needs_an_opt_in(books, ledger):

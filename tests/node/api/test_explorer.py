@@ -105,6 +105,12 @@ def test_ledger_text_never_becomes_html(script):
     assert [] == HTML_WAYS.findall(script.read_text(encoding="utf-8"))
 
 
+def test_every_view_uses_the_escaping_template_tag():
+    unescaped = re.compile(r"import \{[^}]*\bhtml\b[^}]*\} from \"./vendor/")
+    found = [one.name for one in OWN_SCRIPTS if unescaped.search(one.read_text(encoding="utf-8"))]
+    assert ["html.js"] == found, 'import `html` from "./html.js"'
+
+
 def test_the_page_works_at_an_address_with_a_token_in_it():
     """No fetch takes a relative path there: browsers refuse an address that has credentials."""
     fetches = [

@@ -2,6 +2,7 @@
 
 import json
 import random
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -13,9 +14,11 @@ from bitnexus.consensus.merkle import transactions_root
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.offline.export import MARKED_BYTES, BrokenChainError, What, lines_of
 from bitnexus.node.offline.export import export as write_export
-from bitnexus.node.offline.export_audit import audit_export
+from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
+from bitnexus.node.offline.export_proof import ExportProofError
 from tests.node.archive_stage import BLOCKS, back_up, make_folder
 from tests.node.cli_stage import run
+from tests.node.proofs.tampering import field_edits, repeated_keys
 from tests.storage.builders import make_transaction
 from tests.storage.society import Society
 
@@ -168,6 +171,29 @@ def test_a_changed_proof_is_refused(tmp_path, folder, made, what, old, new):
     assert (ExitCode.REFUSED, before) == (resumed.code, content(file))
     assert str(proof) in resumed.error
     assert ExitCode.VERIFY_FAILED == verify(file).code
+
+
+@WHAT
+def test_edited_field_of_the_proof_is_rejected_or_not_reported(tmp_path, what):
+    blocks = SOCIETY.blocks[:4]
+    file = tmp_path / "export"
+    assert 0 == export(make_folder(tmp_path / "n2", blocks, committed=3), file, what).code
+    parts = list(map(json.loads, proof_of(file).read_text().splitlines()))
+
+    def reported(text):
+        proof_of(file).write_text(text)
+        try:
+            proved = audit_export(file)
+        except (ExportFaultError, ExportProofError):
+            return None
+        return proved.chain.cluster_id, proved.chain.last.hash, replace(proved, chain=None)
+
+    honest = reported("".join(f"{json.dumps(part)}\n" for part in parts))
+    assert honest is not None
+    for path, changed_parts in field_edits(parts):
+        text = "".join(f"{json.dumps(part)}\n" for part in changed_parts)
+        assert reported(text) in (None, honest), path
+    assert {None} == set(map(reported, repeated_keys(parts)))
 
 
 def test_a_changed_header_in_the_proof_is_found(tmp_path, folder, made):

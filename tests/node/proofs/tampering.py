@@ -10,6 +10,12 @@ from bitnexus.consensus.accounts.operations import Signature, decode_operation
 from bitnexus.consensus.accounts.results import decode_decision, encode_result
 from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes
 from bitnexus.consensus.payload import ENCODER
+from bitnexus.node.input.operations import (
+    follow_up_operation,
+    open_operation,
+    postings_of,
+    transfer_operation,
+)
 from bitnexus.node.proofs.signed_head import sign_note
 from tests.browser.proof_cases import KEYS, encode
 from tests.node.proofs.bank import Bank, example_bank, lines, pay, signed_bank, time_of
@@ -27,6 +33,39 @@ def edited(document, path, value):
         place = place[key]
     place[last] = value(place[last]) if callable(value) else value
     return document
+
+
+def fields_of(value, path=""):
+    """Yield the dotted path and the value of everything within a JSON document."""
+    if isinstance(value, dict | list):
+        for key, one in value.items() if isinstance(value, dict) else enumerate(value):
+            yield f"{path}{key}", one
+            yield from fields_of(one, f"{path}{key}.")
+
+
+def field_edits(document):
+    """Yield each path, and a copy in which that field has another value of the same type."""
+    for path, value in fields_of(document):
+        if isinstance(value, str):
+            middle = len(value) // 2
+            digit = "1" if value[middle : middle + 1] == "0" else "0"
+            others = [value[:middle] + digit + value[middle + 1 :]]
+        elif isinstance(value, list):
+            others = [value[1:], value + value[-1:]] if value else [["00" * 32]]
+        elif isinstance(value, int):
+            others = [not value] if isinstance(value, bool) else [value + 1, value - 1]
+        else:
+            others = ["00"] if value is None else []
+        yield from ((path, edited(document, path, other)) for other in others)
+
+
+def repeated_keys(documents):
+    """Yield JSON Lines in which one key occurs twice with the same value, once with an escape."""
+    for path, value in fields_of(documents):
+        key = path.rpartition(".")[2]
+        if not key.isdigit():
+            again = f'{json.dumps(value)}, "\\u{ord(key[0]):04x}{key[1:]}": {json.dumps(value)}'
+            yield lines(edited(documents, path, "REPEATED")).replace('"REPEATED"', again)
 
 
 def swap(old, new):
@@ -205,6 +244,43 @@ def tampered_statements():
         "changed currency": (lines(forged_bank(currency="USD")), "blocks[1].entries[0]"),
         "too many decimals": (lines(forged_bank(decimals=19)), "blocks[1].entries[0].results"),
     }
+
+
+FORGED_NAME = "eve: -1000 EUR\nshop: 1000 EUR\n\u202e\x85fee"
+
+
+def shop_bank():
+    """A chain with real payments to a shop, and with requests that only resemble payments."""
+    bank = Bank()
+    ids, names = bank.ids, ("eve", "shop", "savings", FORGED_NAME)
+    bank.decide(
+        bank=open_operation("bank", currency="EUR", floor=None, key="k"),
+        **{name: open_operation(name, currency="EUR", key="k") for name in names},
+    )
+    netted = [("eve", "-1000"), ("shop", "1000"), ("eve", "999.99"), ("savings", "0.01")]
+    netted = postings_of((*posting, "EUR") for posting in [*netted, ("shop", "-1000")])
+    bank.decide(
+        record=encode({"amount": "1", "currency": "EUR", "to": "shop"}, kind="transfer"),
+        deposit=pay("deposit", "bank", "eve", "100"),
+        paid=pay("paid", "eve", "shop", "19.90", reference="order-1"),
+        netted=transfer_operation(netted, key="netted"),
+        decline=pay("decline", "eve", "shop", "500"),
+        hold=pay("hold", "eve", "shop", "50", hold_s=600, reference="order-3"),
+        second=pay("second", "eve", "shop", "1", hold_s=600),
+        third=pay("third", "eve", "shop", "2", hold_s=600),
+        refund=pay("refund", "shop", "eve", "5"),
+        forged=pay("forged", "eve", FORGED_NAME, "0.01", memo=FORGED_NAME),
+    )
+    bank.decide(
+        capture=follow_up_operation("capture", ids["hold"], amount="20", key="k"),
+        named=follow_up_operation("capture", ids["second"], reference="order-4", key="k"),
+        void=follow_up_operation("void", ids["third"], key="k"),
+        reversal=follow_up_operation("reverse", ids["refund"], reference="order-5", key="k"),
+    )
+    return bank
+
+
+SHOP = shop_bank()
 
 
 def forged_bank(**changes):

@@ -165,11 +165,14 @@ if TYPE_CHECKING:
         UnknownChangeError as UnknownChangeError,
     )
     from bitnexus.node.peers.transport import TransportError as TransportError
+    from bitnexus.node.proofs.decisions import NetAmount as NetAmount
     from bitnexus.node.proofs.decisions import OutcomeError as OutcomeError
     from bitnexus.node.proofs.decisions import ProvedBalance as ProvedBalance
     from bitnexus.node.proofs.decisions import ProvedDecision as ProvedDecision
     from bitnexus.node.proofs.decisions import verify_decision as verify_decision
+    from bitnexus.node.proofs.errors import PaymentError as PaymentError
     from bitnexus.node.proofs.errors import PolicyError as PolicyError
+    from bitnexus.node.proofs.payments import verify_payment as verify_payment
     from bitnexus.node.proofs.policy import Policy as Policy
     from bitnexus.node.proofs.signed_head import Head as Head
     from bitnexus.node.proofs.signed_head import HeadError as HeadError
@@ -255,8 +258,9 @@ _NAMES: Final = {
     "node.identity": "IdentityError",
     "node.outcomes": "BehindError ChainFormatError LedgerError LostChainError NoLeaderError "
     "NodeFailedError RefusedError UnknownChangeError",
-    "node.proofs.decisions": "OutcomeError ProvedBalance ProvedDecision verify_decision",
-    "node.proofs.errors": "PolicyError",
+    "node.proofs.decisions": "NetAmount OutcomeError ProvedBalance ProvedDecision verify_decision",
+    "node.proofs.errors": "PaymentError PolicyError",
+    "node.proofs.payments": "verify_payment",
     "node.proofs.policy": "Policy",
     "node.proofs.signed_head": "Head HeadError SignedHead",
     "node.proofs.statements": "ProvedEntry ProvedStatement verify_statement",

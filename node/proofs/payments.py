@@ -1,0 +1,110 @@
+"""Verifies offline that the proof of a decision shows one specific payment."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.accounts.operations import check_currency
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.input.operations import amount_text
+from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
+from bitnexus.node.proofs.errors import PaymentError
+from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
+from bitnexus.node.proofs.verify import format_of, verify_proof
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.input.operations import AmountLike
+    from bitnexus.node.proofs.decisions import ProvedDecision
+    from bitnexus.node.proofs.policy import Policy
+
+_NOT_PAYMENTS: Final = {
+    "declined": "the request was declined, and no money moved",
+    "held": "a hold only reserves money. Verify the proof of its capture",
+    "voided": "a hold was voided, and no money moved",
+    "expired": "a hold expired, and no money moved",
+    "applied": "an account was opened or changed, and no money moved",
+    "recorded": "a record moves no money between accounts",
+}
+
+
+def verify_payment(
+    raw: bytes | str,
+    account: str,
+    amount: AmountLike,
+    currency: str,
+    *,
+    reference: str | None = None,
+    cluster_id: HashLike | None = None,
+    policy: Policy | None = None,
+    signed_by: Collection[HashLike] = (),
+) -> ProvedDecision:
+    """Verify that a transfer or a capture credited `account` with exactly this net amount.
+
+    `cluster_id` or `policy` is required, because anyone can make a valid proof in a cluster of
+    their own. The proof cannot show a later reversal. Store the result's `id`, so that the same
+    payment is not accepted twice.
+
+    Raises:
+        PaymentError: the proof does not show this payment.
+        ProofError: the proof is invalid.
+        ValueError: an argument is invalid.
+    """
+    expected = Decimal(amount_text("amount", amount))
+    if expected <= 0:
+        raise InvalidTransactionError("amount", "must be positive")
+    check_currency(currency)
+    if cluster_id is None and policy is None:
+        raise ValueError("verify_payment needs `cluster_id` or `policy`")
+    stated = format_of(raw)
+    if stated == STATEMENT_FORMAT:
+        raise PaymentError("format", "this is a balance or a statement. Use the transfer's proof")
+    if stated != DECISION_FORMAT:
+        verify_proof(raw, cluster_id=cluster_id, policy=policy)
+        raise PaymentError("outcome", _NOT_PAYMENTS["recorded"])
+    proved = verify_decision(
+        raw, cluster_id=cluster_id, allow=OUTCOMES, policy=policy, signed_by=signed_by
+    )
+    _require_payment(proved)
+    _require_credit(proved, account, expected, currency)
+    if reference is not None:
+        _require_reference(proved, reference)
+    return proved
+
+
+def _require_payment(proved: ProvedDecision) -> None:
+    if proved.outcome in _NOT_PAYMENTS:
+        raise PaymentError("outcome", _NOT_PAYMENTS[proved.outcome])
+    if proved.operation is None:
+        detail = "is withheld, so this could be a reversal. Get a proof that discloses it"
+        raise PaymentError("operation", detail)
+    if proved.operation["type"] == "reverse":
+        original = proved.operation["original"]
+        raise PaymentError("operation", f"is a reversal, which returned the money of {original}")
+
+
+def _require_credit(proved: ProvedDecision, account: str, amount: Decimal, currency: str) -> None:
+    assert proved.operation is not None
+    net = next((one for one in proved.net_amounts if one.account == account), None)
+    if net is None and proved.operation["type"] == "capture":
+        detail = "the proof of a capture shows the amount of only one account, which is not"
+        raise PaymentError("account", f"{detail} {account!r}. Get the proof for that account")
+    if net is None:
+        raise PaymentError("account", f"the transfer does not affect {account!r}")
+    if (net.amount, net.currency) != (amount, currency):
+        found = f"{account!r} changed by {net.amount:f} {net.currency}"
+        raise PaymentError("amount", f"the balance of {found}, not by {amount:f} {currency}")
+
+
+def _require_reference(proved: ProvedDecision, reference: str) -> None:
+    assert proved.operation is not None
+    found, hold = proved.operation.get("reference"), proved.operation.get("original")
+    if found is None and hold is not None:
+        detail = "the capture has none of its own, and this proof does not contain its hold"
+        raise PaymentError("reference", f"{detail}. Check the reference in the proof of {hold}")
+    if found != reference:
+        shown = "missing" if found is None else repr(found)
+        raise PaymentError("reference", f"is {shown}, but {reference!r} is required")

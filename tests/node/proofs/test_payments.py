@@ -1,0 +1,128 @@
+"""`verify_payment` and `proof verify --paid`: which proofs show that an account was paid."""
+
+import json
+from decimal import Decimal
+
+import msgspec
+import pytest
+
+from bitnexus import NetAmount, PaymentError, ProofError, verify_decision, verify_payment
+from bitnexus.node.cli.errors import ExitCode
+from tests.node.cli_stage import run
+from tests.node.proofs import bank
+from tests.node.proofs.tampering import FORGED_NAME, SHOP, edited
+
+CLUSTER = ("--cluster-id", SHOP.cluster_id.hex())
+PAID, CAPTURE = SHOP.decision("paid", "eve"), SHOP.decision("capture", "shop")
+REVERSAL, NETTED = SHOP.decision("reversal", "shop"), SHOP.decision("netted", "shop")
+RECORD = bank.run(SHOP.builder().transaction(SHOP.receipt("record"), len(SHOP.blocks)))
+CASES = {
+    "transfer": (PAID, "shop 19.90 EUR order-1", None),
+    "transfer without results": (edited(PAID, "decision.results", []), "shop 19.9 EUR", None),
+    "smaller amount": (PAID, "shop 19.89 EUR", "changed by 19.9 EUR, not by 19.89 EUR"),
+    "larger amount": (PAID, "shop 19.91 EUR", "not by 19.91 EUR"),
+    "other currency": (PAID, "shop 19.90 USD", "not by 19.9 USD"),
+    "other reference": (PAID, "shop 19.90 EUR order-2", "is 'order-1', but 'order-2'"),
+    "payer": (PAID, "eve 19.90 EUR", "changed by -19.9 EUR"),
+    "stranger": (PAID, "bank 19.90 EUR", "does not affect 'bank'"),
+    "cancelled credit": (NETTED, "shop 1000 EUR", "changed by 0 EUR"),
+    "net credit": (NETTED, "savings 0.01 EUR", None),
+    "no reference": (NETTED, "savings 0.01 EUR order-1", "is missing"),
+    "decline": (SHOP.decision("decline", "eve"), "shop 500 EUR", "was declined"),
+    "hold": (SHOP.decision("hold", "eve"), "shop 50 EUR order-3", "only reserves"),
+    "void": (SHOP.decision("void", "eve"), "shop 2 EUR", "was voided"),
+    "capture": (CAPTURE, "shop 20 EUR", None),
+    "capture of less than the hold": (CAPTURE, "shop 50 EUR", "changed by 20 EUR"),
+    "reference of the hold": (CAPTURE, "shop 20 EUR order-3", "does not contain its hold"),
+    "reference of the capture": (SHOP.decision("named", "shop"), "shop 1 EUR order-4", None),
+    "capture for the payer": (SHOP.decision("capture", "eve"), "shop 20 EUR", "only one account"),
+    "reversal": (REVERSAL, "shop 5 EUR order-5", "is a reversal"),
+    "reversal without its operation": (
+        edited(REVERSAL, "decision.operation", None),
+        "shop 5 EUR",
+        "could be a reversal",
+    ),
+    "opening": (SHOP.decision("shop", "shop"), "shop 1 EUR", "opened or changed"),
+    "record": (msgspec.to_builtins(RECORD), "shop 1 EUR", "a record moves no money"),
+    "statement": (SHOP.statement("shop")[0], "shop 19.90 EUR", "balance or a statement"),
+}
+
+
+def saved(directory, proof):
+    file = directory / "proof.json"
+    file.write_text(json.dumps(proof))
+    return file
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_only_the_exact_net_credit_is_a_payment(tmp_path, name):
+    proof, wanted, refusal = CASES[name]
+    paid, reference = wanted.split()[:3], "".join(wanted.split()[3:]) or None
+    options = ("--paid", *paid, *(["--reference", reference] if reference else []))
+    result = run("proof", "verify", saved(tmp_path, proof), *options, *CLUSTER)
+    arguments = {"reference": reference, "cluster_id": SHOP.cluster_id}
+    if refusal is None:
+        assert proof["id"] == str(verify_payment(json.dumps(proof), *paid, **arguments).id)
+        assert 0 == result.code
+        assert "{} received {} {}.".format(*paid) in result.stdout
+        return
+    with pytest.raises(PaymentError, match=refusal):
+        verify_payment(json.dumps(proof), *paid, **arguments)
+    assert (ExitCode.NOT_A_PAYMENT, "") == (result.code, result.stdout)
+    assert refusal in result.error
+
+
+def test_payment_needs_the_trusted_cluster(tmp_path, monkeypatch):
+    command = ("proof", "verify", saved(tmp_path, PAID), "--paid", "shop", "19.90", "EUR")
+    assert ExitCode.USAGE == run(*command).code
+    for pinned, code in [("00" * 32, ExitCode.VERIFY_FAILED), (SHOP.cluster_id.hex(), 0)]:
+        monkeypatch.setenv("BITNEXUS_CLUSTER_ID", pinned)
+        assert code == run(*command).code
+    with pytest.raises(ValueError, match="needs `cluster_id`"):
+        verify_payment(json.dumps(PAID), "shop", "19.90", "EUR")
+    with pytest.raises(ProofError, match="another cluster"):
+        verify_payment(json.dumps(PAID), "shop", "19.90", "EUR", cluster_id=bytes(32))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--paid eve -19.90 EUR",
+        "--paid shop 0 EUR",
+        "--paid shop 19,90 EUR",
+        "--paid shop 19.90 eur",
+        "--paid shop 19.90 EUR --allow held",
+        "--reference order-1",
+    ],
+)
+def test_invalid_payment_options_are_usage_errors(tmp_path, options):
+    result = run("proof", "verify", saved(tmp_path, PAID), *options.split(), *CLUSTER)
+    assert (ExitCode.USAGE, "") == (result.code, result.stdout)
+
+
+def test_postings_that_cancel_each_other_are_shown_net(tmp_path):
+    net = {"eve": "-0.01", "shop": "0", "savings": "0.01"}
+    expected = tuple(NetAmount(name, Decimal(amount), "EUR") for name, amount in net.items())
+    assert expected == verify_decision(json.dumps(NETTED)).net_amounts
+    file = saved(tmp_path, NETTED)
+    lines = run("proof", "verify", file).stdout.splitlines()
+    shown = [line.split()[3:] for line in lines if line.startswith("posting")]
+    assert [[amount, "EUR", name] for name, amount in net.items()] == shown
+    document = run("proof", "verify", file, "--json").document
+    assert net == {one["account"]: one["amount"] for one in document["net_amounts"]}
+    for name in ("hold", "decline"):
+        proof = json.dumps(SHOP.decision(name, "eve"))
+        assert () == verify_decision(proof, allow=["held", "declined"]).net_amounts
+
+
+def test_control_and_direction_characters_are_escaped(tmp_path):
+    for proof in (SHOP.decision("forged", FORGED_NAME), SHOP.statement(FORGED_NAME)[0]):
+        file = saved(tmp_path, proof)
+        text, as_json = run("proof", "verify", file), run("proof", "verify", file, "--json")
+        for result in (text, as_json):
+            assert all(map(str.isprintable, result.stdout.split("\n")))
+            assert r"\nshop: 1000 EUR\n\u202e" in result.stdout
+        assert FORGED_NAME == as_json.document.get("state", as_json.document)["account"]
+    with pytest.raises(ProofError) as caught:
+        verify_decision(json.dumps(PAID | {FORGED_NAME: 1}))
+    assert str(caught.value).isprintable()
