@@ -42,10 +42,11 @@ ALARM_INTERVALS: Final = 3
 ALARM_MARGIN_S: Final = 60
 _ATTEMPTS: Final = 3
 """The requests of one submission. Another node may advance the witness between two requests."""
+_FORK: Final = "It has cosigned a different history of this ledger"
 _ADVICE: Final[dict[int, str]] = {
     HTTPStatus.FORBIDDEN: "Register this node's key, which `bitnexus witness log-key` prints",
     HTTPStatus.NOT_FOUND: "Check the URL, and register the output of `bitnexus witness log-key`",
-    HTTPStatus.UNPROCESSABLE_ENTITY: "It has cosigned a different history of this ledger",
+    HTTPStatus.UNPROCESSABLE_ENTITY: _FORK,
 }
 
 _log = structlog.get_logger("witness")
@@ -206,8 +207,12 @@ class WitnessSubmitter:
             if status == HTTPStatus.UNPROCESSABLE_ENTITY and 0 < old_size < size:
                 # A failed proof is no evidence, but a second signed head of the same size is.
                 await self._send(one, old_size, old_size)
+            has_other_size = SIZE_LINE.fullmatch(text) and int(text) != old_size
+            if status == HTTPStatus.CONFLICT and old_size == size and not has_other_size:
+                # Earlier versions of the specification use 409 for another root at the same size.
+                raise _status_error(status, text, _FORK)
             if status != HTTPStatus.CONFLICT or not SIZE_LINE.fullmatch(text):
-                raise _status_error(status, text)
+                raise _status_error(status, text, _ADVICE.get(status))
             old_size = one.witness_size = int(text)
             if old_size > (applied := self._applied_size()):
                 raise WitnessError(
@@ -269,8 +274,7 @@ class WitnessSubmitter:
         return 0 if one.waiting_since_s is None else int(self._clock_s() - one.waiting_since_s)
 
 
-def _status_error(status: int, text: str) -> WitnessError:
+def _status_error(status: int, text: str, advice: str | None) -> WitnessError:
     detail = f"it responded with status {status}, {text.strip()[:120]!r}"
-    advice = _ADVICE.get(status)
     is_busy = status == HTTPStatus.TOO_MANY_REQUESTS or status >= HTTPStatus.INTERNAL_SERVER_ERROR
     return WitnessError(f"{detail}. {advice}" if advice else detail, is_refusal=not is_busy)

@@ -46,6 +46,12 @@ if TYPE_CHECKING:
 
 SETTINGS_FILE: Final = "witness.toml"
 KEY_FILE: Final = "witness.key"
+RENEW_S: Final = 300
+"""The age at which a resubmitted head replaces the cosignature that the witness serves.
+
+C2SP tlog-witness allows a delay of one hour. Saving every cosignature would let anyone who replays
+a head force a disk write.
+"""
 
 _log = structlog.get_logger("witness")
 
@@ -121,14 +127,17 @@ class Witness:
             self._keep_fork(latest, signed)
         if (refusal := _refusal(submission, old)) is not None:
             return refusal
-        line = cosign(
-            signed.text, name=self.key.name, key=self._signing_key, timestamp_s=int(self._wall_s())
-        )
-        if latest is None or head != old:  # a replay of the latest head causes no write
+        now_s = int(self._wall_s())
+        line = cosign(signed.text, name=self.key.name, key=self._signing_key, timestamp_s=now_s)
+        if latest is None or head != old or not self._is_recent(latest, now_s):
             note = self._trusted_note(signed) + line
             write_atomically(self._head_file(head.origin), note)
             self.latest[head.origin] = parse_head(note)
         return Response(HTTPStatus.OK, line)
+
+    def _is_recent(self, latest: SignedHead, now_s: int) -> bool:
+        (own,) = verify_cosignatures(latest, [self.key])
+        return 0 <= now_s - own.timestamp_us // 1_000_000 < RENEW_S
 
     def _keep_fork(self, latest: SignedHead, other: SignedHead) -> None:
         file = self.fork_file(other.head.origin)

@@ -172,6 +172,27 @@ async def test_node_with_another_history_leaves_evidence_at_the_witness(link):
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize("body", ["", "root mismatch\n", "8\n"])
+async def test_conflict_at_the_same_size_is_reported_as_a_fork(link, monkeypatch, body):
+    def add_checkpoint(request, real=link.witness.add_checkpoint):
+        response = real(request)
+        return (409, body) if response.status == 422 else response
+
+    monkeypatch.setattr(link.witness, "add_checkpoint", add_checkpoint)
+    await Member(link).submit(8)
+    deceived = Member(link, leaves=FORKED)
+    await deceived.submit(8)
+    assert "a different history" in deceived.submitter.alarms[0]
+
+
+@pytest.mark.asyncio
+async def test_conflict_without_a_size_is_no_fork_if_the_sizes_differ(link):
+    member, link.response = Member(link), (409, "")
+    await member.submit(8)
+    assert member.submitter.alarms[0].endswith("status 409, ''")
+
+
+@pytest.mark.asyncio
 async def test_slow_witness_delays_no_other_witness_and_its_cosignature_counts(link, tmp_path):
     slow = Link(tmp_path / "slow")
     member, slow.gate = Member(link, slow), asyncio.Event()

@@ -63,6 +63,17 @@ def test_head_signed_by_any_listed_key_is_cosigned_and_saved(witness, directory)
     assert cosigned == Witness(directory).latest[ORIGIN]
 
 
+def test_resubmitted_head_renews_the_served_cosignature_every_five_minutes(directory):
+    times_s = [10_000, 10_299, 10_300, 10_599, 5_000]
+    witness, served_s = Witness(directory, wall_s=iter(times_s).__next__), []
+    for old in (0, 5, 5, 5, 5):
+        assert 200 == witness.add_checkpoint(request(old, 5)).status
+        assert witness.latest == Witness(directory).latest
+        (own,) = verify_cosignatures(witness.latest[ORIGIN], [witness.key])
+        served_s.append(own.timestamp_us // 1_000_000)
+    assert [10_000, 10_000, 10_300, 10_300, 5_000] == served_s
+
+
 def test_file_and_its_rename_are_synced_before_the_response(witness, directory, monkeypatch):
     (file,) = directory.glob("*.checkpoint")
     synced = []
