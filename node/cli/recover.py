@@ -15,6 +15,7 @@ from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.bootstrap import load_bootstrap, remembers
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
+from bitnexus.node.cli.export import warn
 from bitnexus.node.cli.files import naming
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.restore import (
@@ -42,7 +43,9 @@ from bitnexus.node.offline.postgres_tail import (
     compare_with_postgres,
     read_tail,
 )
+from bitnexus.node.offline.repository_source import RepositorySource
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
+from bitnexus.node.repository.errors import NotInRepositoryError
 from bitnexus.storage.chain.salvage import KnownMembership
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StoreMissingError
@@ -109,6 +112,8 @@ def run_recovery(data_dir: Path, request: RecoveryRequest, source: Source | None
         detail = "--until requires --ignore-postgres, or PostgreSQL would restore the later blocks"
         raise CommandError(detail, ExitCode.USAGE)
     key = None if request.recovery_key is None else load_recovery_key(request.recovery_key)
+    if key is not None and isinstance(source, RepositorySource):
+        _check_key_early(source, key, may_grow=dsn is not None)
     with DirectoryLock(config.data_dir / LOCK_FILE):
         bootstrap = load_bootstrap(config)
         if source is None:
@@ -137,6 +142,33 @@ def load_recovery_key(file: Path) -> Identity:
     with naming(file):
         file.stat()
     return load_identity(file)
+
+
+def _check_key_early(source: RepositorySource, key: Identity, *, may_grow: bool) -> None:
+    """Refuse a wrong recovery key before the download. The plan checks it again afterwards.
+
+    `may_grow` is True if PostgreSQL may add a block that registers the key.
+    """
+    try:
+        with restore_errors(source):
+            registered = source.recovery_key()
+    except NotInRepositoryError as error:
+        warn(f"the recovery key can be checked only after the download, because {error}")
+        return
+    if registered == key.public_key:
+        return
+    found = "no recovery key" if registered is None else f"the recovery key {registered.hex()}"
+    detail = (
+        f"{source.where} has {found} as of block {source.head.index}, but the given key is "
+        f"{key.public_key.hex()}"
+    )
+    if not may_grow:
+        raise RecoveryRefusedError(
+            f"{detail}. Use the key that was registered as of that block. If only version 0.3 has "
+            "backed up this key's registration, run `node init --from-backup` and then `node "
+            "recover --recovery-key`, which search the whole chain"
+        )
+    warn(f"{detail}. The recovery will fail unless PostgreSQL has a later registration of that key")
 
 
 @contextmanager

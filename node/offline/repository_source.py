@@ -8,6 +8,11 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.membership.changes import (
+    RecoveryKeyChange,
+    is_membership_change,
+    recorded_change,
+)
 from bitnexus.node.offline.audit import AuditFailure, ChainAuditor, Step
 from bitnexus.node.offline.chain_builder import ChainEnd
 from bitnexus.node.repository.errors import (
@@ -59,6 +64,22 @@ class RepositorySource:
     def where(self) -> str:
         """The source's name in messages."""
         return self.repository.location
+
+    def recovery_key(self) -> bytes | None:
+        """Return the recovery key as of `head`, or None, by reading only the marked blocks.
+
+        The result is not verified. Raises NotInRepositoryError if the repository has no marks.
+        """
+        marked = self.repository.registrations()
+        if 0 not in marked:
+            raise NotInRepositoryError(f"{self.where} does not mark its recovery keys")
+        for index in sorted(filter(self.head.index.__ge__, marked), reverse=True):
+            # A mark precedes its segment, so a recovery may have put another block there.
+            if is_membership_change(block := self.repository.block(index)):
+                change = recorded_change(block).change
+                if isinstance(change, RecoveryKeyChange):
+                    return change.public_key
+        return None
 
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
         """Add the blocks up to `head` to `builder`, which verifies them."""
