@@ -11,6 +11,7 @@ import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import NamesCommand, OneLineGroup
+from bitnexus.node.cli.key_options import key_or_file
 from bitnexus.node.cli.ledger import MAX_PAGE, NewIdOption, parse_id
 from bitnexus.node.cli.node_options import ClientOptions, with_options
 from bitnexus.node.cli.output import (
@@ -49,7 +50,8 @@ ProofOption = Annotated[
 KeysOption = Annotated[
     list[str] | None,
     typer.Option(
-        metavar="HEX,HEX|none", help="The public keys that can sign a debit. May be repeated."
+        metavar="KEY,KEY|none",
+        help="The public keys that can sign a debit: hex, or PEM or DER files. May be repeated.",
     ),
 ]
 ThresholdOption = Annotated[
@@ -324,7 +326,9 @@ def _keys_text(account: Account) -> str:
 def _keys_of(given: list[str] | None) -> list[str] | None:
     if not given:
         return None
-    return [] if given == ["none"] else [key.strip() for text in given for key in text.split(",")]
+    if given == ["none"]:
+        return []
+    return [key_or_file(key.strip(), "--keys") for text in given for key in text.split(",")]
 
 
 def _account_row(one: Account) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import OneLineGroup
+from bitnexus.node.cli.key_options import key_or_file
 from bitnexus.node.cli.node_options import ClientOptions, with_options
 from bitnexus.node.cli.output import print_result
 
@@ -66,7 +67,9 @@ def member_add(
     *,
     public_key: Annotated[
         str | None,
-        typer.Option(metavar="HEX", help="The new member's public key, as 64 hex digits."),
+        typer.Option(
+            metavar="KEY", help="The new member's public key, in hex or as a PEM or DER file."
+        ),
     ] = None,
     peer: PeerOption = None,
     http: HttpOption = None,
@@ -195,4 +198,6 @@ def _newcomer(
     if name is None or public_key is None or peer is None or http is None:
         detail = "specify NAME, --public-key, --peer and --http, or --file"
         raise CommandError(detail, ExitCode.USAGE)
-    return NewMember(name=name, public_key=public_key, peer=peer, http=http)
+    return NewMember(
+        name=name, public_key=key_or_file(public_key, "--public-key"), peer=peer, http=http
+    )

@@ -259,7 +259,10 @@ def verify(
     allow: AllowOption = None,
     signed_by: Annotated[
         list[str] | None,
-        typer.Option(metavar="KEY", help="Require this client's signature. Can be repeated."),
+        typer.Option(
+            metavar="KEY",
+            help="Require the signature of this key (hex, or a PEM or DER file). Can be repeated.",
+        ),
     ] = None,
     trust: TrustOptions,
     as_json: JsonOption = False,
@@ -342,13 +345,14 @@ def _failure(file: Path, error: ValueError) -> CommandError:
 
 def _required_keys(given: list[str], *, is_statement: bool) -> list[bytes]:
     """Convert the values of `--signed-by`. Raises CommandError."""
-    from bitnexus.node.input.identifiers import to_hash
+    from bitnexus.node.cli.key_options import key_or_file
+    from bitnexus.node.public_keys import to_public_key
 
     if given and is_statement:
         detail = "--signed-by applies to the proof of one request, not to a statement or a balance"
         raise CommandError(detail, ExitCode.USAGE)
     try:
-        return list(map(to_hash, given))
+        return [to_public_key(key_or_file(one, "--signed-by")) for one in given]
     except ValueError as error:
         raise CommandError(f"--signed-by {error}", ExitCode.USAGE) from None
 

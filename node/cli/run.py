@@ -27,7 +27,7 @@ from bitnexus.node.cli.errors import (
     exit_code_of,
     known_errors,
 )
-from bitnexus.node.client_keys import parse_key
+from bitnexus.node.client_keys import parse_client_key
 from bitnexus.node.config import load_config, split_address
 from bitnexus.node.files.file_systems import network_file_system
 from bitnexus.node.http.credentials import Credentials
@@ -205,7 +205,7 @@ def _client_port(node: Node, config: NodeConfig) -> ClientPort | None:
         host=host,
         port=port,
         identity=load_identity(config.identity_file),
-        client_keys=[parse_key(text) for text in config.client_keys],
+        client_keys=[parse_client_key(text) for text in config.client_keys],
     )
 
 

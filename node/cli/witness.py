@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -11,6 +12,7 @@ import typer
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import naming, read_genesis, write_new
 from bitnexus.node.cli.group import OneLineGroup
+from bitnexus.node.cli.key_options import key_or_file
 from bitnexus.node.cli.node_options import JsonOption
 from bitnexus.node.cli.output import print_fields, print_line, print_result, write_json
 
@@ -26,7 +28,10 @@ DirectoryArgument = Annotated[Path, typer.Argument(metavar="DIR", help="The witn
 LogKeysOption = Annotated[
     list[str] | None,
     typer.Option(
-        "--log-key", metavar="VKEY", help="A key that signs the cluster's heads. Repeatable."
+        "--log-key",
+        metavar="KEY",
+        help="A key that signs the cluster's heads: a vkey or, with --genesis, a PEM or DER file. "
+        "Repeatable.",
     ),
 ]
 GenesisKeysOption = Annotated[
@@ -217,12 +222,18 @@ def _log_keys(texts: list[str] | None, genesis: Path | None) -> list[VerifierKey
     from bitnexus.node.proofs.cosignatures import VerifierKey, parse_vkey
     from bitnexus.node.proofs.signed_head import ED25519, origin_of
 
-    keys = []
+    keys, origin = [], None
     if genesis is not None:
         loaded = read_genesis(genesis)
         origin = origin_of(genesis_block(loaded).hash)
         keys = [VerifierKey(origin, member.public_key, ED25519) for member in loaded.members]
     for text in texts or ():
+        if re.fullmatch("[0-9a-f]{64}", bare := key_or_file(text, "--log-key")):
+            if origin is None:
+                detail = "a public key does not name its log. Add --genesis, or pass a vkey"
+                raise CommandError(f"--log-key: {detail}", ExitCode.USAGE)
+            keys.append(VerifierKey(origin, bytes.fromhex(bare), ED25519))
+            continue
         try:
             keys.append(parse_vkey(text, ED25519))
         except ValueError as error:

@@ -21,7 +21,7 @@ from bitnexus.node.input.operations import (
     update_operation,
 )
 from bitnexus.node.input.signing import attach_signatures
-from bitnexus.node.json_types import Hash, Payload, Shape, Signatures
+from bitnexus.node.json_types import Payload, Shape, Signatures
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -38,7 +38,10 @@ AmountText = Annotated[str, Meta(description='A decimal string, such as "19.99".
 _KEY: Final = Meta(
     min_length=1, description="An idempotency key, from which the operation's id is derived"
 )
-_Keys = Annotated[list[Hash], Meta(description="The Ed25519 public keys that can sign a debit")]
+_Keys = Annotated[
+    list[str],
+    Meta(description="The Ed25519 public keys that can sign a debit, in hex, PEM or base64 DER"),
+]
 _Threshold = Annotated[
     int,
     Meta(

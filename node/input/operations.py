@@ -21,7 +21,6 @@ from bitnexus.consensus.accounts.amounts import (
     canonical_amount,
 )
 from bitnexus.consensus.accounts.operations import (
-    KEY_BYTES,
     MAX_KEYS,
     NO_SIGNERS,
     Capture,
@@ -44,6 +43,7 @@ from bitnexus.consensus.transaction import MAX_USER_ID_BYTES, check_text
 from bitnexus.node.input.references import uuid8
 from bitnexus.node.input.user_names import name_fault
 from bitnexus.node.input.uuid7 import id_bytes, new_transaction_id
+from bitnexus.node.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 AmountLike = str | Decimal | int
 DateLike = str | dt.date
 KeyLike = str | bytes
-"""An Ed25519 public key, as 64 hex digits or 32 bytes."""
+"""An Ed25519 public key, as 64 hex digits, 32 bytes, PEM or DER."""
 _Value = TypeVar("_Value")
 
 MAX_KEY_BYTES: Final = 1024
@@ -240,11 +240,9 @@ def public_key(field: str, key: object) -> bytes:
     from nacl.bindings import crypto_core_ed25519_is_valid_point
 
     try:
-        raw = bytes.fromhex(key) if isinstance(key, str) else key
-    except ValueError:
-        raw = None
-    if not isinstance(raw, bytes) or len(raw) != KEY_BYTES:
-        raise InvalidTransactionError(field, f"must be a public key of {2 * KEY_BYTES} hex digits")
+        raw = to_public_key(key)
+    except ValueError as error:
+        raise InvalidTransactionError(field, str(error)) from None
     if not crypto_core_ed25519_is_valid_point(raw):
         raise InvalidTransactionError(field, "is not an Ed25519 public key. Check it for typos")
     return raw

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias
 from bitnexus.consensus.accounts.operations import SIGNATURE_BYTES, Signature
 from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes, with_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.input.identifiers import to_hash
 from bitnexus.node.json_types import NewSignature
+from bitnexus.node.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,7 +33,7 @@ class Signer(Protocol):
 
     @property
     def public_key(self) -> bytes | str:
-        """The public key, as 32 bytes or 64 hex digits."""
+        """The public key, as 32 bytes, 64 hex digits, PEM or DER."""
 
     def sign(self, message: bytes, /) -> bytes:
         """Return the 64-byte signature. This runs on worker threads, so it may block."""
@@ -98,7 +98,7 @@ def keyed_signers(given: SignerLike) -> KeyedSigners:
             detail = "must have `public_key` and `sign(bytes)`, like FileSigner(path)"
             raise TypeError(f"a signer {detail}, but it is a {type(one).__name__}")
         try:
-            signers[to_hash(key)] = one
+            signers[to_public_key(key)] = one
         except ValueError as error:
             raise ValueError(f"a signer's public_key {error}") from None
     return signers
@@ -130,7 +130,9 @@ def attach_signatures(raw: bytes, given: Sequence[NewSignature], *, has_id: bool
         detail = "is missing. A signature covers the id, so a signed request needs `id` or `key`"
         raise InvalidTransactionError("id", detail)
     try:
-        signatures = [Signature(to_hash(one.key), bytes.fromhex(one.signature)) for one in given]
+        signatures = [
+            Signature(to_public_key(one.key), bytes.fromhex(one.signature)) for one in given
+        ]
     except (AttributeError, TypeError, ValueError):
         detail = "must be a list of NewSignature, each with a key and a signature in hex"
         raise InvalidTransactionError("signatures", detail) from None

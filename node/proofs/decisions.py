@@ -43,7 +43,6 @@ from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError, check_payload
 from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
-from bitnexus.node.input.identifiers import to_hash
 from bitnexus.node.proofs.anchor import (
     ProofError,
     check_anchor,
@@ -54,6 +53,7 @@ from bitnexus.node.proofs.anchor import (
 )
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.shapes import DecisionProof
+from bitnexus.node.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -334,7 +334,9 @@ def require_signers(
 ) -> None:
     """Raise PolicyError unless each required key signed, and ValueError for a malformed key."""
     try:
-        keys = list(map(to_hash, [required] if isinstance(required, str | bytes) else required))
+        keys = list(
+            map(to_public_key, [required] if isinstance(required, str | bytes) else required)
+        )
     except ValueError as error:
         raise ValueError(f"a key in signed_by {error}") from None
     for key in keys:

@@ -25,12 +25,14 @@ from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
 from bitnexus.consensus.block import HASH_BYTES, SIGNATURE_BYTES
-from bitnexus.node.input.identifiers import HashLike, to_hash
+from bitnexus.node.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from nacl.signing import SigningKey
+
+    from bitnexus.node.input.identifiers import HashLike
 
 MAX_NOTE_BYTES: Final = 64 << 10
 """The size limit for a signed note, which allows for 16 signatures of the largest type."""
@@ -92,7 +94,7 @@ class SignedHead:
         Signatures from unknown keys are ignored. As signed-note requires, an invalid signature from
         a known key rejects the whole note, with HeadError.
         """
-        known = {key_id(self.head.origin, key): key for key in map(to_hash, keys)}
+        known = {key_id(self.head.origin, key): key for key in map(to_public_key, keys)}
         found = {}
         for name, raw in self.signatures:
             key = known.get(raw[:KEY_ID_BYTES]) if name == self.head.origin else None

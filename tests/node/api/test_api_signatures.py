@@ -10,6 +10,7 @@ from uuid import UUID, uuid4
 import msgspec
 import pytest
 import pytest_asyncio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from nacl.signing import SigningKey
 
 from bitnexus import DeclinedError, NewTransfer, Node
@@ -22,6 +23,7 @@ from tests.node.api.test_api_accounts import declined, events
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, served_books
 from tests.node.real_nodes import cluster_folders
+from tests.node.test_public_keys import exported
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -75,7 +77,8 @@ def fault_of(response):
 async def test_an_account_requires_its_threshold_of_keys(books):
     bank, _, shop = await books.open()
     safe, signers = f"{bank}-safe", [2, [bytes.fromhex(ONE), bytes.fromhex(TWO)]]
-    body = {"account": safe, "currency": "EUR", "keys": [TWO, ONE], "threshold": 2}
+    pem = exported(Ed25519PrivateKey.from_private_bytes(bytes(SECRETS[ONE]))).decode()
+    body = {"account": safe, "currency": "EUR", "keys": [TWO, pem], "threshold": 2}
     opening = signed(books, body, operation(safe, "open", "EUR", 2, "0", signers), ONE)
     account = (await books.post("accounts", opening)).json()
     assert ([ONE, TWO], 2) == (account["keys"], account["threshold"])

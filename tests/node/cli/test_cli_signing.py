@@ -4,12 +4,14 @@ import json
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from bitnexus.node.cli.errors import ExitCode
 from tests.node.books_thread import command, served
 from tests.node.cli.test_cli_accounts import cells
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
+from tests.node.test_public_keys import DER, RAW, exported
 
 __all__ = ["command", "served"]
 pytestmark = pytest.mark.cluster
@@ -55,6 +57,22 @@ def test_signed_commands_show_keys_and_signers(served, command, keys):
         f"account update {ada} --keys none {both} --cluster-id {'0' * 64}", ExitCode.OTHER_CLUSTER
     )
     assert [] == command(f"account update {ada} --keys none {both} --json").document["keys"]
+
+
+def test_keys_are_read_from_pem_and_der_files(served, command, keys):
+    _, ada, shop = served.open()
+    Path("a.pub").write_bytes(exported(load_pem_private_key(Path("a.pem").read_bytes(), None)))
+    Path("b.der").write_bytes(DER)
+    changed = command(f"account update {ada} --keys a.pub,b.der --threshold 1 --json").document
+    assert sorted([keys[0], RAW.hex()]) == changed["keys"]
+    paid = command(f"transfer {ada} {shop} 1 EUR --sign a.pem --json").document["id"]
+    command(f"proof get {paid} --out proof.json")
+    cluster = ("--cluster-id", command("status --json").document["cluster_id"])
+    verdicts = [
+        run("proof", "verify", "proof.json", *cluster, "--signed-by", file).code
+        for file in ("a.pub", "b.der", "a.pem")
+    ]
+    assert [0, ExitCode.VERIFY_FAILED, ExitCode.USAGE] == verdicts
 
 
 def test_imports_are_signed(served, command, keys):

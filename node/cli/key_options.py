@@ -1,0 +1,30 @@
+"""Reads the public key that an option specifies, either directly or as the name of a file."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.files import naming
+from bitnexus.node.public_keys import MAX_TEXT_BYTES, to_public_key
+
+
+def key_or_file(value: str, option: str) -> str:
+    """Return the key in hex if `value` is a key or names a key file, and otherwise `value`.
+
+    The caller's validation reports other values. Raises CommandError if a file has no key.
+    """
+    try:
+        return to_public_key(value).hex()
+    except ValueError as error:
+        if "-----BEGIN" in value:  # the caller might print a private key
+            raise CommandError(f"{option} {error}", ExitCode.USAGE) from None
+        if not os.path.exists(value):  # noqa: PTH110 - Path raises for a name that is too long
+            return value
+    with naming(file := Path(value)), file.open("rb") as stream:
+        content = stream.read(MAX_TEXT_BYTES + 1)
+    try:
+        return to_public_key(content).hex()
+    except ValueError as error:
+        raise CommandError(f"{option}: {file} {error}", ExitCode.USAGE) from error
