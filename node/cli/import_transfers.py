@@ -29,9 +29,11 @@ from bitnexus.node.imports.balances import exact_sum
 from bitnexus.node.imports.entries import Fault, batches
 from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.formats import open_table
+from bitnexus.node.imports.former import match_former_readings
 from bitnexus.node.imports.lookups import for_each, read_rights
 from bitnexus.node.imports.matching import Match, Matches, doubt_undated
 from bitnexus.node.imports.options import CONSTANT, TransferOptions, file_options
+from bitnexus.node.imports.questions import one_round
 from bitnexus.node.imports.reconciliation import History, Plan, Reconciliation
 from bitnexus.node.imports.tables import Record, Skipped
 from bitnexus.node.imports.totals import Totals
@@ -44,6 +46,7 @@ from bitnexus.node.imports.transfers import (
 )
 from bitnexus.node.input.account_requests import encode_transfer
 from bitnexus.node.input.operations import open_operation
+from bitnexus.node.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -75,9 +78,9 @@ def import_transfers(nodes: SigningOptions, file: Path, request: TransfersReques
     report = ImportReport(file, "row", as_json=nodes.as_json)
     with open_input(file, is_whole=True) as stream, open_scratch_file() as scratch:
         assert not isinstance(stream, Pipe), "the whole input was read"
-        with reading(file):
+        with reading(file), one_round(partial(open_table, stream, file.name), options):
             table = open_table(stream, file.name, options)
-        rows = TransferImport(table, scratch, request, report, account=options.account)
+            rows = TransferImport(table, scratch, request, report, options)
         if request.dry_run:
             rows.preview(nodes)
         else:
@@ -125,15 +128,16 @@ class TransferImport(TableImport):
         scratch: BinaryIO,
         request: TransfersRequest,
         report: ImportReport,
-        *,
-        account: str | None,
+        options: TransferOptions,
     ) -> None:
-        """`account` is the account of a bank statement, or None for a list of transfers."""
         self.summary = Summary()
         self.declined: dict[int, Attempt] = {}
         """The rows whose latest attempt was declined."""
         self._wanted = request
-        self._statement_of = account
+        self._statement_of = options.account
+        """The account of a bank statement, or None for a list of transfers."""
+        self._fee_account = options.fee_account
+        self._scratch = scratch
         self._days: set[str] = set()
         self._currencies: dict[str, str] = {}
         self._missing: list[str] = []
@@ -147,6 +151,9 @@ class TransferImport(TableImport):
         """The --json results that are not printed yet, because they appear in file order."""
         if not table.columns.has_amount:
             detail = "no column contains the amount. Pass `--amount COLUMN`"
+            raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
+        if options.fee_account is not None and "fee" not in table.columns.roles:
+            detail = "--fee-account needs a column of fees. Pass `--fee COLUMN`"
             raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
         super().__init__(table, scratch, request, report)
 
@@ -242,9 +249,9 @@ class TransferImport(TableImport):
             yield self._checked(outcome) if isinstance(outcome, Record) else outcome
 
     def _checked(self, record: Record) -> Record | Skipped | Fault:
-        staged = staged_record(self._table, record)
+        staged = staged_record(self._table, record, self._fee_account)
         row = msgspec.convert({**staged.payload, "key": "key"}, Row)
-        if not row.amount:
+        if not (row.amount or row.fee):
             return Skipped(record.row, "the amount is zero")
         if row.amount < 0 and self._statement_of is None:
             detail = "the amount is negative. For a bank statement, pass `--account NAME`"
@@ -264,16 +271,18 @@ class TransferImport(TableImport):
 
     def _document(self, entry: Entry) -> NewTransfer:
         row, declined = Row.of(entry), self.declined.get(entry.line)
-        currency = self._currencies.get(row.account) or self._currencies.get(
-            row.other, _NO_CURRENCY
-        )
-        return row.transfer(currency, 0 if declined is None else declined.number + 1)
+        return row.transfer(self._currency_of(row), 0 if declined is None else declined.number + 1)
+
+    def _currency_of(self, row: Row) -> str:
+        return self._currencies.get(row.account) or self._currencies.get(row.other, _NO_CURRENCY)
 
     def _sample(self, entry: Entry) -> NewTransaction:
-        new, row = self._document(entry), Row.of(entry)
+        row = Row.of(entry)
+        new = msgspec.structs.replace(row, fee=Decimal(0)).transfer(self._currency_of(row))
         amount = new.amount if self._statement_of is None else f"{row.amount:f}"
         currency = None if new.currency == _NO_CURRENCY else new.currency
         fields = {"date": row.date, "amount": amount, "currency": currency, "memo": row.memo}
+        fields["fee"] = f"{row.fee:f} to {row.fee_account}" if row.fee else None
         payload = {name: value for name, value in fields.items() if value}
         first, second = f"from {new.source}", f"to {new.target}"
         if self._statement_of is not None:  # the sign of the amount refers to this account
@@ -306,7 +315,7 @@ class TransferImport(TableImport):
             except NotFoundError:
                 self._missing.append(name)
 
-        names = {name for row in self._rows() for name in (row.account, row.other)}
+        names = {name for row in self._rows() for name in row.accounts}
         names |= {self._wanted.opening_from} if names and self._wanted.opening_from else set()
         await for_each(filter(rights.allows, names), look_up)
         self._missing.sort()
@@ -314,6 +323,7 @@ class TransferImport(TableImport):
             shown = ", ".join(map(repr, self._missing[:_SHOWN_ACCOUNTS]))
             detail = f"the ledger lacks {counted(len(self._missing), 'account')}: {shown}"
             advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
+            advice += self._new_account_advice() * (self._statement_of in self._missing)
             raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
         if (
             self._missing
@@ -333,9 +343,18 @@ class TransferImport(TableImport):
             )
         return set(accounts)
 
+    def _new_account_advice(self) -> str:
+        """Return the other options that a statement needs if its account is new."""
+        advice, periods = "", self._table.periods
+        if not any(row.currency for row in self._rows()):
+            advice += " The file has no currency, so also pass `--currency =EUR` or another code."
+        if periods and periods[0].opening and self._wanted.opening_from is None:
+            advice += " Also pass `--opening-from ACCOUNT` to record the file's opening balance."
+        return advice
+
     def _misfit(self, row: Row, accounts: dict[str, Account]) -> str | None:
         """Return why a row does not fit its accounts. A missing account gets the row's currency."""
-        names = row.account, row.other
+        names = row.accounts
         currency = row.currency or next(filter(None, map(self._currencies.get, names)), None)
         if currency is None:
             return "the currency is unknown. Pass `--currency =EUR` or another code"
@@ -345,11 +364,9 @@ class TransferImport(TableImport):
             decimals = accounts[name].decimals if name in accounts else DECIMALS.get(currency)
             if decimals is None and name in self._missing:
                 return f"{currency} has no standard decimals, so open account {name!r} first"
-            if (
-                decimals is not None
-                and to_units(canonical_amount(f"{row.amount:f}"), decimals) is None
-            ):
-                return f"{row.amount:f} has more than the {decimals} decimals of account {name!r}"
+            for amount in (row.amount, row.fee) if decimals is not None else ():
+                if to_units(canonical_amount(f"{amount:f}"), decimals or 0) is None:
+                    return f"{amount:f} has more than the {decimals} decimals of account {name!r}"
         return None
 
     async def _match(self, ledger: LedgerClient, posted: PostedEntries) -> Matches:
@@ -372,6 +389,11 @@ class TransferImport(TableImport):
             match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
             is_changed = one.has_own_id and not row.equals(transfer)
             (matches.conflicts if is_changed else matches.known)[row.line] = match
+        if self._statement_of not in missing:
+            await match_former_readings(ledger, self._table, self._scratch, self._rows, matches)
+            for match in matches.known.values():
+                if match.identifier is not None and self._statement_of is not None:
+                    posted.take(self._statement_of, uuid_text(match.identifier))
         for row in self._rows():
             if row.line in matches.known or row.line in matches.conflicts:
                 continue
@@ -422,6 +444,8 @@ class TransferImport(TableImport):
         except TableError as error:
             detail = f"{error}; nothing was recorded"
             raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT) from error
+        if self._table.unconfirmed and self._plan.before and not self._plan.after:
+            raise CommandError(f"{self._report.file}: {self._table.unconfirmed}", ExitCode.INPUT)
         for row in self._plan.before:
             self._report.note(f"opening balance: {row.amount:f} {currency} from {row.other}")
         for row in self._plan.after:

@@ -18,6 +18,7 @@ import sys
 from collections import Counter, deque
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -60,6 +61,7 @@ from bitnexus.node.imports.formats import open_file
 from bitnexus.node.imports.lookups import read_rights
 from bitnexus.node.imports.options import FileOptions, file_options
 from bitnexus.node.imports.preview import Preview
+from bitnexus.node.imports.questions import one_round
 from bitnexus.node.imports.recorded import (
     Recorded,
     State,
@@ -194,7 +196,8 @@ def submit_file(
             run = Run(nodes, request.in_flight, "line")
             _submit_pipe(run, stream, options.id_from)
             return
-        with reading(file):
+        questions = partial(one_round, partial(open_file, stream, file.name), options)
+        with reading(file), questions():
             opened = open_file(stream, file.name, options)
         is_table = not callable(opened)
         unit = "row" if is_table else "line"
@@ -206,7 +209,9 @@ def submit_file(
                 from bitnexus.node.cli.submit_table import TableImport
 
                 advice += " --rest" * (not opened.is_dated and not request.rest)
-                _submit_table(TableImport(opened, scratch, request, report), nodes, request, run)
+                with reading(file), questions():
+                    table = TableImport(opened, scratch, request, report)
+                _submit_table(table, nodes, request, run)
             else:
                 contents = Contents(Spool(scratch, list[Entry]), Series(digests))
                 _read(read_entries(opened(), options.id_from), contents, report)
@@ -225,6 +230,7 @@ def _submit_table(
 ) -> None:
     if request.dry_run:
         table.preview(nodes)
+        table.show_totals()
         return
     if table.staging.count:
         nodes.call(table.compare, may_be_ports=True)
@@ -233,6 +239,7 @@ def _submit_table(
     if nodes.as_json and table.matches.known:
         run.known_results.extend(nodes.call(table.known_results, may_be_ports=True))
     run.submit(table.steps(), total=table.new_count)
+    table.show_totals()
 
 
 def _submit_json(

@@ -28,12 +28,17 @@ class FileRequest:
     sign: Annotated[
         str | None, _column("--sign-column", help="Whether the amount is a debit or a credit.")
     ] = None
+    fee: Annotated[str | None, _column(help="A fee that the amount does not include.")] = None
     currency: Annotated[str | None, _column(help="The currency, or =CODE for all rows.")] = None
     date: Annotated[str | None, _column(help="The booking date.")] = None
     memo: Annotated[str | None, _column(help="The description.")] = None
     reference: Annotated[str | None, _column(help="The reference. See also --id-from.")] = None
     balance: Annotated[str | None, _column(help="The running balance, to validate.")] = None
     status: Annotated[str | None, _column(help="Whether a payment is pending or failed.")] = None
+    ignore_columns: Annotated[
+        list[str] | None,
+        _column(metavar="A,B", help="Columns that do not affect the amounts or the date."),
+    ] = None
     id_from: Annotated[
         str | None,
         file_option(
@@ -78,8 +83,13 @@ class FileRequest:
     debit_values: Annotated[
         str | None, _of_table(metavar="A,B", help="The --sign-column values that mark a debit.")
     ] = None
+    settled_values: Annotated[
+        list[str] | None,
+        _of_table(metavar="A,B", help="Further statuses of rows that moved money."),
+    ] = None
     unsettled: Annotated[
-        Literal["skip", "record"] | None, _of_table(help="What to do with pending or failed rows.")
+        Literal["skip", "record"] | None,
+        _of_table(help="What to do with rows that are not settled."),
     ] = None
     sheet: Annotated[str | None, _of_table(metavar="NAME", help="The worksheet to import.")] = None
     header_row: Annotated[
@@ -140,6 +150,9 @@ class TransfersRequest(FileRequest):
     counter_account: Annotated[
         str | None, typer.Option(metavar="NAME", help="The other account of each of its rows.")
     ] = None
+    fee_account: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The account that receives the fees.")
+    ] = None
     kind: Annotated[
         str | None, _column("--from", help="The debited account, or =NAME. (default: from)")
     ] = None
@@ -156,7 +169,7 @@ class TransfersRequest(FileRequest):
         str | None,
         typer.Option(
             metavar="NAME",
-            help="If --account has no entries, transfer the opening balance from this account.",
+            help="Transfer the file's opening balance from this account, if it is needed.",
         ),
     ] = None
     retry_declined: Annotated[

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.output import counted, print_fields, print_line, progress_bar, write_json
-from bitnexus.node.cli.submit_report import SHOWN_FAULTS, reading, try_ledger, unchecked, warn
+from bitnexus.node.cli.submit_report import SHOWN_FAULTS, try_ledger, unchecked, warn
 from bitnexus.node.imports.entries import Fault, batches
 from bitnexus.node.imports.lookups import committed, read_rights
 from bitnexus.node.imports.matching import Match, Matches, last_copy, match_rows
@@ -34,7 +35,7 @@ class TableImport:
     def __init__(
         self, table: Table, scratch: BinaryIO, request: FileRequest, report: ImportReport
     ) -> None:
-        """Read and stage all rows. Raises CommandError if a row is invalid or ambiguous."""
+        """Read and stage all rows. Raises like `Table.read`, or CommandError for an invalid row."""
         self.staging = Staging(scratch, table.options.source)
         self.matches = Matches()
         self._table = table
@@ -42,7 +43,7 @@ class TableImport:
         self._report = report
         self._copy = 0
         self._is_compared = False
-        with reading(report.file), progress_bar("read", total=None) as move:
+        with progress_bar("read", total=None) as move:
             faults = list(
                 islice(self.staging.load(_counting(self._outcomes(), move)), SHOWN_FAULTS + 1)
             )
@@ -90,6 +91,13 @@ class TableImport:
             raise error
         if not nodes.as_json:
             print_line("dry run: nothing was recorded")
+
+    def show_totals(self) -> None:
+        """Print the open questions and the summary of a table with amounts, on stderr."""
+        for doubt in self._table.doubts:
+            warn(doubt)
+        if self._table.columns.has_amount:
+            sys.stderr.writelines(f"{line}\n" for line in self._table.totals.lines())
 
     def _roles(self) -> list[tuple[str, str]]:
         return self._table.describe()

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.currencies import DECIMALS
-from bitnexus.node.imports.errors import CellError, TableError
+from bitnexus.node.imports.errors import CellError, QuestionError
 from bitnexus.node.imports.rows import NumberCell
 
 if TYPE_CHECKING:
@@ -147,15 +147,16 @@ def magnitude(cell: str, written: WrittenAmount, column_mark: DecimalMark | None
 
     Raises:
         CellError: the cell contradicts the decimal mark of its column, or has too many digits.
-        TableError: the cell is ambiguous and `column_mark` is None.
+        QuestionError: the cell is ambiguous and `column_mark` is None.
     """
     mark = written.mark or column_mark
     if mark is None and _AMBIGUOUS.fullmatch(written.digits):
         small, large = written.digits.replace(",", "."), re.sub("[.,]", "", written.digits)
         point, comma = (small, large) if "." in written.digits else (large, small)
-        raise TableError(
+        raise QuestionError(
             f"{cell!r} is ambiguous. Pass `--decimal point` for {point} "
-            f"or `--decimal comma` for {comma}."
+            f"or `--decimal comma` for {comma}.",
+            decimal="point",
         )
     if column_mark not in {None, mark} and not isinstance(cell, NumberCell):
         raise CellError(f"{cell!r} has a decimal {mark}, which contradicts --decimal {column_mark}")

@@ -55,7 +55,8 @@ class BalanceCheck:
         """How many pairs of consecutive balances were compared."""
         self._accounts: defaultdict[Hashable, _Account] = defaultdict(_Account)
         self._has_gaps = False
-        self._related = 0
+        self.related = 0
+        """How many of those pairs differ by the amounts between them, ignoring the sign."""
         self._misses = [0, 0]
         """The mismatch counts, assuming oldest-first and newest-first order respectively."""
         self._first_miss: list[tuple[int, str] | None] = [None, None]
@@ -91,8 +92,9 @@ class BalanceCheck:
             change = EXACT.subtract(balance, account.balance)
             forward = EXACT.add(account.between, amount)
             backward = EXACT.minus(EXACT.add(account.between, account.amount))
+            sizes = rounded(forward.copy_abs()), rounded(backward.copy_abs())
+            self.related += bool(change) and rounded(change.copy_abs()) in sizes
             for direction, expected in enumerate((forward, backward)):
-                self._related += rounded(change.copy_abs()) == rounded(expected.copy_abs())
                 if rounded(change) != rounded(expected):
                     self._misses[direction] += 1
                     computed = EXACT.add(account.balance, expected)
@@ -103,7 +105,12 @@ class BalanceCheck:
     @property
     def is_unrelated(self) -> bool:
         """True if the balance never changes by a row's amount, even ignoring the sign."""
-        return self.steps >= _UNRELATED_STEPS and not self._related
+        return self.steps >= _UNRELATED_STEPS and not self.related
+
+    @property
+    def is_ordered(self) -> bool:
+        """True if the rows add up in file order or in reverse order."""
+        return 0 in self._misses
 
     @property
     def direction(self) -> int:

@@ -1,21 +1,31 @@
 """Assigns roles to the columns of a table, from the options and from the usual column names.
 
-Cell contents never assign a role on their own. If an unassigned column appears to contain the
-amount, the sign, the currency or the date, the importer stops and names the option to pass.
+If an unassigned column appears to contain the amount, the sign, the currency or the date, the
+importer stops and names the option to pass. `review` then examines the remaining columns.
 """
 
 from __future__ import annotations
 
 import re
 import shlex
+from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.imports import arithmetic
 from bitnexus.node.imports.amounts import currency_code, split_amount
 from bitnexus.node.imports.dates import split_date
-from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.errors import QuestionError, TableError
 from bitnexus.node.imports.header import is_money, split_unit, typed_name, usual_role
-from bitnexus.node.imports.names import CREDIT_WORDS, DEBIT_WORDS, USUAL_NAMES, fold, sign_word
-from bitnexus.node.imports.options import CONSTANT, NO_COLUMN
+from bitnexus.node.imports.names import (
+    CREDIT_WORDS,
+    DEBIT_WORDS,
+    SETTLED_WORDS,
+    UNSETTLED_WORDS,
+    USUAL_NAMES,
+    fold,
+    sign_word,
+)
+from bitnexus.node.imports.options import CONSTANT, NO_COLUMN, TransferOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -31,7 +41,9 @@ _WEAK_DATE_NAMES: Final = frozenset({"data", "day", "created", "timestamp", "buc
 """Date column names that are also used for columns without dates."""
 _MINOR_UNITS: Final = re.compile(r"(?<![a-z])(cents|pence|minor)(?![a-z])", re.IGNORECASE)
 _FOREIGN_AMOUNT: Final = re.compile(r"(foreign|original|local|fremd|ursprung).*(amount|betrag)")
-_FEE_NAMES: Final = frozenset({"fee", "fees", "commission", "gebuhr", "gebuhren", "frais"})
+_STATUS_NAME: Final = re.compile(r"status|статус|状态|狀態")
+_MAX_STATUSES: Final = 8
+_COMPARED_ROWS: Final = 200
 _SIGN_WORDS: Final = DEBIT_WORDS | CREDIT_WORDS
 
 
@@ -45,10 +57,14 @@ class Columns:
         """The column index of each role that is assigned to a column."""
         self.constants: dict[str, str] = {}
         """The value of each role that is set to a constant for all rows."""
-        self._usual = [usual_role(cell) for cell in header.cells]
+        self.usual = [usual_role(cell) for cell in header.cells]
+        """The role that each column's name suggests."""
         self._sample = [cells + [""] * (len(self.names) - len(cells)) for cells in sample]
         self._options = options
         self._questions: list[str] = []
+        self._assumed: dict[str, str] = {}
+        ignored = (options.ignore_columns or "").split(",")
+        self._ignored = {self._find("ignore_columns", name) for name in ignored if name.strip()}
         for role in (*USUAL_NAMES, "id_from"):
             if (value := getattr(options, role)) is not None:
                 self._select(role, value)
@@ -60,6 +76,14 @@ class Columns:
                     f"no column contains the {role}. Pass `--{role} COLUMN`, or `--{role} =TEXT` "
                     f"for the same {role} in every row. {self._listing()}"
                 )
+        self.is_statement = "user" in self.constants and not _is_list(options)
+        """Whether all rows belong to one account, so that the sign gives the direction."""
+        self._assign(
+            "fee",
+            self._named("fee")
+            if isinstance(options, TransferOptions) and options.fee_account
+            else [],
+        )
         self._assign(
             "balance", [at for at in self._named("balance") if self._has(at, split_amount)]
         )
@@ -73,8 +97,10 @@ class Columns:
         self._find_date()
         self._find_sign()
         self._find_currency()
+        self.status_at = self._find_status()
+        """The column of statuses. Only `import` gives it the role if its name is unknown."""
         if self._questions:
-            raise TableError(" ".join(self._questions))
+            raise QuestionError("\n".join(self._questions), **self._assumed)
 
     def value(self, role: str, cells: list[str]) -> str:
         """Return the cell or the constant of a role, or an empty string if it is unassigned."""
@@ -85,32 +111,33 @@ class Columns:
         """Return the name of the column assigned to a role, or the role's name if there is none."""
         return self.names[self.roles[role]] if role in self.roles else role
 
-    def unused_fee(self) -> str | None:
-        """Return the name of a fee column, if the amount column was detected automatically."""
-        if self._options.amount is None and self.has_amount:
-            for at in self._unassigned():
-                is_fee = fold(split_unit(self.names[at])[0]) in _FEE_NAMES
-                if is_fee and any(
-                    one and not one.is_zero for one in map(split_amount, self._cells(at))
-                ):
-                    return self.names[at]
-        return None
+    def unassigned(self) -> list[int]:
+        """Return the columns that have no role and are not listed in `--ignore-columns`."""
+        assigned = {at for role, at in self.roles.items() if role != "id_from"} | self._ignored
+        return [at for at in range(len(self.names)) if at not in assigned]
+
+    def date_candidates(self) -> list[int]:
+        """Return the unassigned columns that contain dates."""
+        return [at for at in self.unassigned() if self._has(at, _is_date)]
 
     def _select(self, role: str, value: str) -> None:
         """Apply an option that selects a column by its name or number, or sets a constant."""
         if value.startswith(CONSTANT) and role in _CONSTANT_ROLES:
             self.constants[role] = value.removeprefix(CONSTANT)
-            return
+        elif (at := self._find(role, value)) is not None:
+            self.roles[role] = at
+
+    def _find(self, role: str, value: str) -> int | None:
+        """Return the column that an option names, or None for `none`. Raises TableError."""
         found = [at for at, name in enumerate(self.names) if name == value]
         found += [at for at, name in enumerate(self.names) if typed_name(name) == typed_name(value)]
         found += [at for at in range(len(self.names)) if str(at + 1) == value]
-        if found:
-            self.roles[role] = found[0]
-        elif value != NO_COLUMN or role == "id_from":
+        if not found and (value != NO_COLUMN or role == "id_from"):
             flag = self._options.flag(role)
             constant = f" For that text in every row, pass `{flag} ={value}`."
             advice = constant if role in _CONSTANT_ROLES else ""
             raise TableError(f"{flag} {value}: no such column.{advice} {self._listing()}")
+        return found[0] if found else None
 
     def _find_amount(self) -> None:
         options = self._options
@@ -132,11 +159,33 @@ class Columns:
         elif len(amounts) == 1 and (not is_pair or any(map(_is_negative, self._cells(amounts[0])))):
             self.roles["amount"] = amounts[0]
         else:
-            test = split_amount if self._named("date") else is_money
-            numeric = [at for at in self._unassigned() if self._has(at, split_amount)]
-            candidates = [at for at in numeric if any(map(test, self._cells(at)))]
-            others = " For two columns, pass `--debit COLUMN --credit COLUMN`."
-            self._ask("amount", [*amounts, *debits, *credits_, *candidates], others)
+            self._infer_amount([*amounts, *debits, *credits_])
+
+    def _infer_amount(self, named: list[int]) -> None:
+        """Assign the columns that explain the running balance, or ask for the amount column."""
+        options, balance = self._options, self.roles.get("balance")
+        numeric = [at for at in self.unassigned() if self._has(at, split_amount)]
+        compared = (numeric if balance is None else [balance, *numeric])[
+            : arithmetic.MAX_COMPARED_COLUMNS
+        ]
+        rows = self._sample[:_COMPARED_ROWS]
+        numbers = {
+            at: [arithmetic.number(row[at], options.decimal) for row in rows] for at in compared
+        }
+        if options.moves_money and self.is_statement and options.balance != NO_COLUMN:
+            found = arithmetic.roles_by_balance(numbers)
+            if found and balance in {None, found["balance"]}:
+                self.roles.update(found)
+                return
+        test = split_amount if self._named("date") or options.moves_money else is_money
+        candidates = [*named, *(at for at in numeric if any(map(test, self._cells(at))))]
+        candidates.sort(key=lambda at: (at not in named, not any(map(is_money, self._cells(at)))))
+        self._ask("amount", candidates, " For two columns, pass `--debit COLUMN --credit COLUMN`.")
+        money = [at for at in numbers if at in candidates and any(map(is_money, self._cells(at)))]
+        for debit, credit in combinations(money, 2):
+            if arithmetic.are_exclusive(numbers[debit], numbers[credit]):
+                self._assumed = {"debit": self.names[debit], "credit": self.names[credit]}
+                return
 
     def _find_date(self) -> None:
         if self._options.dates == "as-written":
@@ -147,7 +196,10 @@ class Columns:
         certain = [at for at in named if fold(self.names[at]) not in _WEAK_DATE_NAMES]
         self._assign("date", dated or certain)
         if self.has_amount or self._questions:
-            self._ask("date", [at for at in self._unassigned() if self._has(at, _is_date)])
+            candidates = self.date_candidates()
+            if "date" not in self.roles and self._options.moves_money and self.is_statement:
+                self._assign("date", candidates)  # `review` asks if there are several.
+            self._ask("date", candidates)
 
     def _find_sign(self) -> None:
         if "amount" not in self.roles:
@@ -156,7 +208,7 @@ class Columns:
             return
         self._assign("sign", self._named("sign"))
         candidates = []
-        for at in self._unassigned():
+        for at in self.unassigned():
             words = {sign_word(cell) for cell in self._cells(at)}
             debits = {word for word in words & DEBIT_WORDS if word.isalpha() and word[1:]}
             if words <= _SIGN_WORDS and words != {"-"}:
@@ -176,12 +228,12 @@ class Columns:
             self.constants["currency"] = unit
             return
         named = [at for at in self._named("currency") if self._cells(at)]
-        coded = [at for at in self._unassigned() if self._has(at, currency_code)]
+        coded = [at for at in self.unassigned() if self._has(at, currency_code)]
         # A column named like `Currency` describes the standard amount, not a foreign amount.
-        is_usual = "amount" not in self.roles or self._usual[self.roles["amount"]] == "amount"
+        is_usual = "amount" not in self.roles or self.usual[self.roles["amount"]] == "amount"
         rivals = named if named and is_usual else [*named, *coded]
         foreign = {
-            at + 1 for at in self._unassigned() if _FOREIGN_AMOUNT.match(fold(self.names[at]))
+            at + 1 for at in self.unassigned() if _FOREIGN_AMOUNT.match(fold(self.names[at]))
         }
         if (
             named
@@ -194,6 +246,29 @@ class Columns:
             self._ask("currency", [*named, *(coded if named else complete)])
             self._assign("currency", self._named("currency"))  # Later rows may have values.
 
+    def _find_status(self) -> int | None:
+        named = self.roles.get("status")
+        if self._options.status is not None:
+            return named
+        candidates = self.unassigned() if named is None else [named, *self.unassigned()]
+        found = next(filter(self._is_status, candidates), None)
+        if self._options.moves_money:
+            self.roles.pop("status", None)
+            self._assign("status", [] if found is None else [found])
+        return found
+
+    def _is_status(self, at: int) -> bool:
+        words, name = [fold(cell) for cell in self._cells(at)], fold(self.names[at])
+        if _STATUS_NAME.search(name):
+            return True
+        long_words = [word for word in words if len(word) > len("USA")]
+        if self.usual[at] == "status":  # `Info` can be any text, and `State` part of an address.
+            is_known = not (SETTLED_WORDS | UNSETTLED_WORDS).isdisjoint(words)
+            return is_known or not words or (name != "info" and bool(long_words))
+        is_unsettled = 2 * sum(word in UNSETTLED_WORDS for word in words) >= len(words) > 0
+        is_settled = not SETTLED_WORDS.isdisjoint(long_words) and len(set(words)) <= _MAX_STATUSES
+        return is_unsettled or is_settled
+
     def _assign(self, role: str, candidates: list[int]) -> None:
         if candidates and getattr(self._options, role) is None:
             self.roles[role] = candidates[0]
@@ -202,6 +277,7 @@ class Columns:
         """Ask the user to choose a column if a role is unassigned and there are candidates."""
         if not candidates or role in self.roles or getattr(self._options, role) is not None:
             return
+        self._assumed[role] = NO_COLUMN if role == "currency" else self.names[candidates[0]]
         choices = [
             f"`{self._options.flag(role)} {shlex.quote(self.names[at].removeprefix('column '))}`"
             + "".join(f" (such as {cell.strip()!r})" for cell in self._cells(at)[:1])
@@ -215,7 +291,7 @@ class Columns:
     def _named(self, role: str) -> list[int]:
         """Return the unassigned columns whose names are common for a role, best match first."""
         names = USUAL_NAMES[role]
-        found = [at for at in self._unassigned() if self._usual[at] == role]
+        found = [at for at in self.unassigned() if self.usual[at] == role]
 
         def rank(at: int) -> tuple[bool, int]:
             name = fold(split_unit(self.names[at])[0])
@@ -223,10 +299,6 @@ class Columns:
             return not is_exact, names.index(name) if name in names else len(names)
 
         return sorted(found, key=rank)
-
-    def _unassigned(self) -> list[int]:
-        assigned = {at for role, at in self.roles.items() if role != "id_from"}
-        return [at for at in range(len(self.names)) if at not in assigned]
 
     def _cells(self, at: int) -> list[str]:
         return [cells[at] for cells in self._sample if cells[at].strip()]
@@ -238,6 +310,10 @@ class Columns:
 
     def _listing(self) -> str:
         return f"The columns are {', '.join(map(repr, self.names[:_SHOWN_COLUMNS]))}."
+
+
+def _is_list(options: FileOptions) -> bool:
+    return isinstance(options, TransferOptions) and options.account is None
 
 
 def _is_date(cell: str) -> bool:

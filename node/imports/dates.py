@@ -8,7 +8,7 @@ from datetime import date
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.node.imports.errors import CellError, TableError
+from bitnexus.node.imports.errors import CellError, QuestionError
 from bitnexus.node.imports.names import fold
 
 if TYPE_CHECKING:
@@ -116,12 +116,13 @@ class DateColumn:
         return fitting if self._order is None else [self._order]
 
     def check_conversion(self) -> None:
-        """Raise TableError if a spreadsheet seems to have reformatted only the ambiguous dates."""
+        """Raise QuestionError if a spreadsheet seems to have converted only ambiguous dates."""
         if self._order is None and self._forms == {(True, True), (False, False)}:
-            raise TableError(
+            raise QuestionError(
                 "only the dates up to the 12th of a month were converted, so a spreadsheet may "
                 "have swapped their day and month. Import the original file, or pass "
-                f"`--dates {self.orders()[0]}` if the dates are correct."
+                f"`--dates {self.orders()[0]}` if the dates are correct.",
+                dates=self.orders()[0],
             )
 
     def _read(self, cell: str) -> tuple[str, str]:
@@ -129,7 +130,7 @@ class DateColumn:
 
         Raises:
             CellError: the cell is not a date in the order of the column.
-            TableError: the order or the century is ambiguous.
+            QuestionError: the order or the century is ambiguous.
         """
         written = split_date(cell)
         if written is None:
@@ -149,7 +150,7 @@ class DateColumn:
                 "`--century-start 1950` reads 99 as 1999 and 26 as 2026."
             )
         if questions:
-            raise TableError(" ".join(questions))
+            raise QuestionError(" ".join(questions), dates=next(iter(readings)), century_start=1950)
         if len(readings) < len(orders):
             raise CellError(f"{cell!r} is {next(iter(readings))}, but other dates are not")
         if year < _CENTURY and self._century_start is not None:

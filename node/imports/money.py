@@ -11,23 +11,29 @@ from typing import TYPE_CHECKING
 
 from bitnexus.node.amounts import EXACT, Amount
 from bitnexus.node.imports.amounts import SHARED_SYMBOLS, magnitude, read_currency, split_amount
+from bitnexus.node.imports.arithmetic import number
 from bitnexus.node.imports.columns import AMOUNT_ROLES
-from bitnexus.node.imports.errors import CellError, TableError
+from bitnexus.node.imports.errors import CellError, QuestionError, TableError
 from bitnexus.node.imports.names import CREDIT_WORDS, DEBIT_WORDS, sign_word
 from bitnexus.node.imports.options import NO_COLUMN
 from bitnexus.node.imports.rows import CurrencyCell, NumberCell
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from bitnexus.node.imports.columns import Columns
     from bitnexus.node.imports.options import DecimalMark, FileOptions
 
 
 class MoneyColumns:
-    """The amount, debit, credit, sign, currency and balance columns of a table."""
+    """The amount, debit, credit, sign, fee, currency and balance columns of a table."""
 
     def __init__(self, columns: Columns, options: FileOptions) -> None:
         self.shared_symbols: set[str] = set()
         """The symbols in the amounts that do not determine a currency, such as `$`."""
+        self.is_debt = False
+        """Whether the balance column shows what is owed, as on a card statement."""
+        self._fee_votes = 0
         self._columns = columns
         self._options = options
         self._roles = [role for role in AMOUNT_ROLES if role in columns.roles | columns.constants]
@@ -40,6 +46,11 @@ class MoneyColumns:
         """The decimal mark from the options, or the only mark that the cells use."""
         return self._options.decimal or (next(iter(self._marks)) if len(self._marks) == 1 else None)
 
+    @property
+    def marks_credits(self) -> bool:
+        """Whether an amount is explicitly marked as money in or money out, as in `+5` or `5 DR`."""
+        return not self._signs["amount"].isdisjoint({"+", "CR", "DR"})
+
     def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
         """Return the role and the cell of each non-empty amount column in a row."""
         found = ((role, self._columns.value(role, cells)) for role in self._roles)
@@ -48,6 +59,9 @@ class MoneyColumns:
     def survey(self, cells: list[str]) -> None:
         """Collect the decimal marks, signs and symbols of a transaction row."""
         balance = ("balance", self._columns.value("balance", cells))
+        if fee := self._columns.value("fee", cells):
+            amount = number(self._columns.value("amount", cells), None)
+            self._fee_votes += _fee_vote(amount, number(fee, None))
         for role, cell in (*self.amount_cells(cells), balance):
             written = split_amount(cell)
             if written is None:
@@ -68,19 +82,22 @@ class MoneyColumns:
         if self._options.unsigned is not None:
             return
         if "" in plain and plain & {"+", "CR"} and not plain & {"-", "DR"}:
-            raise TableError(
+            raise QuestionError(
                 "some amounts are marked as credits and the others have no sign. Pass "
-                "`--unsigned debit` if the others are money out, or else `--unsigned credit`."
+                "`--unsigned debit` if the others are money out, or else `--unsigned credit`.",
+                unsigned="debit",
             )
         if "-" in debits and debits & {"", "+"}:
-            raise TableError(
+            raise QuestionError(
                 "some debits are negative and others are positive. Pass `--unsigned debit` if the "
-                "positive debits are money out, or `--unsigned credit` if they are refunds."
+                "positive debits are money out, or `--unsigned credit` if they are refunds.",
+                unsigned="debit",
             )
         if self._signs["credit"] == {"-"} != debits:
-            raise TableError(
+            raise QuestionError(
                 "all credits are negative. Pass `--unsigned debit` if they are money in, as on "
-                "some card statements, or `--unsigned credit` if they are money out."
+                "some card statements, or `--unsigned credit` if they are money out.",
+                unsigned="debit",
             )
 
     def read(self, cells: list[str]) -> Amount:
@@ -114,7 +131,16 @@ class MoneyColumns:
         if split_amount(cell) is None:
             return None
         value, sign, _ = self._parse("balance", cell)
-        return value.copy_negate() if sign in {"-", "DR"} else value
+        is_negative = sign == "DR" or (sign != "CR" and (sign == "-") != self.is_debt)
+        return value.copy_negate() if is_negative and value else value
+
+    def fee(self, cells: list[str]) -> Decimal:
+        """Return the fee that a row charges in addition to its amount. A refund is negative."""
+        cell = self._columns.value("fee", cells)
+        if not cell.strip(" -"):
+            return Decimal(0)
+        value, sign, _ = self._parse("fee", cell)
+        return value if (sign in {"-", "DR"}) == (self._fee_votes < 0) else value.copy_negate()
 
     def _parse(self, role: str, cell: str) -> tuple[Decimal, str, str]:
         written = split_amount(cell)
@@ -155,3 +181,13 @@ class MoneyColumns:
         if side == "credit" and unsigned == "debit" and self._signs["credit"] == {"-"}:
             return False
         return sign == "-"
+
+
+def fee_sign(rows: Iterable[tuple[Decimal, Decimal | None]]) -> int:
+    """Return the sign that a fee column gives to charges, from pairs of an amount and its fee."""
+    return -1 if sum(_fee_vote(amount, fee) for amount, fee in rows) < 0 else 1
+
+
+def _fee_vote(amount: Decimal | None, fee: Decimal | None) -> int:
+    """Most fees are charges. A fee on money in counts twice, because it is hardly ever refunded."""
+    return 0 if not fee else (1 if fee > 0 else -1) * (2 if amount and amount > 0 else 1)

@@ -73,6 +73,7 @@ USUAL_NAMES: Final = {
         "Saldo nach Buchung, saldo na trn, saldo na mutatie, solde, egyenleg, остаток, 余额,"
         "联机余额, 残高"
     ),
+    "fee": _words("fee, fees, commission, Gebühr, Gebühren, frais"),
     "status": _words("status, state, transaction status, statut, estado, stato, статус, info"),
 }
 """For each role, the normalized column names that are recognized automatically."""
@@ -82,6 +83,21 @@ DEBIT_WORDS: Final = frozenset(
 )
 CREDIT_WORDS: Final = frozenset(
     _words("+, c, cr, crdt, credit, k, kredit, h, Haben, bij, in, inflow, income, deposit, 收入")
+)
+VALUE_DATE_NAMES: Final = frozenset(
+    _words(
+        "value date, value dt, Wertstellung, Wertstellungsdatum, Valuta, Valutadatum, rentedatum,"
+        "date de valeur, date valeur, fecha valor, data valuta, data valor, data waluty"
+    )
+)
+"""The date from which interest is calculated. It is never a rival of the booking date."""
+SETTLED_WORDS: Final = frozenset(
+    _words(
+        "settled, completed, complete, paid, posted, booked, cleared, reconciled, executed, done,"
+        "succeeded, success, successful, ok, gebucht, Umsatz gebucht, abgeschlossen, ausgeführt,"
+        "terminé, effectué, completado, completato, eseguito, contabilizzato, concluído, voltooid,"
+        "выполнен, исполнен, 交易成功, 支付成功, 完了"
+    )
 )
 UNSETTLED_WORDS: Final = frozenset(
     _words(
@@ -115,6 +131,11 @@ def summary_labels(cells: list[str]) -> dict[str, str]:
 def _label_kind(cell: str) -> str | None:
     found = _SUMMARY_LABEL.fullmatch(fold(cell)) if cell.lstrip()[:1].isalpha() else None
     return None if found is None else found.lastgroup
+
+
+def listed(text: str | None) -> set[str]:
+    """Return the values of an option such as `--debit-values A,B`, normalized like `sign_word`."""
+    return {sign_word(word) for word in (text or "").split(",")} - {""}
 
 
 def sign_word(cell: str) -> str:

@@ -9,7 +9,7 @@ decimal = "comma"
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, ClassVar, Final, Literal, TypeVar
 
 import msgspec
 
@@ -28,18 +28,23 @@ Dates = Literal["day-first", "month-first", "year-first", "as-written"]
 class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How to read a file. None means that the setting is detected from the file."""
 
+    moves_money: ClassVar[bool] = False
+    """Whether an open question about the amounts stops the import, rather than being a warning."""
+
     user: str | None = None
     kind: str | None = None
     amount: str | None = None
     debit: str | None = None
     credit: str | None = None
     sign: str | None = msgspec.field(default=None, name="sign_column")
+    fee: str | None = None
     currency: str | None = None
     date: str | None = None
     memo: str | None = None
     reference: str | None = None
     balance: str | None = None
     status: str | None = None
+    ignore_columns: str | None = None
     id_from: str | None = None
     """The field that identifies a transaction, such as an invoice number."""
     source: str | None = None
@@ -49,6 +54,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     century_start: Annotated[int, msgspec.Meta(ge=1900, le=2100)] | None = None
     unsigned: Literal["debit", "credit"] | None = None
     debit_values: str | None = None
+    settled_values: str | None = None
     unsettled: Literal["skip", "record"] | None = None
     sheet: str | None = None
     bank_account: str | None = None
@@ -79,10 +85,13 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 class TransferOptions(FileOptions, frozen=True, kw_only=True):
     """How to read transfers. A positive amount moves from the account `kind` to `user`."""
 
+    moves_money: ClassVar[bool] = True
+
     user: str | None = msgspec.field(default=None, name="to")
     kind: str | None = msgspec.field(default=None, name="from")
     account: str | None = None
     counter_account: str | None = None
+    fee_account: str | None = None
 
 
 _Options = TypeVar("_Options", bound=FileOptions)

@@ -7,18 +7,21 @@ cells in a column can disambiguate a cell. This module does not use the ledger.
 from __future__ import annotations
 
 import re
+import shlex
 from contextlib import suppress
 from decimal import Decimal
-from itertools import islice
+from itertools import combinations, islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
+
+import msgspec
 
 from bitnexus.node.amounts import EXACT, Amount
 from bitnexus.node.imports.balances import BalanceCheck, Period
 from bitnexus.node.imports.columns import Columns
 from bitnexus.node.imports.dates import DateColumn, split_date
 from bitnexus.node.imports.entries import Fault
-from bitnexus.node.imports.errors import CellError, TableError
+from bitnexus.node.imports.errors import CellError, QuestionError, TableError
 from bitnexus.node.imports.header import (
     find_header,
     resembles_header,
@@ -27,15 +30,16 @@ from bitnexus.node.imports.header import (
     used_width,
 )
 from bitnexus.node.imports.money import MoneyColumns
-from bitnexus.node.imports.names import UNSETTLED_WORDS, fold, summary_labels
-from bitnexus.node.imports.options import NO_COLUMN
+from bitnexus.node.imports.names import SETTLED_WORDS, UNSETTLED_WORDS, fold, listed, summary_labels
+from bitnexus.node.imports.options import NO_COLUMN, FileOptions
+from bitnexus.node.imports.review import Evidence, Review
 from bitnexus.node.imports.rows import DELIMITERS, ErrorCell
 from bitnexus.node.imports.totals import Totals
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from bitnexus.node.imports.options import DecimalMark, FileOptions
+    from bitnexus.node.imports.options import DecimalMark
     from bitnexus.node.imports.rows import Row, RowSource
 
 SOURCE_KEY: Final = "import_source"
@@ -51,6 +55,10 @@ _JOINED_CELLS: Final = re.compile(r"[;,\t|].*[;,\t|] *\"?-?[0-9][0-9.,]*\"? *(?:
 _MIN_SUMMED_ROWS: Final = 3
 """The fewest rows that a total can sum. With fewer, a match is often chance, as in 10, 20, 30."""
 _BALANCE_ROW: Final = "a balance"
+_TEXT_ROW: Final = "no date and no amount"
+_UNKNOWN_STATUS: Final = "not known to be settled"
+_ANSWERS: Final = (("date",), ("amount",), ("sign", "debit_values", "unsigned", "fee"))
+"""The groups of options that version 0.3 did not ask for, and that change ids or amounts."""
 _OTHER_HEADER: Final = (
     "another table with different columns starts here. Import each table separately, with "
     "`--header-row N` and `--skip-rows ROWS`"
@@ -74,6 +82,8 @@ class Record(NamedTuple):
     """The value in the column that `--id-from` selects."""
     identifier: UUID | None
     """The value in the `id` column, if there is one."""
+    fee: Decimal = Decimal(0)
+    """The fee that is charged in addition to `amount`. The payload's amount is net of it."""
 
 
 class Skipped(NamedTuple):
@@ -111,20 +121,13 @@ class Table:
         self.header = find_header(head, options)
         self._width = used_width(self.header.cells) or len(self.header.cells)
         sample = [cells for row, cells in head if row > self.header.row and used_width(cells)]
-        sample = [cells for cells in sample if not self._is_header(cells)]
-        self.columns = columns = Columns(self.header, sample, options)
-        self._id_at = self._find_id_column(sample)
-        self._keys = self._payload_keys()
-        self._dates = DateColumn(options.dates, options.century_start)
-        self._money = MoneyColumns(columns, options)
-        self._short_rows = 0
-        self._last_row = 0
-        self._reasons: dict[int, str] = {}
-        """The reason for each row that is skipped."""
-        self._labels: dict[int, str] = {}
-        """The labels of the rows that are not skipped but may be summaries."""
-        self._balance_rows: list[Row] = []
-        self._survey()
+        self._sample = [cells for cells in sample if not self._is_header(cells)]
+        self.doubts: list[str] = []
+        """The questions that do not stop `submit --file`."""
+        self.unconfirmed: str | None = None
+        """See `Review.unconfirmed`."""
+        self._is_balance_guessed = False
+        self._review()
 
     @property
     def is_dated(self) -> bool:
@@ -157,6 +160,20 @@ class Table:
         fields = self.options.__struct_fields__
         return [(self.options.flag(role)[2:], found[role]) for role in fields if role in found]
 
+    def former_readings(self) -> Iterator[Table]:
+        """Yield the other readings under which version 0.3 may have imported the table."""
+        fields = {name: getattr(self.options, name) for name in FileOptions.__struct_fields__}
+        fields |= {"balance": NO_COLUMN, "unsettled": "record", "ignore_columns": None}
+        seen = [_reading(self.columns, self.options)]
+        for size in range(1, len(_ANSWERS) + 1):
+            for groups in combinations(_ANSWERS, size):
+                options = FileOptions(**fields | dict.fromkeys(sum(groups, ())))
+                with suppress(TableError):  # Version 0.3 also refused this reading.
+                    reading = _reading(Columns(self.header, self._sample, options), options)
+                    if reading not in seen:
+                        seen.append(reading)
+                        yield Table(self._rows, options)
+
     def read(self) -> Iterator[Record | Skipped | Fault]:
         """Yield the outcome of each row that is not blank, and then any balance mismatch.
 
@@ -184,6 +201,7 @@ class Table:
                         row, padded, summed=count if amount == total != 0 else 0
                     )
                 total, count = EXACT.add(total, amount), count + 1
+                amount = EXACT.subtract(amount, record.fee)
                 self.totals.add(amount, currency)
                 if "balance" in self.columns.roles and self.columns.has_amount:
                     balance = self._money.balance(padded)
@@ -192,15 +210,67 @@ class Table:
             except CellError as error:
                 is_valid = False
                 yield Fault(row, _OTHER_HEADER if resembles_header(cells) else str(error))
-            except TableError as error:
-                raise TableError(f"row {row}: {error}") from error
+            except QuestionError as error:
+                raise QuestionError(f"row {row}: {error}", **error.assumed) from error
             else:
                 yield record
         if is_valid:
             yield from self._final_checks(by_currency, by_user)
 
-    def _survey(self) -> None:
-        """Find the rows to skip and the conventions of the other rows. Raises TableError."""
+    def _review(self) -> None:
+        """Assign the roles and apply what the data implies. Raises TableError for what is open.
+
+        `submit --file` moves no money. It keeps its reading, and the open questions are warnings.
+        """
+        evidence = self._survey()
+        if not self.columns.has_amount:
+            return
+        review = Review(self.columns, self._money, self.options, evidence)
+        if self.options.moves_money:
+            if review.inferred:
+                self.options = msgspec.structs.replace(self.options, **review.inferred)
+                self._review()
+                return
+        else:
+            self._apply_to_records(review.inferred)
+        questions, self.unconfirmed = review.questions, review.unconfirmed
+        if not evidence.rows and {_TEXT_ROW, _UNKNOWN_STATUS} & set(self._reasons.values()):
+            row, reason = min(self._reasons.items())
+            advice = "Check `--header-row`, `--date`, `--amount` and `--settled-values`"
+            questions = [QuestionError(f"no row is a transaction (row {row}: {reason}). {advice}.")]
+        if questions and self.options.moves_money:
+            assumed = {name: value for one in questions for name, value in one.assumed.items()}
+            raise QuestionError("\n".join(map(str, questions)), **assumed)
+        self.doubts += map(str, questions)
+
+    def _apply_to_records(self, inferred: dict[str, str]) -> None:
+        """Use an inferred balance column, which changes no record, and report the rest."""
+        if "balance" in inferred and "fee" not in inferred:
+            self.columns.roles["balance"] = self.columns.names.index(inferred["balance"])
+            self._is_balance_guessed = True
+        for role in sorted(inferred.keys() & {"date", "fee"}):
+            self.doubts.append(
+                f"column {inferred[role]!r} appears to be the {role}, but is not used. "
+                f"Pass `--{role} {shlex.quote(inferred[role])}`."
+            )
+
+    def _survey(self) -> Evidence:
+        """Find the roles, the rows to skip and the conventions of the others. Raises TableError."""
+        options = self.options
+        self.columns = Columns(self.header, self._sample, options)
+        self._id_at = self._find_id_column(self._sample)
+        self._keys = self._payload_keys()
+        self._dates = DateColumn(options.dates, options.century_start)
+        self._money = MoneyColumns(self.columns, options)
+        self._settled = SETTLED_WORDS | listed(options.settled_values)
+        self._short_rows = 0
+        self._last_row = 0
+        self._reasons: dict[int, str] = {}
+        """The reason for each row that is skipped."""
+        self._labels: dict[int, str] = {}
+        """The labels of the rows that are not skipped but may be summaries."""
+        self._balance_rows: list[Row] = []
+        evidence = Evidence(len(self.columns.names))
         for row, cells in self.body():
             padded = self._padded(cells)
             labels = summary_labels(cells) if self.columns.has_amount else {}
@@ -215,8 +285,11 @@ class Table:
             self._short_rows += len(cells) < self._width
             self._dates.survey(self.columns.value("date", padded))
             self._money.survey(padded)
+            if options.unsettled or not self._unsettled(padded):
+                evidence.add(row, padded)
         self._money.check_conventions()
         self._dates.check_conversion()
+        return evidence
 
     def _stated_balances(self) -> dict[int, Decimal]:
         """Return the balances stated in opening and closing rows, omitting unparsable values."""
@@ -235,11 +308,6 @@ class Table:
                 f"several currencies use the symbol {min(self._money.shared_symbols)}, so those "
                 "amounts have no currency. To set it, pass `--currency =USD` or another code."
             )
-        if not by_currency.steps and (fee := columns.unused_fee()):
-            self.warnings.append(
-                f"column {fee!r} is not deducted from the amounts. If another column has the net "
-                "amount, pass `--amount COLUMN`."
-            )
         mismatch = by_currency.mismatch()
         self.periods = [] if mismatch else by_currency.periods()
         self.direction = by_currency.direction
@@ -252,14 +320,18 @@ class Table:
             elif self.options.balance == NO_COLUMN:
                 self.totals.check = "not run, because it is turned off"
             return
-        if by_currency.is_unrelated and self.options.balance is None:
-            self.warnings.append(
-                f"column {columns.name('balance')!r} never changes by the amount of a row, so it "
-                "is not a running balance and the amounts could not be checked."
-            )
-            return
+        row, detail = mismatch
         advice = "Check the amounts, their signs and missing rows"
-        yield Fault(mismatch[0], f"{mismatch[1]}. {advice}")
+        is_unrelated = by_currency.is_unrelated and self.options.balance is None
+        if is_unrelated:
+            name = columns.name("balance")
+            detail = f"column {name!r} never changes by the amount of a row"
+            advice = f"If it is not a running balance, pass `--ignore-columns {shlex.quote(name)}`"
+        if self.options.moves_money or not (is_unrelated or self._is_balance_guessed):
+            yield Fault(row, f"{detail}. {advice}")
+        else:
+            self.warnings.append(f"row {row}: {detail}. {advice}.")
+            self.totals.check = "failed"
 
     def _preamble(self) -> Iterator[Skipped | Fault]:
         for row, cells in self._rows():
@@ -280,6 +352,8 @@ class Table:
             return None
         if self.options.unsettled == "skip" and self._unsettled(cells):
             return "not settled"
+        if self.options.unsettled == "skip" and self._is_unknown_status(cells):
+            return _UNKNOWN_STATUS
         if self._is_header(cells):
             return "a repeated header"
         return self._summary_reason(cells, labels) if self.columns.has_amount else None
@@ -300,7 +374,7 @@ class Table:
             # A payment to a company named Total is not a summary, even if its date is mistyped.
             return None if lacks_date and any(map(str.isdigit, day)) else "a total"
         is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])
-        return "no date and no amount" if lacks_date and lacks_amount and not is_damaged else None
+        return _TEXT_ROW if lacks_date and lacks_amount and not is_damaged else None
 
     def _check_cells(self, cells: list[str]) -> None:
         for name, cell in zip(self.columns.names, cells, strict=False):
@@ -359,8 +433,9 @@ class Table:
         described = list(cells)
         day = None
         amount = self._money.read(cells) if columns.has_amount else None
+        fee = self._money.fee(cells)
         if amount is not None:
-            payload["amount"] = f"{amount.value:f}"
+            payload["amount"] = f"{EXACT.subtract(amount.value, fee) if fee else amount.value:f}"
             if amount.currency is not None:
                 payload["currency"] = amount.currency
             elif "currency" in columns.roles:
@@ -384,7 +459,16 @@ class Table:
         user, kind = (columns.value(role, cells).strip() for role in ("user", "kind"))
         reference = str(columns.value("id_from", cells)) or None
         return Record(
-            row, user, kind, amount, day, payload, described, reference, self._identifier(cells)
+            row,
+            user,
+            kind,
+            amount,
+            day,
+            payload,
+            described,
+            reference,
+            self._identifier(cells),
+            fee,
         )
 
     def _identifier(self, cells: list[str]) -> UUID | None:
@@ -424,9 +508,19 @@ class Table:
         """Return the status of a row that is pending or failed. Some banks put it in the date."""
         for role in ("status", "date") if self.columns.has_amount else ():
             cell = self.columns.value(role, cells).strip()
-            if cell[:1].isalpha() and fold(cell) in UNSETTLED_WORDS:
+            if (
+                cell[:1].isalpha()
+                and fold(cell) in UNSETTLED_WORDS
+                and fold(cell) not in self._settled
+            ):
                 return cell
         return None
+
+    def _is_unknown_status(self, cells: list[str]) -> bool:
+        """Return whether `--unsettled skip` skips a row because its status is not listed."""
+        status = self.columns.value("status", cells)
+        is_strict = self.options.moves_money or self.options.settled_values is not None
+        return is_strict and not listed(status) - {"-"} <= self._settled
 
     def _is_header(self, cells: list[str]) -> bool:
         names = self.header.cells[: self._width]
@@ -434,6 +528,12 @@ class Table:
 
     def _padded(self, cells: list[str]) -> list[str]:
         return cells + [""] * (len(self.header.cells) - len(cells))
+
+
+def _reading(columns: Columns, options: FileOptions) -> tuple[object, ...]:
+    """Return the choices that determine the ids and the amounts of a table's rows."""
+    roles = ("date", "amount", "debit", "credit", "sign", "fee")
+    return *map(columns.roles.get, roles), options.unsigned == "debit", options.debit_values
 
 
 def _sample(rows: Iterator[Row]) -> Iterator[Row]:

@@ -15,12 +15,13 @@ from uuid import UUID
 
 import msgspec
 
+from bitnexus.node.amounts import EXACT
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.imports.lookups import PAGE_SIZE, for_each
 from bitnexus.node.imports.matching import Match
 from bitnexus.node.imports.series import series_key
 from bitnexus.node.imports.tables import ROLE_KEYS
-from bitnexus.node.input.account_requests import NewTransfer
+from bitnexus.node.input.account_requests import NewPosting, NewTransfer
 from bitnexus.node.input.operations import id_of_key
 from bitnexus.node.input.uuid7 import uuid_text
 
@@ -50,6 +51,9 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     memo: str | None = None
     reference: str | None = None
     metadata: dict[str, str] | None = None
+    fee: Decimal = Decimal(0)
+    """What `fee_account` receives from `other`, in addition to `amount`."""
+    fee_account: str | None = None
 
     @classmethod
     def of(cls, entry: Entry) -> Row:
@@ -58,23 +62,50 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
         return msgspec.convert(entry.as_new().payload | place, cls)
 
     @property
+    def accounts(self) -> list[str]:
+        """The accounts that the row names."""
+        return [self.account, self.other, *filter(None, [self.fee_account])]
+
+    @property
+    def changes(self) -> dict[str, Decimal]:
+        """The amount that each account receives."""
+        changes = {self.account: self.amount}
+        for name, amount in (
+            (self.other, EXACT.add(self.amount, self.fee).copy_negate()),
+            (self.fee_account or "", self.fee),
+        ):
+            changes[name] = EXACT.add(changes.get(name, 0), amount)
+        return {name: amount for name, amount in changes.items() if amount}
+
+    @property
     def debited(self) -> str:
-        """The account that the money leaves."""
+        """The account that the money leaves, or the first such account by name."""
+        if self.fee:
+            return min(name for name, amount in self.changes.items() if amount < 0)
         return self.other if self.amount > 0 else self.account
 
     def transfer(self, currency: str, attempt: int = 0) -> NewTransfer:
         """Return the transfer, after `attempt` earlier attempts were declined."""
-        return NewTransfer(
+        currency = self.currency or currency
+        new = NewTransfer(
             source=self.debited,
             target=self.account if self.amount > 0 else self.other,
             amount=f"{self.amount.copy_abs():f}",
-            currency=self.currency or currency,
+            currency=currency,
             date=self.date,
             memo=self.memo,
             reference=self.reference,
             metadata=self.metadata,
             key=self._key(attempt),
         )
+        if not self.fee:
+            return new
+        postings = [
+            NewPosting(account=name, amount=f"{amount:f}", currency=currency)
+            for name, amount in self.changes.items()
+        ]
+        simple = dict.fromkeys(("source", "target", "amount", "currency"))
+        return msgspec.structs.replace(new, **simple, postings=postings)
 
     def id_of(self, attempt: int = 0, debited: str | None = None) -> str:
         """Return the id of an attempt. It depends on the debited account."""
@@ -84,14 +115,14 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
         """Return whether a recorded transfer has this row's accounts, amount and details."""
         amounts = {one.account: one.amount for one in transfer.postings}
         details = (self.date or transfer.date, self.memo, self.reference)
-        is_equal = amounts == {self.account: self.amount, self.other: self.amount.copy_negate()}
+        is_equal = amounts == self.changes
         return is_equal and details == (transfer.date, transfer.memo, transfer.reference)
 
     def _key(self, attempt: int) -> str:
         return f"{self.key}:{attempt}" if attempt else self.key
 
 
-def staged_record(table: Table, record: Record) -> Record:
+def staged_record(table: Table, record: Record, fee_account: str | None = None) -> Record:
     """Replace a record's payload with the fields of a `Row`.
 
     The other columns become metadata. The balance is omitted, because both parties can read it.
@@ -103,6 +134,8 @@ def staged_record(table: Table, record: Record) -> Record:
     if record.day is None:
         fields.pop("date", None)
     fields |= {"account": record.user, "other": record.kind}
+    if record.fee and fee_account not in {None, record.kind}:
+        fields |= {"fee": f"{record.fee:f}", "fee_account": fee_account}
     return record._replace(kind="transfer", payload={**fields, "metadata": metadata or None})
 
 

@@ -8,7 +8,7 @@ from decimal import Decimal
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.errors import QuestionError, TableError
 from bitnexus.node.imports.rows import MAX_COLUMNS, CurrencyCell, ErrorCell, NumberCell
 from bitnexus.node.imports.workbook_scan import scan_workbook
 
@@ -53,7 +53,9 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
         if name is None or name not in by_name:
             choices = " or ".join(f"`--sheet {shlex.quote(one)}`" for one in filled)
             problem = "several sheets have rows" if name is None else f"there is no sheet {name!r}"
-            raise TableError(f"{problem}. Pass {choices}." if filled else "no sheet has rows")
+            if not filled:
+                raise TableError("no sheet has rows")
+            raise QuestionError(f"{problem}. Pass {choices}.", sheet=filled[0])
         sheet, scan = book.get_sheet_by_name(name), by_name[name]
     except (CalamineError, ValueError) as error:
         raise TableError(f"cannot be read as a workbook: {error}") from error

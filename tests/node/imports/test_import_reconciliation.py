@@ -125,6 +125,12 @@ def test_opening_balance_does_not_fill_a_gap_after_an_empty_account(load):
     assert "missing periods" in load(MARCH, code=ExitCode.INPUT).stderr
 
 
+def test_only_the_account_can_confirm_the_direction_of_a_single_row(load):
+    assert "`--unsigned credit`" in load(FEBRUARY[:1], code=ExitCode.INPUT).stderr
+    load(JANUARY)
+    load(FEBRUARY[:1])
+
+
 def test_opening_balance_is_never_rounded(load, served, bank):
     with served.ledger() as ledger:
         for name in (bank, f"{bank}-other", f"{bank}-equity"):

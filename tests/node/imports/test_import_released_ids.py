@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from bitnexus import DeclinedError, NewTransfer
+from bitnexus.node.cli.errors import ExitCode
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
@@ -30,5 +31,17 @@ def test_rows_imported_by_0_3_keep_their_ids(case, served, command, tmp_path):
                 ledger.open_account(name, currency="EUR", floor=None)
         old = ledger.transfers(msgspec.convert(case["transfers"], list[NewTransfer]))
     options += f" --account {case['account']} --counter-account pinned-other"
-    results = command(f"import {options} --rest").documents
+    options += f" {case['new_options']} --rest"
+    if "--fee" in options:  # Version 0.3.0 recorded the row without its fee.
+        assert "read with other options" in command(f"import {options}", ExitCode.REFUSED).stderr
+        options += " --similar skip"
+    results = command(f"import {options}").documents
     assert [(one.id, True) for one in old] == [(one["id"], one.get("known")) for one in results]
+
+
+def test_row_that_was_recorded_in_the_other_direction_is_not_added(command, tmp_path):
+    (file := tmp_path / "rows.csv").write_text("Date,Amount,Type\n2026-03-02,8,Ut\n2026-03-03,9,In")
+    line = f"import {file} --account signs --counter-account other --open-accounts --currency =EUR"
+    command(f"{line} --unsigned credit")  # the reading of version 0.3.0
+    error = command(f"{line} --sign-column Type --debit-values Ut", ExitCode.REFUSED).stderr
+    assert "row 2: its id or reference is already used" in error

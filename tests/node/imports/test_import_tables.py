@@ -278,7 +278,7 @@ def test_shared_symbol_and_unrelated_balance_produce_warnings(dry_run, payloads)
 
 @pytest.mark.parametrize(("fee", "is_reported"), [("3.20", True), ("0.00", False)])
 def test_fee_outside_the_amount_produces_a_warning(fee, is_reported, dry_run):
-    assert is_reported == ("'Fee' is not deducted" in dry_run(f"Amount,Fee\n100,{fee}\n").stderr)
+    assert is_reported == ("no role: 'Fee'" in dry_run(f"Amount,Fee\n100,{fee}\n").stderr)
 
 
 def test_payload_keeps_columns_and_adds_roles(payloads):

@@ -1,0 +1,60 @@
+"""Finds the rows of a table that were recorded with another date, direction, amount or fee.
+
+A row's id depends on its date and amount. Version 0.3 chose both without asking, so answering a
+question can change the ids of rows that are already recorded.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, BinaryIO
+from uuid import UUID
+
+from bitnexus.node.imports.errors import TableError
+from bitnexus.node.imports.matching import Match
+from bitnexus.node.imports.staging import Staging
+from bitnexus.node.imports.tables import Record
+from bitnexus.node.imports.transfers import Row, latest_attempts, staged_record
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.imports.matching import Matches
+    from bitnexus.node.imports.tables import Table
+
+
+async def match_former_readings(
+    ledger: LedgerClient,
+    table: Table,
+    scratch: BinaryIO,
+    rows: Callable[[], Iterator[Row]],
+    matches: Matches,
+) -> None:
+    """Mark each such row as known if its amount is unchanged, and otherwise as a conflict."""
+    for former in table.former_readings():
+        staging = Staging(scratch, table.options.source)
+        records = (staged_record(former, one) for one in former.read() if isinstance(one, Record))
+        try:
+            if any(staging.load(records)):
+                continue
+        except TableError:
+            continue  # No version can have recorded this reading.
+        current = {row.line: (row.key, row.amount) for row in rows()}
+        changed = (
+            row
+            for row in (Row.of(one.entry) for one in staging)
+            if row.amount and current.get(row.line) not in {None, (row.key, row.amount)}
+            if row.line not in matches.known or row.key == current[row.line][0]
+        )
+        attempts = await latest_attempts(ledger, changed)
+        for row in (row for row in rows() if row.line in attempts):
+            transfer = attempts[row.line].transfer
+            if transfer.status != "posted":
+                continue
+            amount = {one.account: one.amount for one in transfer.postings}.get(row.account, 0)
+            text = f"{transfer.date} | {amount} (block {transfer.index})"
+            if amount != row.amount:
+                matches.known.pop(row.line, None)
+                text += ", read with other options. `--undo` with those options reverses it"
+            found = matches.known if amount == row.amount else matches.conflicts
+            found[row.line] = Match(UUID(transfer.id).bytes, text)

@@ -1,0 +1,439 @@
+"""Finds whatever could change an amount or its date and is not understood.
+
+Each finding is resolved by the running balance or becomes a question. The rules use the shape of
+the data. A known word can settle a question, but an unknown word never does.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from itertools import pairwise, permutations
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.node.amounts import EXACT
+from bitnexus.node.imports import arithmetic
+from bitnexus.node.imports.amounts import currency_code, split_amount
+from bitnexus.node.imports.balances import BalanceCheck, rounded
+from bitnexus.node.imports.dates import DateColumn, split_date
+from bitnexus.node.imports.errors import CellError, QuestionError
+from bitnexus.node.imports.header import split_unit
+from bitnexus.node.imports.money import fee_sign
+from bitnexus.node.imports.names import (
+    SETTLED_WORDS,
+    UNSETTLED_WORDS,
+    VALUE_DATE_NAMES,
+    fold,
+    listed,
+)
+from bitnexus.node.imports.options import NO_COLUMN
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from decimal import Decimal
+
+    from bitnexus.node.amounts import Amount
+    from bitnexus.node.imports.arithmetic import Numbers
+    from bitnexus.node.imports.columns import Columns
+    from bitnexus.node.imports.money import MoneyColumns
+    from bitnexus.node.imports.options import FileOptions
+    from bitnexus.node.imports.rows import Row
+
+_HEAD_ROWS: Final = 1_000
+_FEW_VALUES: Final = 20
+_SHOWN: Final = 8
+_CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
+
+
+class Evidence:
+    """The first rows of a table, and each later row that adds a value to a column with few values.
+
+    A fee or a failed payment is therefore found even if it first occurs in the last row.
+    """
+
+    def __init__(self, width: int) -> None:
+        self.rows: list[Row] = []
+        self._values: dict[int, set[str]] = {at: set() for at in range(width)}
+
+    def add(self, row: int, cells: list[str]) -> None:
+        """Add the next transaction row."""
+        new = [at for at, values in self._values.items() if cells[at] not in values]
+        for at in new:
+            self._values[at].add(cells[at])
+            if len(self._values[at]) > _FEW_VALUES:
+                del self._values[at]
+        if new or len(self.rows) < _HEAD_ROWS:
+            self.rows.append((row, cells))
+
+
+class Review:
+    """What the data shows about a table's reading, and the questions that remain."""
+
+    def __init__(
+        self, columns: Columns, money: MoneyColumns, options: FileOptions, evidence: Evidence
+    ) -> None:
+        """Review a surveyed table. Raises QuestionError if an amount is ambiguous."""
+        self.inferred: dict[str, str] = {}
+        """The options that the data implies."""
+        self.questions: list[QuestionError] = []
+        self.unconfirmed: str | None = None
+        """The question about a single row's direction, which the account's balance can answer."""
+        self._columns, self._money, self._options = columns, money, options
+        self._rows: list[list[str]] = []
+        self._amounts: list[Amount] = []
+        self._fees: list[Decimal] = []
+        for row, cells in evidence.rows:
+            try:
+                amount, fee = money.read(cells), money.fee(cells)
+            except CellError:
+                continue  # The second pass reports an invalid row.
+            except QuestionError as error:
+                raise QuestionError(f"row {row}: {error}", **error.assumed) from error
+            self._rows.append(cells)
+            self._amounts.append(amount)
+            self._fees.append(fee)
+        self._values = [amount.value for amount in self._amounts]
+        self._numbers = {
+            at: [arithmetic.number(cells[at], money.mark) for cells in self._rows]
+            for at in columns.unassigned()
+            if self._is_mostly(at, split_amount)
+        }
+        dated = [
+            at for at in columns.date_candidates() if 2 * len(self._cells(at)) >= len(self._rows)
+        ]
+        self._dated = [columns.roles["date"], *dated] if "date" in columns.roles else []
+        """The date column, and the unassigned columns in which most rows have a date."""
+        self._check = BalanceCheck({})
+        self._checked: list[int] = []
+        """The indexes of the rows whose amounts the running balance confirms."""
+        if self._rows:
+            self._find_balance()
+            self._review_direction()
+            self._review_status()
+            self._review_amounts()
+            self._review_dates()
+            self._review_currency()
+
+    def _find_balance(self) -> None:
+        """Find the balance column and the fee column under which the rows add up."""
+        roles, options = self._columns.roles, self._options
+        candidates = [roles["balance"]] if "balance" in roles else list(self._numbers)
+        fees = [at for at in self._numbers if self._is_amount(at) and options.fee is None]
+        limit = arithmetic.MAX_COMPARED_COLUMNS
+        related = []
+        for at in candidates[:limit]:
+            balances = [arithmetic.number(cells[at], self._money.mark) for cells in self._rows]
+            for fee in (None, *(one for one in fees[:limit] if one != at)):
+                check = self._run(balances, fee)
+                if self._is_confirmed(at, check):
+                    self._accept(at, fee, check, balances)
+                    return
+                if fee is None and 2 * check.related >= check.steps and self._is_related(at, check):
+                    related.append(at)
+            debts = [None if one is None else one.copy_negate() for one in balances]
+            if options.balance != NO_COLUMN and self._is_confirmed(
+                at, check := self._run(debts, None)
+            ):
+                self._review_debt(at)
+                self._accept(at, None, check, debts)
+                return
+        if related:  # The second pass reports the row that does not add up.
+            self._assign_balance(related[0])
+
+    def _run(self, balances: Numbers, fee_at: int | None) -> BalanceCheck:
+        check = BalanceCheck({})
+        fees: Numbers = self._fees
+        if fee_at is not None:
+            sign = fee_sign(zip(self._values, self._numbers[fee_at], strict=True))
+            fees = [fee and EXACT.multiply(fee, sign) for fee in self._numbers[fee_at]]
+        for at, amount in enumerate(self._amounts[:_HEAD_ROWS]):
+            net = EXACT.subtract(amount.value, fees[at] or 0)
+            check.add(at, amount.currency, net, balances[at])
+        return check
+
+    def _is_related(self, at: int, check: BalanceCheck) -> bool:
+        """Return whether a column changes by the amounts too often for a serial number."""
+        if at == self._columns.roles.get("balance") or self._is_amount(at):
+            return check.related > 0
+        return check.related > 1 and len({one.copy_abs() for one in self._values}) > 1
+
+    def _is_confirmed(self, at: int, check: BalanceCheck) -> bool:
+        """Return whether the balances add up, and not only by running backwards in time."""
+        if not self._is_related(at, check) or check.mismatch():
+            return False
+        if not (check.is_ordered and check.direction and self._dated):
+            return True
+        ends = (list(filter(None, self._days(one)))[:: check.direction] for one in self._dated)
+        return any(days[:1] <= days[-1:] for days in ends)
+
+    def _accept(self, at: int, fee: int | None, check: BalanceCheck, balances: Numbers) -> None:
+        self._assign_balance(at)
+        if self._options.balance == NO_COLUMN:
+            return
+        if fee is not None:
+            self.inferred["fee"] = self._columns.names[fee]
+            del self._numbers[fee]
+        # No earlier balance confirms the oldest row.
+        stated = [row for row, balance in enumerate(balances) if balance is not None]
+        self._checked = list(
+            range(stated[0] + (check.direction >= 0), stated[-1] + (check.direction > 0))
+        )
+        self._check = check
+
+    def _assign_balance(self, at: int) -> None:
+        self._numbers.pop(at, None)
+        if self._options.balance is None and "balance" not in self._columns.roles:
+            self.inferred["balance"] = self._columns.names[at]
+
+    def _review_debt(self, at: int) -> None:
+        """Handle a balance that moves against the amounts."""
+        if self._options.unsigned == "debit":
+            self._money.is_debt = True
+        else:
+            self._ask(
+                f"Column {self._columns.names[at]!r} moves against the amounts. If this is a card "
+                "statement, on which unsigned amounts are charges, pass `--unsigned debit`.",
+                unsigned="debit",
+            )
+
+    def _review_direction(self) -> None:
+        columns, options = self._columns, self._options
+        if "sign" in columns.roles and options.debit_values:
+            words = self._distinct(columns.roles["sign"])
+            if len(words) > 1 and listed(options.debit_values).isdisjoint(listed(",".join(words))):
+                self._ask(
+                    f"No row has one of the `--debit-values`. Column {columns.name('sign')!r} "
+                    f"contains {_quoted(words)}. If every row is money in, pass `--sign-column "
+                    "none --unsigned credit`."
+                )
+        if not columns.is_statement or options.unsigned or self.questions:
+            return
+        if "sign" in columns.roles or "amount" not in columns.roles or self._money.marks_credits:
+            return
+        into, out = sum(one > 0 for one in self._values), sum(one < 0 for one in self._values)
+        is_card = into >= out and any(_CARD.search(fold(name)) for name in columns.names)
+        if not into or not (is_card or (into > 2 * out and not self._checked)):
+            return
+        finding = "Most amounts are positive" if out else "No amount is negative"
+        text = (
+            f"{finding}, so the direction is unclear. Pass `--unsigned credit` if positive amounts "
+            "are money in, or `--unsigned debit` if they are money out, as on a card statement."
+        )
+        for at in self._direction_columns():
+            text += (
+                f" If column {columns.names[at]!r} ({_quoted(self._distinct(at))}) gives the "
+                f"direction, pass `--sign-column {self._word(at)}` and list the values for money "
+                "out in `--debit-values A,B`."
+            )
+        if "balance" in columns.roles and len(self._rows) == 1:
+            self.unconfirmed = text
+        else:
+            self._ask(text, unsigned="credit")
+
+    def _direction_columns(self) -> list[int]:
+        """Return the text columns with the fewest different values, but at least two."""
+        columns = self._columns
+        texts = [at for at in columns.unassigned() if not self._is_mostly(at, split_date)]
+        texts = [at for at in texts if len(self._cells(at)) == len(self._rows)]
+        sizes = {at: len(self._distinct(at)) for at in texts if at not in self._numbers}
+        return sorted((at for at in sizes if 1 < sizes[at] <= _SHOWN), key=sizes.__getitem__)[:2]
+
+    def _review_status(self) -> None:
+        columns, options, at = self._columns, self._options, self._columns.status_at
+        if at is None or options.unsettled == "record":
+            return
+        given = listed(options.settled_values)
+        known = SETTLED_WORDS | given
+        if at == columns.roles.get("status"):  # The second pass asks about these words.
+            known |= UNSETTLED_WORDS
+        unknown = [one for one in self._distinct(at) if not listed(one) <= known]
+        moved = {self._rows[row][at].strip() for row in self._checked if self._values[row]}
+        if open_values := [one for one in unknown if one not in moved]:
+            self._ask(
+                f"Column {columns.names[at]!r} has statuses that are not known to be settled: "
+                f"{_quoted(open_values)}. List the statuses that moved money in `--settled-values "
+                "A,B`, and pass `--unsettled skip` to skip the other rows.",
+                unsettled="record",
+            )
+
+    def _review_amounts(self) -> None:
+        numbers, names = self._numbers, self._columns.names
+        net = list(map(EXACT.subtract, self._values, self._fees))
+        unclear = [
+            at
+            for at, values in numbers.items()
+            if self._is_amount(at)
+            and not any(values[row] for row in self._checked)
+            and not (arithmetic.repeats(values, self._values) or arithmetic.repeats(values, net))
+            and not self._is_foreign(at)
+        ]
+        for one, other in permutations(list(numbers)[: arithmetic.MAX_COMPARED_COLUMNS], 2):
+            for relation in (
+                (arithmetic.is_gross_and_fee, arithmetic.is_conversion) if unclear else ()
+            ):
+                if relation(numbers[one], numbers[other], self._values):
+                    unclear = [at for at in unclear if at not in {one, other}]
+        if unclear:
+            shown = ", ".join(
+                f"{names[at]!r} (such as {self._example(at)!r})" for at in unclear[:_SHOWN]
+            )
+            ignored = [*filter(None, [self._options.ignore_columns]), *map(self._name, unclear)]
+            self._ask(
+                f"These columns have amounts but no role: {shown}. Pass `--fee COLUMN` for a fee "
+                "that is not included in the amount, `--amount COLUMN` or `--balance COLUMN`, and "
+                f"list the others as in `--ignore-columns {shlex.quote(','.join(ignored))}`.",
+                ignore_columns=",".join(ignored),
+            )
+
+    def _is_amount(self, at: int) -> bool:
+        """Return whether a numeric column holds amounts, rather than codes or serial numbers."""
+        cells, values = self._cells(at), self._numbers[at]
+        if not any(values) or self._is_mostly(at, split_date):
+            return False
+        if self._columns.usual[at] in {"amount", "debit", "credit", "fee"}:
+            return True
+        if any(map(_is_decorated, cells)) or any(one and one < 0 for one in values):
+            return True
+        # Whole numbers. Codes are never zero, and their length hardly varies.
+        is_whole = all(one == one.to_integral_value() for one in self._values)
+        pairs = zip(values, self._values, strict=True)
+        is_smaller = all(one < own.copy_abs() for one, own in pairs if one and own)
+        is_round = all(one % 5 == 0 for one in values if one)
+        is_code = any(cell.startswith("0") and cell.strip("0") for cell in cells)
+        return is_smaller and not is_code and (0 in values or (is_whole and is_round))
+
+    def _is_foreign(self, at: int) -> bool:
+        """Return whether each value that differs from the amount is in another currency."""
+        assigned = self._columns.roles.get("currency")
+        for side in {at - 1, at, at + 1} & set(range(len(self._columns.names))) - {assigned}:
+            rows = zip(self._rows, self._numbers[at], self._amounts, strict=True)
+            if all(
+                _currency_in(cells[side], is_amount=side == at) not in {None, amount.currency}
+                and (side == at or self._columns.usual[at] != "fee")
+                and (
+                    amount.currency
+                    or len(self._cells(side)) < len(self._rows)
+                    or len(self._distinct(side)) > 1
+                )
+                for cells, value, amount in rows
+                if value and rounded(value.copy_abs()) != rounded(amount.value.copy_abs())
+            ):
+                return True
+        return False
+
+    def _review_dates(self) -> None:
+        columns, chosen = self._columns, self._columns.roles.get("date")
+        if self._options.date is not None or self._options.dates == "as-written":
+            return
+        if chosen is None:
+            if columns.is_statement and self._options.moves_money:
+                self._ask(
+                    "No column contains dates that can be read. Pass `--date none` to book every "
+                    "row on today's date.",
+                    date=NO_COLUMN,
+                )
+            return
+        booking = [at for at in self._dated if fold(columns.names[at]) not in VALUE_DATE_NAMES]
+        rivals: dict[int, list[str]] = {}
+        for at in booking or [chosen]:
+            days = self._days(at)
+            if not any(
+                all(a == b for a, b in zip(days, one, strict=True) if a) for one in rivals.values()
+            ):
+                rivals[at] = days
+        if len(rivals) > 1 and self._checked and self._check.is_ordered:
+            rivals = {
+                at: days for at, days in rivals.items() if self._follows_balance(days)
+            } or rivals
+        if len(rivals) > 1:
+            choices = " or ".join(f"`--date {self._word(at)}`" for at in rivals)
+            self._ask(
+                f"Several columns could be the booking date. Pass {choices}.",
+                date=columns.name("date"),
+            )
+        elif chosen not in rivals and self._days(chosen) != next(iter(rivals.values())):
+            self.inferred["date"] = columns.names[min(rivals)]
+
+    def _follows_balance(self, days: list[str]) -> bool:
+        stated = list(filter(None, days[:_HEAD_ROWS]))[:: self._check.direction or 1]
+        return all(earlier <= later for earlier, later in pairwise(stated))
+
+    def _review_currency(self) -> None:
+        columns = self._columns
+        if self._options.currency is None or "currency" not in columns.constants:
+            return
+        given = columns.constants["currency"]
+        code = currency_code(given) or given.upper()
+        for role in columns.roles.keys() & {"amount", "debit", "credit"}:
+            if (unit := split_unit(columns.name(role))[1]) == code:
+                return
+            if unit is not None:
+                self._ask(f"Column {columns.name(role)!r} is in {unit}. Pass `--currency ={unit}`.")
+                return
+        found = {
+            at: {currency_code(cell) or cell.upper() for cell in self._distinct(at)}
+            for at in columns.unassigned()
+            if columns.usual[at] == "currency"
+            or (self._is_mostly(at, currency_code) and len(self._cells(at)) == len(self._rows))
+        }
+        for at, codes in found.items() if {code} not in found.values() else ():
+            # One running balance cannot have several currencies.
+            if codes - {code} and not (self._checked and len(codes) > 1):
+                self._ask(
+                    f"Column {columns.names[at]!r} contains {_quoted(sorted(codes - {code}))}, "
+                    f"which contradicts `--currency ={given}`. Pass `--currency {self._word(at)}`, "
+                    f"or add the column to `--ignore-columns` if the amounts are in {code}."
+                )
+
+    def _days(self, at: int) -> list[str]:
+        """Return a column's dates as text that sorts, or an empty string for a row without one."""
+        column = DateColumn(self._options.dates, None)
+        cells = [one[at] for one in self._rows]
+        for cell in cells:
+            column.survey(cell)
+        order = column.orders()[0]
+        readings = (one and one.readings.get(order) for one in map(split_date, cells))
+        return [f"{one[0] % 100:02}{one[1]:02}{one[2]:02}" if one else "" for one in readings]
+
+    def _ask(self, text: str, **assumed: object) -> None:
+        self.questions.append(QuestionError(text, **assumed))
+
+    def _cells(self, at: int) -> list[str]:
+        return [cells[at] for cells in self._rows if cells[at].strip(" -")]
+
+    def _distinct(self, at: int) -> list[str]:
+        return list(dict.fromkeys(cell.strip() for cell in self._cells(at)))
+
+    def _is_mostly(self, at: int, test: Callable[[str], object]) -> bool:
+        cells = self._cells(at)
+        return 2 * sum(1 for cell in cells if test(cell)) > len(cells)
+
+    def _example(self, at: int) -> str:
+        pairs = zip(self._rows, self._numbers[at], strict=True)
+        return next(cells[at].strip() for cells, value in pairs if value)
+
+    def _name(self, at: int) -> str:
+        """Return a column's name, or its number if the name cannot be part of a list."""
+        name = self._columns.names[at]
+        return name if name.isprintable() and "," not in name else str(at + 1)
+
+    def _word(self, at: int) -> str:
+        return shlex.quote(self._name(at).removeprefix("column "))
+
+
+def _is_decorated(cell: str) -> bool:
+    """Return whether a cell has decimals or a currency, unlike the codes `R1` and `12 345`."""
+    written = split_amount(cell)
+    if written is None or written.mark is not None:
+        return written is not None
+    has_symbol = bool(written.symbol) and not cell.strip().isalnum()
+    return has_symbol or not written.digits.replace(" ", "").isdigit()
+
+
+def _currency_in(cell: str, *, is_amount: bool) -> str | None:
+    written = split_amount(cell) if is_amount else None
+    return currency_code(written.symbol if written else cell)
+
+
+def _quoted(values: Sequence[str]) -> str:
+    return ", ".join(f"{one[:40]!r}" for one in values[:_SHOWN]) + ", ..." * (len(values) > _SHOWN)
