@@ -263,7 +263,8 @@ def debited_accounts(postings: Sequence[Posting]) -> list[str]:
             raise InvalidTransactionError("postings", detail)
     debited = sorted([account for (account, _), units in changes.items() if units < 0])
     if not debited:
-        raise InvalidTransactionError("postings", "must move money between different accounts")
+        detail = "must move money, but each account's net amount is 0"
+        raise InvalidTransactionError("postings", detail)
     return debited
 
 
@@ -386,7 +387,10 @@ def _units(field: str, amount: str) -> int:
 def check_currency(currency: str) -> None:
     """Raise InvalidTransactionError unless `currency` is a valid currency code."""
     if not _CURRENCY.fullmatch(currency):
-        detail = f"must be 1 to 16 upper-case letters or digits, such as EUR, not {currency!r:.40}"
+        detail = (
+            "must be 1 to 16 upper-case ASCII letters, digits or underscores and start with a"
+            f" letter, such as EUR, not {currency!r:.40}"
+        )
         raise InvalidTransactionError("currency", detail)
 
 

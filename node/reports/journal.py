@@ -87,6 +87,8 @@ def _posting(name: str, amount: str, balance: Decimal, currency: str) -> str:
 
 
 def _commodity(currency: str) -> str:
+    if currency == "AUTO":  # hledger reads this symbol as a missing amount, even in quotes
+        return '"%41UTO"'
     return currency if currency.isalpha() else f'"{currency}"'
 
 

@@ -139,6 +139,9 @@ def test_hledger_confirms_the_journal(served, command, payer, tmp_path):
             ledger.open_account(name, currency=currency, floor=None)
         exchange = [("k1", 1, "KWD"), ("k2", -1, "KWD"), ("j1", -1000, "JPY"), ("j2", 1000, "JPY")]
         ledger.transfer(postings=exchange)
+        for name in ("auto1", "auto2"):
+            ledger.open_account(name, currency="AUTO", decimals=2, floor=None)
+        ledger.transfer("auto1", "auto2", "1.50", "AUTO")
         ledger.reverse(ledger.transfer(ada, shop, "3", "EUR").id, date="2001-01-01")
         ledger.capture(ledger.transfer(ada, shop, "9", "EUR", hold_s=600).id, amount="4")
         ledger.transfer(ada, bank, "7", "EUR", hold_s=600)
