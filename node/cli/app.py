@@ -287,6 +287,13 @@ def export(
     resume: Annotated[
         bool, typer.Option("--resume", help="Continue an earlier export to the same file.")
     ] = False,
+    uncommitted: Annotated[
+        bool,
+        typer.Option(
+            "--uncommitted",
+            help="Also export the last blocks of --data-dir, whose commit it has not recorded.",
+        ),
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Export the committed chain as JSON Lines, one line per block or transaction.
@@ -301,7 +308,17 @@ def export(
         (where,) = node_urls([node])
     else:
         raise CommandError("specify exactly one of --data-dir and --node", ExitCode.USAGE)
-    export_chain(where, output, what=what, may_resume=resume, timeout_s=timeout, as_json=as_json)
+    if uncommitted and (node is not None or resume):
+        raise CommandError("--uncommitted cannot be used with --node or --resume", ExitCode.USAGE)
+    export_chain(
+        where,
+        output,
+        what=what,
+        may_resume=resume,
+        has_uncommitted=uncommitted,
+        timeout_s=timeout,
+        as_json=as_json,
+    )
 
 
 @node_app.command("wait")

@@ -96,8 +96,15 @@ def chain_in(data_dir: Path) -> Iterator[ChainStore]:
 
 
 @contextmanager
-def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | NodeSource]:
-    if isinstance(where, Path):
+def _opened(
+    where: Path | str, *, has_uncommitted: bool, timeout_s: float
+) -> Iterator[StoredSource | NodeSource]:
+    if isinstance(where, Path) and has_uncommitted:
+        with chain_in(where) as chain:
+            if (committed := committed_index(chain, where)) < chain.last_index:
+                warn(f"the blocks after block {committed} may never have been committed")
+            yield StoredSource(chain, chain.last_index)
+    elif isinstance(where, Path):
         with chain_in(where) as chain:
             stale = None if is_backup(where) else wait_until_current(chain, where)
             yield StoredSource(chain, committed_index(chain, where))
@@ -110,13 +117,20 @@ def _opened(where: Path | str, *, timeout_s: float) -> Iterator[StoredSource | N
 
 @cleaning_up()
 def export_chain(
-    where: Path | str, output: Path, *, what: str, may_resume: bool, timeout_s: float, as_json: bool
+    where: Path | str,
+    output: Path,
+    *,
+    what: str,
+    may_resume: bool,
+    has_uncommitted: bool = False,
+    timeout_s: float,
+    as_json: bool,
 ) -> None:
     """Export the chain from a data directory or a node URL. A failed export can be resumed."""
     secret = _secret_of(where) if isinstance(where, Path) else None
     try:
         with (
-            _opened(where, timeout_s=timeout_s) as source,
+            _opened(where, has_uncommitted=has_uncommitted, timeout_s=timeout_s) as source,
             progress_bar(f"export {what}", total=source.through + 1) as move,
         ):
             through = source.through
