@@ -384,10 +384,10 @@ class Raft:
             self._lost_leader = peer
             self._election_timer.leader_disconnected(self._now_us)
 
-    def raise_alarm(self, text: str) -> None:
-        """Raise the CORRUPT alarm and stop participating in Raft, keeping all local data."""
+    def raise_alarm(self, text: str, *, code: str = "CORRUPT") -> None:
+        """Raise an alarm and stop participating in Raft, keeping all local data."""
         self._become_follower(self.term)
-        self.alarm = f"CORRUPT: {text}"
+        self.alarm = f"{code}: {text}"
 
     def saved(self, save: Save) -> None:
         """Record that `save` is durable. The next `ready` returns the messages that awaited it."""

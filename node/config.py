@@ -121,6 +121,8 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """Keeps a joining node a learner until an operator promotes it."""
     initial_recovery_key: str | None = None
     """A public key in hex, which this node registers as leader if the chain has no recovery key."""
+    ignored_recoveries: tuple[str, ...] = ()
+    """The hashes of recoveries, or the public keys of their sealers, that do not stop this node."""
     queue_transactions: int = 100_000
     """The maximum number of transactions waiting to be sealed. Further ones are rejected."""
     queue_bytes: int = 64 * _MIB
@@ -356,6 +358,8 @@ def _check_chain(config: NodeConfig) -> None:
     key = config.initial_recovery_key
     if key is not None and not _PUBLIC_KEY.fullmatch(key):
         raise _refusal("initial_recovery_key", "must be a public key of 64 lower-case hex digits")
+    if not all(map(_PUBLIC_KEY.fullmatch, config.ignored_recoveries)):
+        raise _refusal("ignored_recoveries", "must be a list of values of 64 lower-case hex digits")
 
 
 def _check_limits(config: NodeConfig) -> None:

@@ -17,6 +17,15 @@ async def cancelled(task: asyncio.Task[Value]) -> None:
     await asyncio.wait({task})
 
 
+async def uninterrupted(work: Callable[[], Value]) -> Value:
+    """Run `work` in a thread. A cancellation waits for it, so its resources can be closed."""
+    running = asyncio.ensure_future(asyncio.to_thread(work))
+    try:
+        return await asyncio.shield(running)
+    finally:
+        await asyncio.wait({running})
+
+
 def resolver(future: asyncio.Future[Value]) -> Callable[[Value], None]:
     """Return a callback that sets the future's result, unless the future is already done."""
 

@@ -16,6 +16,10 @@ if TYPE_CHECKING:
 TYPE_PREFIX: Final = "urn:bitnexus:problem:"
 CLUSTER_ID_HEADER: Final = "bitnexus-cluster-id"
 """The request header for the expected cluster id. A node rejects the request on a mismatch."""
+INCARNATION_HEADER: Final = "bitnexus-incarnation"
+"""The request header for the expected incarnation. A node rejects the request on a mismatch."""
+INCARNATIONS_HEADER: Final = "bitnexus-incarnations"
+"""The header of that rejection. It lists the node's incarnations, starting with the cluster id."""
 
 
 class ProblemKind(StrEnum):
@@ -39,6 +43,7 @@ class ProblemKind(StrEnum):
     METHOD_NOT_ALLOWED = "method-not-allowed", 405, "Method not allowed"
     MISDIRECTED = "misdirected", 421, "Misdirected request"
     CLUSTER_MISMATCH = "cluster-mismatch", 421, "The request is for another cluster"
+    INCARNATION_MISMATCH = "incarnation-mismatch", 421, "The request is for another incarnation"
     VERSION = "http-version", 505, "HTTP version not supported"
     TOO_SLOW = "too-slow", 408, "Request timeout"
     CONFLICT = "conflict", 409, "The id belongs to a different transaction"

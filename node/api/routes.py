@@ -22,6 +22,7 @@ from bitnexus.node.api.changes import (
     transfer_leadership,
     upgrade_chain,
 )
+from bitnexus.node.api.cluster_history import CLUSTER_HISTORY_PARAMETERS, read_cluster_history
 from bitnexus.node.api.event_position import LAST_EVENT_ID
 from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, follow_blocks
 from bitnexus.node.api.explorer import HTML, read_checker, read_file, read_page
@@ -61,6 +62,7 @@ from bitnexus.node.input.account_requests import (
     NewTransfer,
     NewTransferBatch,
 )
+from bitnexus.node.peers.history_probe import HISTORY_PATH, ClusterHistory
 from bitnexus.node.proofs.shapes import Consistency, DecisionProof, Proof, StatementPage
 from bitnexus.node.rights import Right
 
@@ -765,6 +767,14 @@ ROUTES: Final[tuple[Route, ...]] = (
         _changed(_MADE, _BAD_BODY),
         method="POST",
         body=(shapes.NewRecoveryKey,),
+    ),
+    _open_route(
+        HISTORY_PATH,
+        "readClusterHistory",
+        "List this node's incarnations. Nodes use this route to detect a second history",
+        read_cluster_history,
+        (ResponseSpec(200, "The incarnations", (ClusterHistory,)), _BAD_REQUEST),
+        parameters=CLUSTER_HISTORY_PARAMETERS,
     ),
     _open_route(
         "/livez",

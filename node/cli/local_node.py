@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bitnexus.node.config import join_address, url_of
-from bitnexus.node.offline.probe import probe
+from bitnexus.node.peers.probe import probe
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,10 +9,11 @@ import asyncio
 import ssl
 import sys
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from bitnexus.node.api.shapes import Verdict
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import (
     CommandError,
@@ -22,10 +23,16 @@ from bitnexus.node.cli.errors import (
     print_error,
 )
 from bitnexus.node.cli.output import TextTable, counted, print_line, print_table, write_json
-from bitnexus.node.client.errors import AccessError, LedgerClientError, UnavailableError
-from bitnexus.node.client.http import RequestError, hide_passwords
+from bitnexus.node.client.errors import (
+    AccessError,
+    ClusterMismatchError,
+    LedgerClientError,
+    UnavailableError,
+)
+from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
 from bitnexus.node.client.retrying import HttpNodes, Request
-from bitnexus.node.config import url_of
+from bitnexus.node.config import join_address, url_of
+from bitnexus.node.peers.history_probe import SPLIT_BRAIN, SUPERSEDED, fetch_history
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -45,7 +52,7 @@ _HEADERS: Final = (
 _NUMBERS: Final = "term last commit applied"
 _NODE_FIELDS: Final = (
     *("term", "last_index", "commit_index", "applied_index", "catching_up_to"),
-    *("alarms", "checkpoint", "backup"),
+    *("alarms", "checkpoint", "backup", "incarnation"),
 )
 
 
@@ -65,16 +72,28 @@ class StatusSnapshot:
     own: dict[str, Cluster]
     errors: dict[str, LedgerClientError]
     """The error of each node that returned no status, by address."""
+    histories: dict[str, list[str]] = field(default_factory=dict)
+    """The addresses that responded, by their incarnation of the cluster."""
+
+    @property
+    def has_two_histories(self) -> bool:
+        """True if the nodes run different incarnations, or a node has found another history."""
+        alarms = (alarm for view in self.own.values() for alarm in view.alarms)
+        return len(self.histories) > 1 or any(
+            alarm.startswith((SUPERSEDED, SPLIT_BRAIN)) for alarm in alarms
+        )
 
     def document(self) -> dict[str, object]:
         """Return the status as a JSON document."""
         return {
             "name": self.best.name,
             "cluster_id": self.best.cluster_id,
+            "incarnation": self.best.incarnation,
+            "histories": self.histories,
             "leader": self.best.leader,
             "term": self.best.term,
             "commit_index": self.best.commit_index,
-            "verdict": self.best.verdict,
+            "verdict": self._verdict(),
             "chain_format": self.best.chain_format,
             "recovery_key": self.best.recovery_key,
             "nodes": [self._node_document(member) for member in self.best.members],
@@ -89,13 +108,23 @@ class StatusSnapshot:
         best = self.best
         leader = f"{best.leader} leads in term {best.term}" if best.leader else "there is no leader"
         line = f"cluster {best.name} ({best.cluster_id[:16]}): {leader}"
-        if best.verdict is None:
+        if (verdict := self._verdict()) is None:
             return line
         absent = [member.name for member in best.members if member.name not in self.own]
-        if absent and best.verdict.state == "healthy":
+        if absent and verdict.state == "healthy":
             # The other nodes may still reach it, or have not detected the failure yet.
             return f"{line}. No response from {' and '.join(absent)}"
-        return f"{line}. {best.verdict.text}"
+        return f"{line}. {verdict.text}"
+
+    def history_lines(self) -> list[str]:
+        """Return one line per incarnation if there are several, and otherwise no line."""
+        if len(self.histories) <= 1:
+            return []
+        return [
+            f"incarnation {one}{' (never recovered)' * (one == self.best.cluster_id)}: "
+            + ", ".join(addresses)
+            for one, addresses in self.histories.items()
+        ]
 
     def backup_lines(self) -> list[str]:
         """Return a line about the continuous backup, or no line if no node has a repository."""
@@ -109,6 +138,12 @@ class StatusSnapshot:
         if backup.lag_blocks:
             lag = f"{counted(backup.lag_blocks, 'newer block')} waiting for {backup.lag_s:,} s"
         return [f"backup: through block {backup.index}, sealed {backup.age_s:,} s ago; {lag}"]
+
+    def _verdict(self) -> Verdict | None:
+        if not self.has_two_histories:
+            return self.best.verdict
+        state = "down" if self.best.leader is None else "degraded"
+        return Verdict(state=state, text="The cluster has two histories: see docs/recovery.md")
 
     def _node_document(self, member: MemberState) -> dict[str, object]:
         name, view = member.name, self.own.get(member.name)
@@ -187,6 +222,8 @@ def show_status(nodes: ClientOptions, *, watch: bool) -> ExitCode:
         asyncio.run(_watch(nodes))
     snapshot = asyncio.run(take_snapshot(nodes.urls, timeout_s=nodes.timeout))
     _show_below(snapshot, as_json=nodes.as_json)
+    if snapshot.has_two_histories:
+        return ExitCode.OTHER_CLUSTER
     return ExitCode.OK if snapshot.best.leader is not None else ExitCode.NO_LEADER
 
 
@@ -199,12 +236,12 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnaps
     views = await _ask_all(urls, errors, timeout_s=timeout_s)
     if not views:
         raise _no_view(urls, errors)
-    if len({view.cluster_id for view in views}) > 1:
+    if len({view.cluster_id for view in views.values()}) > 1:
         raise CommandError(
             "the specified nodes belong to different clusters", ExitCode.OTHER_CLUSTER
         )
-    own = {view.node: view for view in views}
-    best, asked = max(own.values(), key=_knowledge), set(urls)
+    own = {view.node: view for view in views.values()}
+    best, asked = max(views.values(), key=_knowledge), set(urls)
     for _ in range(ROUNDS):
         there = {
             url_of(one.http, scheme_from=urls[0]) for one in best.members if one.name not in own
@@ -213,16 +250,41 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnaps
         if not others:
             break
         asked.update(others)
-        for view in await _ask_all(others, errors, timeout_s=timeout_s / SILENT_SHARE):
-            if view.cluster_id == best.cluster_id:
-                own[view.node] = view
-        best = max(own.values(), key=_knowledge)
-    return StatusSnapshot(best, own, errors)
+        found = await _ask_all(others, errors, timeout_s=timeout_s / SILENT_SHARE)
+        views |= {url: view for url, view in found.items() if view.cluster_id == best.cluster_id}
+        own = {view.node: view for view in views.values()}
+        best = max(views.values(), key=_knowledge)
+    # Two histories can use the same name for different nodes.
+    own |= {view.node: view for view in views.values() if view.incarnation == best.incarnation}
+    incarnations = {url: view.incarnation for url, view in views.items()}
+    refusals = (AccessError, CertificateError, ClusterMismatchError)
+    for url in sorted(asked):
+        if isinstance(errors.get(url.partition("://")[2]), refusals):
+            incarnations |= await _incarnation_at(url, best.cluster_id, timeout_s / SILENT_SHARE)
+    histories: dict[str, list[str]] = {}
+    for url, incarnation in sorted(incarnations.items()):
+        histories.setdefault(incarnation, []).append(hide_passwords(url))
+    return StatusSnapshot(best, own, errors, histories)
+
+
+async def _incarnation_at(url: str, cluster_id: str, timeout_s: float) -> dict[str, str]:
+    """Map `url` to its incarnation of the cluster, if any, without a token or a trusted CA.
+
+    After `cluster restore`, the two histories have different tokens and certificates.
+    """
+    origin = origin_of(url)
+    address = join_address(origin.host, origin.port)
+    history = await asyncio.to_thread(
+        fetch_history, address, schemes=(origin.scheme,), timeout_s=timeout_s
+    )
+    is_own = history is not None and history.incarnations[0] == cluster_id
+    return {url: history.incarnations[-1]} if history and is_own else {}
 
 
 def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> CommandError:
-    """Return the error to report if no node returned a status. Access errors take precedence."""
-    error = next((one for one in errors.values() if isinstance(one, AccessError)), None)
+    """Return the error to report if no node returned a status. Refusals take precedence."""
+    refusals = (AccessError, ClusterMismatchError)
+    error = next((one for one in errors.values() if isinstance(one, refusals)), None)
     if error is not None:
         return command_error(error)
     why = error_text(next(iter(errors.values())))
@@ -236,17 +298,17 @@ def _knowledge(view: Cluster) -> tuple[bool, int, bool]:
 
 async def _ask_all(
     urls: Iterable[str], errors: dict[str, LedgerClientError], *, timeout_s: float
-) -> list[Cluster]:
-    """Query the nodes concurrently, without waiting the full timeout for a frozen node."""
+) -> dict[str, Cluster]:
+    """Return the status by URL, without waiting the full timeout for a frozen node."""
     asked = {asyncio.ensure_future(_ask(url, errors, timeout_s=timeout_s)): url for url in urls}
-    views: list[Cluster] = []
+    views: dict[str, Cluster] = {}
     silent = set(asked)
     while silent:
         wait_s = timeout_s / SILENT_SHARE if views else None
         done, silent = await asyncio.wait(
             silent, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
         )
-        views += [view for call in done if (view := call.result()) is not None]
+        views |= {asked[call]: view for call in done if (view := call.result()) is not None}
         if not done:
             break
     for call in silent:
@@ -325,7 +387,7 @@ def _display(*, as_json: bool) -> Iterator[Callable[[StatusSnapshot | CommandErr
                 live.update(Text(str(seen), style="red"), refresh=True)
             else:
                 table = TextTable(_HEADERS, right=_NUMBERS).lines(seen.rows())
-                lines = [seen.headline(), *table, *seen.backup_lines()]
+                lines = [seen.headline(), *seen.history_lines(), *table, *seen.backup_lines()]
                 live.update(Text.from_ansi("\n".join(lines)), refresh=True)
 
         yield show_in_place
@@ -337,7 +399,8 @@ def _show_below(seen: StatusSnapshot | CommandError, *, as_json: bool) -> None:
     elif as_json:
         write_json(seen.document())
     else:
-        print_line(seen.headline())
+        for line in (seen.headline(), *seen.history_lines()):
+            print_line(line)
         print_table(_HEADERS, seen.rows(), right=_NUMBERS)
         if (advice := format_advice(seen.best)) is not None:
             print_line(advice)

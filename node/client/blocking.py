@@ -224,6 +224,7 @@ class Ledger:
         token: str | None = None,
         ca_file: str | None = None,
         cluster_id: HashLike | None = None,
+        incarnation: HashLike | None = None,
         signer: SignerLike = None,
     ) -> None:
         """Accept a list of node URLs or a comma-separated string. Raises UsageError."""
@@ -236,6 +237,7 @@ class Ledger:
             token=token,
             ca_file=ca_file,
             cluster_id=cluster_id,
+            incarnation=incarnation,
             signer=list(signer)
             if isinstance(signer, Iterator)
             else signer,  # a fork reads it again
@@ -267,7 +269,8 @@ class Ledger:
                 if self._thread is not None:
                     _inherited.append(parent := self._client)
                     self._client = self._make()
-                    self._client._pin.cluster_id = parent._pin.cluster_id  # noqa: SLF001 - our own
+                    pin, inherited = self._client._pin, parent._pin  # noqa: SLF001 - our own
+                    pin.cluster_id, pin.incarnation = inherited.cluster_id, inherited.incarnation
                 self._thread = thread
                 weakref.finalize(self, thread.end_soon, self._client).atexit = False
             return thread, self._client

@@ -1,8 +1,9 @@
-"""Pins a client to one cluster.
+"""Pins a client to one cluster, and to one history of that cluster.
 
-Before its first request to a node, the client fetches the node's cluster id. The first id is pinned
-unless the application specified one, and nodes of other clusters are skipped. Every HTTP request
-also carries the pinned id, so a node of another cluster rejects it.
+Before its first request to a node, the client fetches the node's cluster id and incarnation. The
+first values are pinned unless the application specified them. The client moves to another
+incarnation only if that incarnation descends from the pinned one, and skips all other nodes. Every
+HTTP request also carries both values, so any other node rejects the request without processing it.
 """
 
 from __future__ import annotations
@@ -13,41 +14,77 @@ from bitnexus.node.api.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.client.errors import ClusterMismatchError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
 
 class ClusterPin:
-    """The cluster id of one client, in hex, and the result of checking each node against it."""
+    """One client's cluster id and incarnation in hex, and the result of checking each node."""
 
     def __init__(self, cluster_id: str | None = None) -> None:
         self.cluster_id = cluster_id
+        self.incarnation: str | None = None
+        self._follows_recoveries = True
         self.checked: set[str] = set()
         """The nodes that can receive requests."""
         self._foreign: set[str] = set()
 
-    def admit(self, node: str, reported_id: str | None) -> bool:
-        """Return whether a node belongs to the pinned cluster. A node without an id is accepted."""
-        self.cluster_id = self.cluster_id or reported_id
-        if reported_id not in {None, self.cluster_id}:
-            return False
-        self.checked.add(node)
-        self._foreign.discard(node)
+    def fix_incarnation(self, incarnation: str) -> None:
+        """Accept only this incarnation, and no later one."""
+        self.incarnation, self._follows_recoveries = incarnation, False
+
+    def admit(self, node: str, incarnations: Sequence[str]) -> bool:
+        """Return whether a node belongs to the pinned history, and follow the node's recoveries.
+
+        `incarnations` are the node's, starting with its cluster id. The sequence is empty for a
+        node that does not report them, and such a node is accepted.
+        """
+        if incarnations:
+            accepted = incarnations if self._follows_recoveries else incarnations[-1:]
+            if self._is_other_cluster(incarnations) or self.incarnation not in {None, *accepted}:
+                return False
+            if self.incarnation not in {None, incarnations[-1]}:
+                self.checked.clear()
+            self.cluster_id, self.incarnation = incarnations[0], incarnations[-1]
+        self._accept(node)
         return True
 
-    def exclude(self, node: str, *, among: Iterable[str]) -> str:
-        """Mark a node as part of another cluster, and return the reason for skipping it.
+    def admit_cluster(self, node: str, cluster_id: str | None) -> bool:
+        """Like `admit`, for a node that reports at most its cluster id."""
+        self.cluster_id = self.cluster_id or cluster_id
+        if cluster_id not in {None, self.cluster_id}:
+            return False
+        self._accept(node)
+        return True
 
-        Raises ClusterMismatchError if all nodes in `among` belong to other clusters.
+    def exclude(self, node: str, incarnations: Sequence[str] = (), *, among: Iterable[str]) -> str:
+        """Mark a node as part of another cluster or history, and return the reason to skip it.
+
+        Raises ClusterMismatchError if all nodes in `among` are marked.
         """
-        reason = f"is not a node of cluster {self.cluster_id}"
+        kind, reason = ProblemKind.CLUSTER_MISMATCH, f"is not a node of cluster {self.cluster_id}"
+        advice = "Check the client's URLs and its cluster id"
+        if incarnations and not self._is_other_cluster(incarnations):
+            kind = ProblemKind.INCARNATION_MISMATCH
+            reason = f"runs incarnation {incarnations[-1]} instead of {self.incarnation}"
+            advice = "Check the client's URLs and its incarnation, and see docs/recovery.md"
         is_new = node not in self._foreign
         self.checked.discard(node)
         self._foreign.add(node)
         if self._foreign.issuperset(among):
-            detail = f"{node} {reason}. Check the client's URLs and its cluster id"
-            raise ClusterMismatchError(make_problem(ProblemKind.CLUSTER_MISMATCH, detail))
+            raise ClusterMismatchError(make_problem(kind, f"{node} {reason}. {advice}"))
         if is_new:
             import logging
 
             logging.getLogger("bitnexus").warning("%s %s and is skipped", node, reason)
         return reason
+
+    def has_left(self, incarnation: str | None) -> bool:
+        """Return True if the client has moved from `incarnation` to a later incarnation."""
+        return incarnation not in {None, self.incarnation}
+
+    def _is_other_cluster(self, incarnations: Sequence[str]) -> bool:
+        return self.cluster_id not in {None, incarnations[0]}
+
+    def _accept(self, node: str) -> None:
+        self.checked.add(node)
+        self._foreign.discard(node)

@@ -1,4 +1,4 @@
-"""Reads a client's node URLs, token and cluster id from the environment."""
+"""Reads a client's node URLs, token, cluster id and incarnation from the environment."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 NODES_VARIABLE: Final = "BITNEXUS_NODES"
 TOKEN_VARIABLE: Final = "BITNEXUS_TOKEN"  # noqa: S105 - the name of a variable
 CLUSTER_ID_VARIABLE: Final = "BITNEXUS_CLUSTER_ID"
+INCARNATION_VARIABLE: Final = "BITNEXUS_INCARNATION"
 
 
 def split_urls(text: str) -> list[str]:
@@ -27,10 +28,14 @@ def environment_urls() -> list[str]:
 
 def environment_cluster_id(urls: Iterable[str]) -> str | None:
     """Return BITNEXUS_CLUSTER_ID, which applies only if one of `urls` is in BITNEXUS_NODES."""
-    listed = {url.rstrip("/") for url in environment_urls()}
-    if listed.isdisjoint(url.rstrip("/") for url in urls):
+    return pinned_cluster_id() if _is_listed(urls) else None
+
+
+def environment_incarnation(urls: Iterable[str]) -> str | None:
+    """Return BITNEXUS_INCARNATION, unless BITNEXUS_NODES is set and lists none of `urls`."""
+    if environment_urls() and not _is_listed(urls):
         return None
-    return pinned_cluster_id()
+    return os.environ.get(INCARNATION_VARIABLE, "").strip() or None
 
 
 def pinned_cluster_id() -> str | None:
@@ -41,3 +46,8 @@ def pinned_cluster_id() -> str | None:
 def environment_token() -> str | None:
     """Return BITNEXUS_TOKEN, or None if it is unset or empty."""
     return os.environ.get(TOKEN_VARIABLE, "").strip() or None
+
+
+def _is_listed(urls: Iterable[str]) -> bool:
+    listed = {url.rstrip("/") for url in environment_urls()}
+    return not listed.isdisjoint(url.rstrip("/") for url in urls)

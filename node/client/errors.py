@@ -58,7 +58,7 @@ class NotFoundError(RejectedError):
 
 
 class ClusterMismatchError(RejectedError):
-    """None of the client's nodes belongs to its cluster. Check the URLs and the cluster id."""
+    """None of the client's nodes belongs to its cluster and its incarnation."""
 
 
 class ChangeRefusedError(RejectedError):

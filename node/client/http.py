@@ -20,7 +20,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.client.lazy_imports import asyncio, ssl, urllib_parse
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
     from contextlib import AbstractAsyncContextManager
 
     Wait = AbstractAsyncContextManager[None]
@@ -246,11 +246,16 @@ class HttpClient:
         headers: Mapping[str, str] | None = None,
         body: bytes | None = None,
         connect_s: float,
+        on_connected: Callable[[], None] = lambda: None,
     ) -> Response:
-        """Send a request and return the complete response. Raises RequestError."""
+        """Send a request and return the complete response. Raises RequestError.
+
+        `on_connected` runs directly before the request is sent, and may raise to prevent that.
+        """
         target = _target(path, parameters)
         head = _head(method, origin_of(url), target, {**self._rights, **(headers or {})}, body)
         async with self._connection(url, connect_s) as connection:
+            on_connected()
             status, found = await connection.send(head, body or b"")
             content = b"".join([part async for part in connection.parts(status, found)])
         return Response(hide_passwords(url) + target, status, found, content)

@@ -46,9 +46,11 @@ from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.coalescing import Coalescer
 from bitnexus.node.client.environment import (
     CLUSTER_ID_VARIABLE,
+    INCARNATION_VARIABLE,
     NODES_VARIABLE,
     TOKEN_VARIABLE,
     environment_cluster_id,
+    environment_incarnation,
     environment_token,
     environment_urls,
     pinned_cluster_id,
@@ -177,6 +179,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         ca_file: The CA certificates to trust. Defaults to SSL_CERT_FILE, then to the system's.
         cluster_id: Use only nodes of this cluster. Defaults to BITNEXUS_CLUSTER_ID with a `signer`
             or for URLs in BITNEXUS_NODES, and otherwise to that of the first node that responds.
+        incarnation: Use only nodes of this incarnation. Defaults to BITNEXUS_INCARNATION. Without
+            it, the client follows each recovery that it sees, and never returns to an older one.
         signer: One or several signers, such as `FileSigner`, that sign every write. Signed writes
             use HTTP. Also set `cluster_id`, or a node chooses the cluster for which they sign.
     """
@@ -191,6 +195,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         token: str | None = None,
         ca_file: str | None = None,
         cluster_id: HashLike | None = None,
+        incarnation: HashLike | None = None,
         signer: SignerLike = None,
     ) -> None:
         if urls is None:
@@ -210,6 +215,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         self._pin = ClusterPin(
             None if cluster_id is None else as_hash("cluster_id", cluster_id).hex()
         )
+        if incarnation is not None:
+            self._pin.fix_incarnation(as_hash("incarnation", incarnation).hex())
         try:
             self._signers = keyed_signers(signer)
             self._create_transports(urls, attempt_timeout_s, client_key, token, ca_file)
@@ -231,6 +238,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         named = pinned_cluster_id() if self._signers else environment_cluster_id(urls)
         if self._pin.cluster_id is None and named:
             self._pin.cluster_id = as_hash(CLUSTER_ID_VARIABLE, named).hex()
+        if self._pin.incarnation is None and (named := environment_incarnation(urls)):
+            self._pin.fix_incarnation(as_hash(INCARNATION_VARIABLE, named).hex())
         port_urls = [url for url in urls if url.startswith(PORT_SCHEME)]
         http_urls = [url for url in urls if not url.startswith(PORT_SCHEME)]
         origins = [origin_of(url) for url in http_urls]

@@ -8,14 +8,21 @@ reports whether anything may have been recorded.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.problem_kinds import CLUSTER_ID_HEADER, TYPE_PREFIX, ProblemKind
+from bitnexus.node.api.problem_kinds import (
+    CLUSTER_ID_HEADER,
+    INCARNATION_HEADER,
+    INCARNATIONS_HEADER,
+    TYPE_PREFIX,
+    ProblemKind,
+)
 from bitnexus.node.api.shapes import MAX_TIMEOUT_MS, Problem
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.errors import UnavailableError, UsageError
@@ -97,6 +104,7 @@ class _ClusterIdentity(msgspec.Struct):
     """The part of `GET /api/v1/cluster` that identifies the cluster, in every version."""
 
     cluster_id: Hash
+    incarnation: Hash
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -229,6 +237,13 @@ class HttpNodes(NodePicker):
         """
         if url not in self._pin.checked:
             await self._check_cluster(url, head_s)
+        incarnation = self._pin.incarnation
+
+        async def while_current(parts: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+            async for part in parts:
+                self._require_current(url, incarnation, ReadError)
+                yield part
+
         async with self._http.stream(
             self._with_password[url],
             path,
@@ -236,8 +251,10 @@ class HttpNodes(NodePicker):
             headers={**headers, **self._pin_header()},
             connect_s=min(_CONNECT_TIMEOUT_S, head_s),
             wait=self._answered(url, head_s, "timed out waiting for the response headers"),
-        ) as opened:
-            yield opened
+        ) as (response, parts):
+            self._check_incarnation(url, response)
+            async with aclosing(while_current(parts)) as current:
+                yield response, current
 
     async def attempt(self, url: str, request: Request, attempt_s: float) -> Response:
         """Send a request to one node, once. Raises RequestError or ClusterMismatchError."""
@@ -249,7 +266,7 @@ class HttpNodes(NodePicker):
         return await self._send(url, request, attempt_s)
 
     async def _check_cluster(self, url: str, attempt_s: float) -> None:
-        """Compare a node's cluster id with the pin. Raises ConnectError to skip the node."""
+        """Compare a node's identity with the pin. Raises ConnectError to skip the node."""
         try:
             response = await self._send(url, Request("GET", "/api/v1/cluster"), attempt_s)
         except ReadError as error:  # the caller's own request was not sent
@@ -259,24 +276,40 @@ class HttpNodes(NodePicker):
         if response.status_code == _UNAUTHENTICATED:
             return  # the caller's request gets the same response
         # A proxy may hide this route. The node still checks the header of each request.
-        reported = None
+        reported: tuple[str, ...] = ()
         with suppress(*DECODE_ERRORS):
-            reported = msgspec.json.decode(response.content, type=_ClusterIdentity).cluster_id
+            identity = msgspec.json.decode(response.content, type=_ClusterIdentity)
+            reported = identity.cluster_id, identity.incarnation
         if not self._pin.admit(url, reported):
-            self._skip_foreign(url)
+            self._skip_foreign(url, reported)
 
-    def _skip_foreign(self, url: str) -> NoReturn:
-        """Skip a node of another cluster. Raises ConnectError or ClusterMismatchError."""
+    def _check_incarnation(self, url: str, response: Response) -> None:
+        """Raise ConnectError if a node rejected the pinned incarnation. Follow a recovery."""
+        if response.status_code != _MISDIRECTED:
+            return
+        if reported := re.findall("[0-9a-f]{64}", response.headers.get(INCARNATIONS_HEADER, "")):
+            if not self._pin.admit(url, reported):
+                self._skip_foreign(url, reported)
+            raise ConnectError(url, f"the cluster was recovered as incarnation {reported[-1]}")
+
+    def _require_current(self, url: str, used: str | None, error: type[RequestError]) -> None:
+        """Raise `error` if a concurrent call has found a recovery since a request began."""
+        if self._pin.has_left(used):
+            raise error(url, f"incarnation {used} was superseded during the request")
+
+    def _skip_foreign(self, url: str, incarnations: Sequence[str] = ()) -> NoReturn:
+        """Skip a node of another history. Raises ConnectError or ClusterMismatchError."""
         if url in self.urls:
             # The next call must check another node, whose URL may be correct again by then.
             self.leave(self.urls.index(url))
-        raise ConnectError(url, self._pin.exclude(url, among=self.urls))
+        raise ConnectError(url, self._pin.exclude(url, incarnations, among=self.urls))
 
     def _pin_header(self) -> dict[str, str]:
-        return {} if self._pin.cluster_id is None else {CLUSTER_ID_HEADER: self._pin.cluster_id}
+        pins = {CLUSTER_ID_HEADER: self._pin.cluster_id, INCARNATION_HEADER: self._pin.incarnation}
+        return {name: value for name, value in pins.items() if value is not None}
 
     async def _send(self, url: str, request: Request, attempt_s: float) -> Response:
-        parameters = dict(request.parameters)
+        parameters, incarnation = dict(request.parameters), self._pin.incarnation
         if request.is_timed:
             parameters["timeout_ms"] = str(node_timeout_ms(attempt_s))
         async with self._answered(url, attempt_s, "timed out waiting for the response"):
@@ -289,10 +322,13 @@ class HttpNodes(NodePicker):
                 body=request.body,
                 # Shorter than the attempt, so that a connect timeout is reported as "not sent".
                 connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
+                on_connected=lambda: self._require_current(url, incarnation, ConnectError),
             )
         mismatch = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
         if response.status_code == _MISDIRECTED and problem_of(response).type == mismatch:
             self._skip_foreign(url)
+        self._check_incarnation(url, response)
+        self._require_current(url, incarnation, ReadError)
         return response
 
     @asynccontextmanager

@@ -26,6 +26,7 @@ from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.outcomes import Wait
 from bitnexus.node.zmq_port.messages import (
     CLUSTER_ID_LOOK_UP,
+    INCARNATIONS_LOOK_UP,
     AcceptedResult,
     LookUp,
     NotFoundResult,
@@ -66,6 +67,8 @@ class Ports(NodePicker):
             raise ValueError(f"client_key must be {_KEY_BYTES} bytes long")
         self._links = [PortLink(PortAddress.of(url), client_key) for url in urls]
         self._names = [str(link.address) for link in self._links]
+        self._checked: dict[int, object] = {}
+        """The connection on which each node was checked. A recovery ends every connection."""
 
     def close(self) -> None:
         """Close all connections and prevent further attempts."""
@@ -139,29 +142,50 @@ class Ports(NodePicker):
         async def ask(node: int) -> tuple[PortOutcome, ...] | Failure:
             link = self._links[node]
             try:
-                if self._names[node] not in self._pin.checked:
+                if not self._is_checked(node):
                     await self._check_cluster(node, attempts.attempt_s())
-                return await link.ask(make, attempts.attempt_s())
+                incarnation = self._pin.incarnation
+                outcomes = await link.ask(make, attempts.attempt_s())
             except LinkError as error:
                 is_sent = error.may_be_recorded
                 return Failure(str(error), may_be_recorded=is_sent, is_unreachable=not is_sent)
+            if self._pin.has_left(incarnation):
+                detail = f"incarnation {incarnation} was superseded during the request"
+                return Failure(f"{link.address}: {detail}", may_be_recorded=True)
+            return outcomes
 
         return await attempts.first_answer(ask, size_bytes=size_bytes)
 
+    def _is_checked(self, node: int) -> bool:
+        connection = self._links[node].connection
+        is_same = connection is not None and connection is self._checked.get(node)
+        return is_same and self._names[node] in self._pin.checked
+
     async def _check_cluster(self, node: int, timeout_s: float) -> None:
-        """Compare a node's cluster id with the pin. Raises LinkError to skip the node."""
-        name, timeout_ms = self._names[node], node_timeout_ms(timeout_s)
-        look_up = partial(
-            LookUp, id=CLUSTER_ID_LOOK_UP, is_linearizable=False, timeout_ms=timeout_ms
-        )
+        """Compare a node's identity with the pin. Raises LinkError to skip the node."""
+        name = self._names[node]
+        if incarnations := await self._look_up_hashes(node, INCARNATIONS_LOOK_UP, timeout_s):
+            is_admitted = self._pin.admit(name, incarnations)
+        else:
+            found = await self._look_up_hashes(node, CLUSTER_ID_LOOK_UP, timeout_s)
+            is_admitted = self._pin.admit_cluster(name, next(iter(found), None))
+        if not is_admitted:
+            reason = self._pin.exclude(name, incarnations, among=self._names)
+            raise LinkError(f"{name} {reason}", may_be_recorded=False)
+        if (connection := self._links[node].connection) is None:
+            raise LinkError(f"{name} closed the connection", may_be_recorded=False)
+        self._checked[node] = connection
+
+    async def _look_up_hashes(self, node: int, reserved_id: bytes, timeout_s: float) -> list[str]:
+        """Return the hashes that a node reports for a reserved id. Raises LinkError."""
+        timeout_ms = node_timeout_ms(timeout_s)
+        look_up = partial(LookUp, id=reserved_id, is_linearizable=False, timeout_ms=timeout_ms)
         try:
             outcomes = await self._links[node].ask(look_up, timeout_s)
         except LinkError as error:  # the caller's own request was not sent
             raise LinkError(str(error), may_be_recorded=False) from error
-        found = (one for one in outcomes if isinstance(one, ReceiptResult) and one.index == 0)
-        if not self._pin.admit(name, next((one.block_hash.hex() for one in found), None)):
-            reason = self._pin.exclude(name, among=self._names)
-            raise LinkError(f"{name} {reason}", may_be_recorded=False)
+        receipts = (one for one in outcomes if isinstance(one, ReceiptResult))
+        return [one.block_hash.hex() for one in receipts if one.index == 0]
 
 
 def _failure(problem: Problem) -> Failure:

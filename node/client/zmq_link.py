@@ -134,6 +134,11 @@ class PortLink:
         self._hosts: list[str] = []
         """The resolved addresses that have not been tried yet."""
 
+    @property
+    def connection(self) -> object | None:
+        """The identity of the current connection, or None if the link is disconnected."""
+        return self._connection
+
     async def ask(
         self, make: Callable[[int], Submit | LookUp], timeout_s: float
     ) -> tuple[PortOutcome, ...]:

@@ -22,13 +22,18 @@ from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
 from bitnexus.node.api.idempotency_key import IDEMPOTENCY_KEY
 from bitnexus.node.api.openapi import make_document
-from bitnexus.node.api.problem_kinds import CLUSTER_ID_HEADER
+from bitnexus.node.api.problem_kinds import (
+    CLUSTER_ID_HEADER,
+    INCARNATION_HEADER,
+    INCARNATIONS_HEADER,
+)
 from bitnexus.node.api.problems import (
     ProblemError,
     ProblemKind,
     error_reply,
     fault_error,
     full_problem,
+    problem_reply,
 )
 from bitnexus.node.api.reads import read_id, read_receipt
 from bitnexus.node.api.reply import Reply
@@ -85,6 +90,7 @@ _MAX_REMEMBERED_BYTES: Final = 2048
 _LINE_END: Final = b"\r\n"
 _NO_BODY: Final = error_reply(fault_error(ProblemKind.INVALID_REQUEST, "body", "must be empty"))
 _CLUSTER_ID: Final = CLUSTER_ID_HEADER.encode("ascii")
+_INCARNATION: Final = INCARNATION_HEADER.encode("ascii")
 _OTHER_CLUSTER: Final = error_reply(
     fault_error(
         ProblemKind.CLUSTER_MISMATCH,
@@ -109,7 +115,8 @@ class RequestContext(msgspec.Struct, frozen=True):
     """True if the request has an `Idempotency-Key` header."""
     cors: bytes
     """The encoded CORS header fields for the response."""
-    names_other_cluster: bool
+    mismatch: Reply | None
+    """The error response if the request names another cluster or another incarnation."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):
@@ -291,8 +298,8 @@ class Service:
             host_error = self._authentication.host_rejection(fields, line)
         if host_error is not None:
             return host_error
-        if sender.names_other_cluster:
-            return _OTHER_CLUSTER
+        if sender.mismatch is not None:
+            return sender.mismatch
         if route is None:
             return call.rejection
         client = sender.client
@@ -314,12 +321,24 @@ class Service:
         name = None if client in {ANYBODY, UNKNOWN_CLIENT} else client.name
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
         rejection = self._authentication.host_rejection(fields)
-        names_other_cluster = any(
-            named.lower() != self.api.node.cluster_id.hex().encode("ascii")
-            for named in fields.values(_CLUSTER_ID)
-        )
         cors = self._cors.response_fields(fields)
-        return RequestContext(fields, client, rejection, name, has_key, cors, names_other_cluster)
+        return RequestContext(
+            fields, client, rejection, name, has_key, cors, self._mismatch(fields)
+        )
+
+    def _mismatch(self, fields: HeaderFields) -> Reply | None:
+        """Return the error response if a request names another cluster or incarnation."""
+        node = self.api.node
+        if _names_other(fields, _CLUSTER_ID, node.cluster_id):
+            return _OTHER_CLUSTER
+        if not _names_other(fields, _INCARNATION, node.incarnations[-1]):
+            return None
+        detail = "is not the incarnation of this node. The request was not processed"
+        error = fault_error(
+            ProblemKind.INCARNATION_MISMATCH, f"header.{INCARNATION_HEADER}", detail
+        )
+        listed = ", ".join(one.hex() for one in node.incarnations)
+        return problem_reply(error.problem, ((INCARNATIONS_HEADER.encode(), listed.encode()),))
 
     def _make_request(self, connection: Requester, head: RequestHead, body: bytes) -> ApiRequest:
         """Build the request object for a handler."""
@@ -346,6 +365,10 @@ def body_limit(route: Route | None) -> int:
     """Return the maximum body size of a route, in bytes."""
     is_large = route is not None and route.records and route.method == "POST"
     return MAX_BODY_BYTES if is_large else MAX_CHANGE_BYTES
+
+
+def _names_other(fields: HeaderFields, name: bytes, own: bytes) -> bool:
+    return any(named.lower() != own.hex().encode("ascii") for named in fields.values(name))
 
 
 def _body_rejection(route: Route, fields: HeaderFields) -> Reply | None:

@@ -31,7 +31,7 @@ from bitnexus.consensus.membership.changes import (
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.api.shapes import Cluster
-from bitnexus.node.offline.probe import probe
+from bitnexus.node.peers.probe import probe
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

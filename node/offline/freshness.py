@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.config import LOCK_FILE, ConfigError, join_address, load_config
 from bitnexus.node.offline.backup import committed_index
-from bitnexus.node.offline.probe import probe
 from bitnexus.node.peers.http_place import is_unspecified
+from bitnexus.node.peers.probe import probe
 
 if TYPE_CHECKING:
     from pathlib import Path

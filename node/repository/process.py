@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.repository.check import RepositoryCheck
 from bitnexus.node.repository.errors import RepositoryError
+from bitnexus.node.repository.recoveries import collect_recoveries, publish_recovery
 from bitnexus.node.repository.repository import open_repository
 from bitnexus.node.repository.writer import append_blocks, newest_block
 from bitnexus.storage.chain.store import ChainStore
@@ -36,11 +37,13 @@ def main(chain_dir: Path, location: str, through: int, *, may_write: bool) -> No
     """With `may_write`, append the blocks up to `through`. Then check part of the repository."""
     repository = open_repository(location)
     with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
+        collect_recoveries(repository, chain, chain_dir.parent)
         last = newest_block(repository, chain, through, may_repair=True)
         _report(last)
         if may_write:
             for written in append_blocks(repository, chain, after=last, through=through):
                 _report(last := written.last)
+            publish_recovery(repository, chain, through)
         if last is None:
             return
         check = RepositoryCheck(

@@ -13,13 +13,13 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import structlog
 
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.node.aio.futures import Waiters
+from bitnexus.node.aio.futures import Waiters, uninterrupted
 from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.signatures import Signatures, SignedChanges
@@ -42,7 +42,6 @@ APPROVALS_FILE: Final = "approvals.json"
 EXCHANGE_S: Final = 3.0
 """How long after a change `wait_exchanged` waits for the signatures of a majority."""
 
-_Result = TypeVar("_Result")
 _log = structlog.get_logger("node")
 
 
@@ -145,7 +144,7 @@ class ChangeApprovals:
             inbox, self._inbox = self._inbox, {}
             due, self._due = self._due, {}
             through = self._replica.applied_index
-            changes, through = await _uninterrupted(partial(self._update, through, inbox.values()))
+            changes, through = await uninterrupted(partial(self._update, through, inbox.values()))
             if new := [change for index, change in changes.items() if index not in self._changes]:
                 self._recent = (
                     self._recent + new if time.monotonic() < self._exchange_ends_s else new
@@ -226,12 +225,3 @@ class ChangeApprovals:
             _log.warning("approvals_not_saved", error=str(error))
         else:
             self._saved = signatures
-
-
-async def _uninterrupted(work: Callable[[], _Result]) -> _Result:
-    """Run `work` in a thread. A cancellation waits for it, because the chain is closed next."""
-    running = asyncio.ensure_future(asyncio.to_thread(work))
-    try:
-        return await asyncio.shield(running)
-    finally:
-        await asyncio.wait({running})

@@ -66,6 +66,8 @@ class ContinuousBackup:
         self._applied_index = applied_index
         self._clock_s = clock_s
         self._wall_s = wall_s
+        self.was_read = asyncio.Event()
+        """Set when the first run has read the repository's recoveries, or has failed."""
         self._index = -1
         self._sealed_s: float | None = None
         self._startup_s: float | None = clock_s()
@@ -162,6 +164,7 @@ class ContinuousBackup:
             _log.info("backup_resumed", index=self._index)
         self._errors += error is not None
         self._last_error = error
+        self.was_read.set()
 
     def _pause_s(self, *, may_append: bool) -> float:
         """Return the time from the start of the last run to the next run."""
@@ -237,6 +240,7 @@ class ContinuousBackup:
             _log.warning("backup_shortened", index=index, previous_index=self._index)
             self._appended_s = None
         self._index, self._startup_s = index, None
+        self.was_read.set()
         self._sealed_s = None if index < 0 else sealed_s
         self._note_waiting()
 

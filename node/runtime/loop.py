@@ -212,8 +212,12 @@ class MemberLoop:
 
     def distrust(self, error: ChainInvariantError) -> None:
         """Raise the CORRUPT alarm. The member leaves consensus, but still serves local reads."""
+        self.halt("CORRUPT", str(error))
+
+    def halt(self, code: str, text: str) -> None:
+        """Leave consensus with an alarm, unless the member has already left with an alarm."""
         if self._replica.raft.alarm is None:
-            self._replica.raft.raise_alarm(str(error))
+            self._replica.raft.raise_alarm(text, code=code)
             self._driver.wake()
 
     def write(self, work: Callable[[], None]) -> None:
@@ -280,7 +284,7 @@ class MemberLoop:
             self._leader_waiters.release()
         if (halt_reason := replica.halt_reason) != self._logged_halt_reason:
             self._logged_halt_reason = halt_reason
-            if halt_reason is not None:  # removed or CORRUPT; the process keeps running
+            if halt_reason is not None:  # the process keeps running
                 _log.error("takes_no_part", reason=halt_reason)
 
     # Inputs from threads

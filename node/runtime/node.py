@@ -74,6 +74,7 @@ from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.disk_space import ChainDiskSpace
 from bitnexus.node.runtime.format_switch import switch_format
 from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.runtime.history_watch import HistoryMonitor
 from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
 from bitnexus.node.runtime.members_watch import MemberMonitor
 from bitnexus.node.runtime.queries import QueryService
@@ -107,6 +108,7 @@ if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.member.channel import Channel
     from bitnexus.node.member.pending_submissions import Submission
+    from bitnexus.node.peers.history_probe import ClusterHistory
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.storage.index.recent import Place
 
@@ -162,6 +164,8 @@ class Node(AccountMethods):
             self._witnesses, self._log_key = witnesses_of(self.config), shared_signer(self.config)
             await self._open_stores(opened)
             await self._join(opened)
+            await self._history.check_first(None if self._backup is None else self._backup.was_read)
+            self._run_task(opened, self._history.run())
             self._opened = opened.pop_all()
 
     async def stop(self) -> None:
@@ -501,7 +505,16 @@ class Node(AccountMethods):
             backup=None if self._backup is None else self._backup.status,
         )
 
+    def cluster_history(self, member: bytes, signature: bytes) -> ClusterHistory:
+        """Return the incarnations, and the evidence of a recovery if `member` has signed."""
+        return self._history.history(member, signature)
+
     # State for the APIs
+
+    @property
+    def incarnations(self) -> tuple[bytes, ...]:
+        """The cluster's incarnations, from the cluster id to the incarnation of this node."""
+        return self._history.incarnations
 
     @property
     def commit_index(self) -> int:
@@ -527,6 +540,7 @@ class Node(AccountMethods):
         own = (
             *self._stalls.alarms,
             self._disk_space.alarm,
+            self._history.alarm,
             *access,
             backup,
             *self.witnessing.alarms,
@@ -537,7 +551,7 @@ class Node(AccountMethods):
 
     @property
     def obstacle(self) -> str | None:
-        """The REMOVED or CORRUPT alarm if this running node has left consensus, else None."""
+        """The alarm with which this running node has left consensus, or None."""
         return self._replica.halt_reason if self._running else None
 
     @property
@@ -680,6 +694,7 @@ class Node(AccountMethods):
             switch_format=self._switch_format,
             wait_approved=self._approvals.wait_exchanged,
         )
+        await self._open_history()
         await self._open_transport(opened)
         if self.failed is not None or self._stop_asked.is_set():
             raise NodeFailedError("the node was stopped during startup") from self.failed
@@ -779,6 +794,18 @@ class Node(AccountMethods):
             send=send,
             wait_applied=partial(self.wait_applied, timeout_s=APPLY_S),
         )
+
+    async def _open_history(self) -> None:
+        """Create the history monitor, and stay out of consensus if the node was stopped before."""
+        self._history = HistoryMonitor(
+            self.config,
+            self._bootstrap,
+            self._raft,
+            self._chain,
+            halt=self._loop.halt,
+            health=lambda: self._watch.health(),  # noqa: PLW0108 - set with the transport
+        )
+        await self._history.check_files()
 
     async def _open_transport(self, opened: AsyncExitStack) -> None:
         """Open the peer sockets, by default at this node's address in the membership."""

@@ -484,8 +484,7 @@ class PortConnection(asyncio.Protocol):
                 if isinstance(request, DeferredRequest):
                     await self._settle(request)
                     continue
-                fields = await look_up(self._port.node, request)
-                self._respond(request.number, (fields,))
+                self._respond(request.number, await look_up(self._port.node, request))
             self._look_up_task = None
 
     async def _settle(self, deferred: DeferredRequest) -> None:

@@ -54,6 +54,11 @@ CLUSTER_ID_LOOK_UP: Final = b"bitnexus-cluster"
 
 Nodes before 0.3 report it as not found. A new request type would make 0.1 nodes disconnect.
 """
+INCARNATIONS_LOOK_UP: Final = b"bitnexus-history"
+"""The reserved id whose look-up returns one receipt per incarnation, starting with the cluster id.
+
+Nodes before 0.4 report it as not found.
+"""
 
 _RECEIPT: Final = 0
 _ACCEPTED: Final = 1

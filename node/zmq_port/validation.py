@@ -32,6 +32,7 @@ from bitnexus.node.input.user_names import are_valid_names, name_fault
 from bitnexus.node.outcomes import Receipt, TransactionState
 from bitnexus.node.zmq_port.messages import (
     CLUSTER_ID_LOOK_UP,
+    INCARNATIONS_LOOK_UP,
     not_found_fields,
     outcome_fields,
     pending_fields,
@@ -148,12 +149,18 @@ async def find_refusal(node: Node, deferred: DeferredRequest) -> Problem | None:
     return None
 
 
-async def look_up(node: Node, request: LookUp) -> Fields:
-    """Look up a transaction's status, and return the outcome in its wire form."""
-    if request.id == CLUSTER_ID_LOOK_UP:
-        return outcome_fields(
-            Receipt(id=request.id, index=0, position=0, block_hash=node.cluster_id, timestamp_us=0)
-        )
+async def look_up(node: Node, request: LookUp) -> list[Fields]:
+    """Look up a transaction's status or a reserved id. Return the outcomes in their wire form."""
+    if request.id not in {CLUSTER_ID_LOOK_UP, INCARNATIONS_LOOK_UP}:
+        return [await _transaction_status(node, request)]
+    hashes = node.incarnations if request.id == INCARNATIONS_LOOK_UP else (node.cluster_id,)
+    return [
+        outcome_fields(Receipt(id=request.id, index=0, position=0, block_hash=one, timestamp_us=0))
+        for one in hashes
+    ]
+
+
+async def _transaction_status(node: Node, request: LookUp) -> Fields:
     try:
         if request.is_linearizable:
             await node.read_barrier(timeout_s=request.timeout_ms / 1_000)

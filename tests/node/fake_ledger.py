@@ -35,6 +35,7 @@ from bitnexus.node.outcomes import (
     TransactionState,
     Wait,
 )
+from bitnexus.node.peers.history_probe import ClusterHistory
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.runtime.account_reads import AccountReader
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
@@ -89,6 +90,8 @@ class FakeNode:
         self.damage = []
         """The blocks that proofs found damaged."""
         self.cluster_id = self.incarnation = genesis.hash
+        self.recoveries = ()
+        """The incarnations between the first and the current one."""
         self.blocks = [genesis]
         self._tip = tip_after(None, genesis)
         self._receipts = {}
@@ -122,6 +125,13 @@ class FakeNode:
         self.books = AccountReader(
             _NoAccounts(), cached=lambda _: None, applied_index=lambda: self.applied_index
         )
+
+    @property
+    def incarnations(self):
+        return tuple(dict.fromkeys((self.cluster_id, *self.recoveries, self.incarnation)))
+
+    def cluster_history(self, _member, _signature):
+        return ClusterHistory(incarnations=[one.hex() for one in self.incarnations], changes=[])
 
     @property
     def applied_index(self):

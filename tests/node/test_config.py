@@ -54,6 +54,7 @@ scrub_mb_per_s = 5
 scrub_pause_s = 60
 max_chain_format = 1
 read_replica = true
+ignored_recoveries = ["cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd"]
 initial_recovery_key = "abababababababababababababababababababababababababababababababab"
 """
 
@@ -125,6 +126,7 @@ def test_every_key_is_read(tmp_path):
         max_chain_format=1,
         read_replica=True,
         initial_recovery_key="ab" * 32,
+        ignored_recoveries=("cd" * 32,),
     )
     given = {line.split(" =")[0].strip() for line in EVERY_KEY.splitlines() if "=" in line}
     assert given == set(NodeConfig.__struct_fields__) - {"data_dir"}
@@ -132,7 +134,13 @@ def test_every_key_is_read(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "line", ["max_chain_format = 0", "max_chain_format = 3", 'initial_recovery_key = "ab"']
+    "line",
+    [
+        "max_chain_format = 0",
+        "max_chain_format = 3",
+        'initial_recovery_key = "ab"',
+        'ignored_recoveries = ["ab"]',
+    ],
 )
 def test_an_invalid_chain_setting_is_named(tmp_path, line):
     with pytest.raises(ConfigError, match=f"{line.split()[0]}: must be"):

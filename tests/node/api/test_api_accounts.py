@@ -104,7 +104,7 @@ async def test_open_transfer_decline_and_balance(books):
     with pytest.raises(DeclinedError, match=r"80\.10 EUR available"):
         await books.node.receipt_status(problem["id"])
     asked = SimpleNamespace(id=UUID(problem["id"]).bytes, is_linearizable=False)
-    assert "declined" == (await look_up(books.node, asked))[1], "on the client port"
+    assert "declined" == (await look_up(books.node, asked))[0][1], "on the client port"
 
     account = await books.read(f"accounts/{ada}")
     assert ("1080.10", "0.00", 4) == (account["balance"], account["floor"], account["version"])

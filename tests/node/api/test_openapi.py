@@ -101,6 +101,8 @@ CALLS = [
     ("GET", "/api/v1/ledger/consistency", "/api/v1/ledger/consistency?from=1", b"", 200),
     ("GET", "/api/v1/ledger/head", "/api/v1/ledger/head?size=0", b"", 400),
     ("GET", "/api/v1/cluster", "/api/v1/cluster", b"", 200),
+    ("GET", "/api/v1/cluster/history", "/api/v1/cluster/history", b"", 200),
+    ("GET", "/api/v1/cluster/history", "/api/v1/cluster/history?member=x", b"", 400),
     ("POST", "/api/v1/cluster/upgrade", "/api/v1/cluster/upgrade", b"", 200),
     ("POST", RECOVERY_KEY, RECOVERY_KEY, b'{"public_key":"%s"}' % OFFLINE_KEY, 200),
     ("GET", MEMBERS, MEMBERS, b"", 200),

@@ -306,7 +306,7 @@ async def test_an_address_in_words():
 async def test_malformed_answer_is_an_error(stage, monkeypatch):
     """Bytes that are no answer end the connection; an answer that makes no sense is an error."""
     async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
-        ledger._pin.checked.update(ledger._ports._names)
+        ledger._ports._is_checked = lambda _: True
         monkeypatch.setattr("bitnexus.node.zmq_port.connection.encode_answers", lambda _: b"?")
         with pytest.raises(UnknownOutcomeError, match="is not a ledger node"):
             await record(ledger)

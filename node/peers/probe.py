@@ -1,4 +1,4 @@
-"""Sends a single blocking GET request to a node, so that commands can check if it is running."""
+"""Sends a single blocking GET request to a node, to check if it runs, and in which cluster."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ def probe(
     timeout_s: float,
     certificate: bytes | None = None,
     token: str | None = None,
+    max_bytes: int = MAX_BODY_BYTES,
 ) -> ProbeResponse:
     """Request `path` from `address` (host:port). Raises OSError if there is no HTTP response.
 
@@ -52,6 +53,6 @@ def probe(
             connection.request("GET", path, headers=headers)
             with connection.getresponse() as response:
                 challenge = response.getheader("WWW-Authenticate", "")
-                return ProbeResponse(response.status, challenge, response.read(MAX_BODY_BYTES))
+                return ProbeResponse(response.status, challenge, response.read(max_bytes))
     except (HTTPException, UnicodeError) as error:  # the resolver rejects a host like "10.0.0..5"
         raise OSError(str(error) or type(error).__name__) from error

@@ -1,0 +1,71 @@
+"""Requests a node's incarnations over HTTP, because two incarnations share no peer connection.
+
+The request needs no token and checks no certificate, because a restored cluster has new ones. The
+response is therefore untrusted. Only its `changes` can be verified (`node.proofs.recoveries`).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.node.config import is_loopback, join_address, split_address
+from bitnexus.node.json_types import Hash, Shape
+from bitnexus.node.peers.http_place import is_unspecified
+from bitnexus.node.peers.probe import probe
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.membership.members import Member
+
+SUPERSEDED: Final = "SUPERSEDED"
+"""The code of the alarm of a node that a later recovery has stopped."""
+SPLIT_BRAIN: Final = "SPLITBRAIN"
+"""The code of the alarm of a node that is in service while another history responds."""
+HISTORY_PATH: Final = "/api/v1/cluster/history"
+MAX_HISTORY_BYTES: Final = 4 << 20
+"""The size limit of a response. It allows for more than a thousand membership changes."""
+
+
+class ClusterHistory(Shape, frozen=True, kw_only=True):
+    """The incarnations of a node's chain, and the evidence of the latest recovery that it has."""
+
+    incarnations: Annotated[
+        list[Hash], Meta(min_length=1, description="Oldest first, starting with the cluster id")
+    ]
+    changes: Annotated[
+        list[bytes],
+        Meta(description="Encoded blocks that prove a recovery. Empty unless a member signed"),
+    ]
+
+
+def request_text(cluster_id: bytes) -> str:
+    """Return the text that a member signs to receive `changes`, which contain all addresses."""
+    return f"bitnexus-history/{cluster_id.hex()}\n"
+
+
+def fetch_history(
+    address: str, *, schemes: tuple[str, ...], timeout_s: float, query: str = ""
+) -> ClusterHistory | None:
+    """Return the history that the server at `address` reports, or None if it reports none."""
+    for scheme in schemes:
+        with suppress(OSError, *DECODE_ERRORS):
+            path = HISTORY_PATH + query
+            response = probe(
+                scheme, address, path, timeout_s=timeout_s, max_bytes=MAX_HISTORY_BYTES
+            )
+            if response.status == HTTPStatus.OK:
+                return msgspec.json.decode(response.body, type=ClusterHistory)
+    return None
+
+
+def http_address(member: Member) -> str:
+    """Return a member's HTTP address. The peer host replaces a wildcard or loopback host."""
+    host, port = split_address(member.http)
+    peer_host = split_address(member.peer)[0]
+    is_local = is_unspecified(host) or (is_loopback(host) and not is_loopback(peer_host))
+    return join_address(peer_host if is_local else host, port)

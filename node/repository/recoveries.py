@@ -1,0 +1,82 @@
+"""Exchanges the evidence of recoveries through a backup repository, and saves it on the node.
+
+    recoveries/HASH.json     the evidence of the recovery block with that hash
+
+A data directory has the same layout. The node stops while it contains valid evidence of a recovery
+that supersedes its chain (`node.runtime.history_watch`).
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.node.files.staged import sync_directory, write_atomically
+from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence, encode_evidence
+from bitnexus.node.repository.errors import RepositoryUnavailableError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from bitnexus.node.proofs.recoveries import OtherRecovery
+    from bitnexus.node.repository.repository import Repository
+    from bitnexus.storage.chain.contract import Chain
+
+RECOVERIES: Final = "recoveries"
+_NAME: Final = re.compile(rf"{RECOVERIES}/[0-9a-f]{{64}}\.json")
+_MAX_OBJECTS: Final = 100
+"""The number of objects that one run reads, which bounds its cost."""
+
+
+def evidence_name(incarnation: bytes) -> str:
+    """Return the name of a recovery's evidence, relative to a repository or a data directory."""
+    return f"{RECOVERIES}/{incarnation.hex()}.json"
+
+
+def save_evidence(data_dir: Path, recovery: OtherRecovery) -> None:
+    """Save the evidence of a recovery durably in a data directory. Raises OSError."""
+    (data_dir / RECOVERIES).mkdir(exist_ok=True)
+    sync_directory(data_dir)
+    file = data_dir / evidence_name(recovery.block.hash)
+    write_atomically(file, encode_evidence(recovery.evidence))
+
+
+def collect_recoveries(repository: Repository, chain: Chain, data_dir: Path) -> None:
+    """Save each recovery in the repository that supersedes `chain`. Ignore invalid objects.
+
+    Raises RepositoryError or StorageError.
+    """
+    names = list(
+        islice(filter(_NAME.fullmatch, repository.objects.names(RECOVERIES)), _MAX_OBJECTS)
+    )
+    if not names:
+        return
+    own = OwnHistory(chain)
+    for name in sorted(set(names).difference(map(evidence_name, own.roster.incarnations))):
+        try:
+            recovery = own.superseded_by(decode_evidence(repository.objects.read(name) or b""))
+        except InvalidBlockError:
+            continue
+        if recovery is not None:
+            try:
+                save_evidence(data_dir, recovery)
+            except OSError as error:
+                raise RepositoryUnavailableError(
+                    f"{repository.location} contains the later recovery {name}, which cannot be "
+                    f"saved: {error}. Stop this node"
+                ) from error
+
+
+def publish_recovery(repository: Repository, chain: Chain, through: int) -> None:
+    """Add the evidence of the chain's latest recovery, if it is at or before block `through`.
+
+    The repository must contain the chain up to `through`. A restored copy that could not continue
+    the repository therefore never stops the cluster that does. Raises RepositoryError or
+    StorageError.
+    """
+    own = OwnHistory(chain)
+    name = evidence_name(own.roster.incarnation)
+    if 0 < own.recovery_index <= through and repository.objects.read(name) is None:
+        repository.objects.create(name, encode_evidence(own.evidence()).encode())
