@@ -220,7 +220,7 @@ class BackupStatus:
     """The time since that block was sealed. It also grows while the cluster is idle."""
     lag_blocks: int
     lag_s: int
-    """The age of the oldest block that has no backup, or 0 if every block has a backup."""
+    """How long the oldest block without a backup has waited on this node, or 0."""
     last_error: str | None
 
 

@@ -134,10 +134,10 @@ class StatusSnapshot:
         backup = max(states, key=lambda one: one.index)
         if backup.age_s is None:
             return ["backup: no backed-up block is known"]
-        lag = "up to date"
+        lag = "no newer blocks waiting"
         if backup.lag_blocks:
             lag = f"{counted(backup.lag_blocks, 'newer block')} waiting for {backup.lag_s:,} s"
-        return [f"backup: through block {backup.index}, sealed {backup.age_s:,} s ago; {lag}"]
+        return [f"backup: ends at block {backup.index}, sealed {backup.age_s:,} s ago; {lag}"]
 
     def _verdict(self) -> Verdict | None:
         if not self.has_two_histories:

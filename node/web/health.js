@@ -114,7 +114,7 @@ function Backup({ backup }) {
   const tone = error ? "bad" : index < 0 ? "warn" : "good";
   return html`
     <section class="card" aria-labelledby="backup-title"><h2 id="backup-title">Backup</h2>
-      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
+      <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "no blocks waiting" : `${count(lag, "block")} behind`}</p>
       <p>${index < 0 ? "No backed-up block is known." : html`The newest backed-up block, <b>${number(index)}</b>, is ${duration(age)} old.`}${lag > 0 && ` The next block has waited ${duration(waited)}.`}</p>
       ${error && html`<p class="alarm">${error}</p>`}
     </section>`;

@@ -38,7 +38,7 @@ def test_backups_survive_a_failover_and_restore_a_member_and_the_cluster(s3, tmp
     with ExitStack() as stack:
         nodes = {name: stack.enter_context(running(site.folder / name)) for name in NAMES}
         first, leader = submit_and_await_backup(site)
-        assert "backup: through block" in site.run("status").stdout
+        assert "backup: ends at block" in site.run("status").stdout
         nodes[leader].kill()
         second, _ = submit_and_await_backup(site)
 
