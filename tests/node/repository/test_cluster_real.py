@@ -7,10 +7,12 @@ from contextlib import ExitStack
 import pytest
 
 from bitnexus.node.config import load_config
+from bitnexus.node.repository.repository import segment_name
 from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, Site, running
 from tests.node.archive_stage import chain_of
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
+from tests.node.repository.test_check import delete
 
 pytestmark = pytest.mark.cluster
 
@@ -40,7 +42,12 @@ def test_backups_survive_a_failover_and_restore_a_member_and_the_cluster(s3, tmp
         first, leader = submit_and_await_backup(site)
         assert "backup: ends at block" in site.run("status").stdout
         nodes[leader].kill()
+        delete(s3, segment_name(0))
         second, _ = submit_and_await_backup(site)
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while run("verify", "--repository", s3.location).code != 0:  # until the gap is filled
+            assert time.monotonic() < deadline_s
+            time.sleep(0.1)
 
         peer, http = free_ports(2)
         place = ("--node", "127.0.0.1", "--peer-port", peer, "--http-port", http)
