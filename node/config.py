@@ -46,6 +46,7 @@ _S3_URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/[\w!*'()=+.-]+
 _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 _MAX_BACKUP_INTERVAL_S: Final = 7 * 86_400
 _MAX_WITNESS_INTERVAL_S: Final = 86_400
+_MAX_CLOCK_GRACE_S: Final = 86_400
 _WRONG_TYPE: Final = re.compile(r"^(?P<detail>.*) - at `\$\.(?P<key>[^`]+)`$", re.DOTALL)
 _WRONG_FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`$")
 
@@ -123,6 +124,8 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """A public key in hex, which this node registers as leader if the chain has no recovery key."""
     ignored_recoveries: tuple[str, ...] = ()
     """The hashes of recoveries, or the public keys of their sealers, that do not stop this node."""
+    clock_grace_s: int = 600
+    """How long a forward step of the system clock is kept out of block times. 0 follows it."""
     queue_transactions: int = 100_000
     """The maximum number of transactions waiting to be sealed. Further ones are rejected."""
     queue_bytes: int = 64 * _MIB
@@ -430,6 +433,8 @@ def _check_clients(config: NodeConfig) -> None:
 
 def _check_timing(config: NodeConfig) -> None:
     low, high = config.election_timeout_min_ms, config.election_timeout_max_ms
+    if not 0 <= config.clock_grace_s <= _MAX_CLOCK_GRACE_S:
+        raise _refusal("clock_grace_s", f"must be 0 to {_MAX_CLOCK_GRACE_S}")
     if config.heartbeat_ms < _MIN_HEARTBEAT_MS:
         raise _refusal("heartbeat_ms", f"must be at least {_MIN_HEARTBEAT_MS}")
     if low < HEARTBEATS_PER_ELECTION * config.heartbeat_ms:

@@ -318,6 +318,35 @@ def upgrade(*, nodes: ClientOptions) -> None:
     print_result({"chain_format": number}, f"the chain has format {number}", as_json=nodes.as_json)
 
 
+@cluster_app.command("confirm-clock")
+@with_options()
+def confirm_clock(*, nodes: ClientOptions) -> None:
+    """Make each given node adopt a forward step of its system clock (alarm CLOCKSTEP).
+
+    Holds that are due by the new time expire once a majority has adopted it. This cannot be undone.
+    """
+    from bitnexus.node.cli.calls import call
+
+    confirmed, failures = [], []
+    for url in nodes.urls:
+        try:
+            one = call([url], lambda ledger: ledger.confirm_clock(), timeout_s=nodes.timeout)
+        except CommandError as error:
+            failures.append(error)
+        else:
+            confirmed.append(one)
+    lines = (
+        f"{one.node} adopted a step of {one.step_s} s"
+        if one.step_s
+        else f"{one.node} has no pending step"
+        for one in confirmed
+    )
+    if confirmed:
+        print_result({"nodes": confirmed}, *lines, as_json=nodes.as_json)
+    if failures:
+        raise CommandError("; ".join(map(str, failures)), failures[0].exit_code)
+
+
 @cluster_app.command("recovery-key")
 @with_options(timeout=30.0)
 def recovery_key(

@@ -26,6 +26,7 @@ from bitnexus.node.api.reply import json_reply
 from bitnexus.node.api.serializers import change_shape
 from bitnexus.node.api.shapes import (
     ChainFormat,
+    ConfirmedClock,
     Handover,
     NewAddresses,
     NewLeader,
@@ -106,6 +107,12 @@ async def upgrade_chain(api: ApiContext, request: ApiRequest) -> Reply:
     """Switch the chain to the newest format. A follower forwards this request itself."""
     chain_format = await api.node.administration.upgrade(**_options(request))
     return json_reply(_OK, ChainFormat(chain_format=chain_format))
+
+
+async def confirm_clock(api: ApiContext, request: ApiRequest) -> Reply:
+    """Adopt a forward step of this node's clock. The request is never redirected."""
+    step_s = await api.node.administration.confirm_clock(client=request.client.name)
+    return json_reply(_OK, ConfirmedClock(node=api.node.status().node, step_s=step_s))
 
 
 async def transfer_leadership(api: ApiContext, request: ApiRequest) -> Reply:

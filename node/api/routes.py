@@ -15,6 +15,7 @@ from bitnexus.node.api.authorization import Access, read_access
 from bitnexus.node.api.changes import (
     CHANGE_PARAMETERS,
     add_member,
+    confirm_clock,
     move_member,
     promote_member,
     remove_member,
@@ -775,6 +776,14 @@ ROUTES: Final[tuple[Route, ...]] = (
         read_cluster_history,
         (ResponseSpec(200, "The incarnations", (ClusterHistory,)), _BAD_REQUEST),
         parameters=CLUSTER_HISTORY_PARAMETERS,
+    ),
+    _change_route(
+        "/api/v1/cluster/confirm-clock",
+        "confirmClock",
+        "Make this node adopt a forward step of its system clock before the grace period ends",
+        confirm_clock,
+        (ResponseSpec(200, "The adopted step", (shapes.ConfirmedClock,)), _NEEDLESS_BODY, _NOT_NOW),
+        method="POST",
     ),
     _open_route(
         "/livez",

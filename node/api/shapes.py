@@ -385,6 +385,13 @@ class ChainFormat(Shape, frozen=True, kw_only=True):
     chain_format: Annotated[int, Meta(ge=1)]
 
 
+class ConfirmedClock(Shape, frozen=True, kw_only=True):
+    """The forward step of its clock that a node has adopted."""
+
+    node: str
+    step_s: Annotated[int, Meta(ge=0, description="The size of the step; 0 if none was pending")]
+
+
 class NewLeader(Shape, frozen=True, kw_only=True):
     """The leader after a leadership transfer."""
 

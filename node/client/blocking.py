@@ -318,4 +318,5 @@ class Ledger:
     move_member = _blocking(LedgerClient.move_member)
     transfer_leadership = _blocking(LedgerClient.transfer_leadership)
     upgrade_chain = _blocking(LedgerClient.upgrade_chain)
+    confirm_clock = _blocking(LedgerClient.confirm_clock)
     set_recovery_key = _blocking(LedgerClient.set_recovery_key)

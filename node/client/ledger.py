@@ -22,6 +22,7 @@ from bitnexus.node.api.shapes import (
     BlockSummary,
     ChainFormat,
     Cluster,
+    ConfirmedClock,
     FilteredBlock,
     Handover,
     HistoryItem,
@@ -850,6 +851,11 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         key = public_key.hex() if isinstance(public_key, bytes) else public_key
         path, new = f"{_CLUSTER}/recovery-key", NewRecoveryKey(public_key=key)
         return await self._change("POST", path, MembersChanged, new, timeout_s)
+
+    async def confirm_clock(self, *, timeout_s: float | None = None) -> ConfirmedClock:
+        """Make the first node that responds adopt a forward step of its system clock."""
+        path = f"{_CLUSTER}/confirm-clock"
+        return await self._change("POST", path, ConfirmedClock, None, timeout_s)
 
     async def _change(
         self,

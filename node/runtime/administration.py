@@ -69,10 +69,12 @@ class Administration:
         *,
         switch_format: Callable[[int, float], Awaitable[None]],
         wait_approved: Callable[[float], Awaitable[None]],
+        confirm_clock: Callable[[], Awaitable[int]],
     ) -> None:
         """`switch_format` takes a chain format and a timeout; see `Node.require_format`."""
         self._switch_format = switch_format
         self._wait_approved = wait_approved
+        self._confirm_clock = confirm_clock
         self._loop = loop
         self._replica = replica
 
@@ -142,6 +144,12 @@ class Administration:
             self.membership.after(change)  # an invalid key must not cause the switch
             await self._require_format(RECOVERY_KEY_FORMAT, timeout_s)
             return await self._make(change, timeout_s, result)
+
+    async def confirm_clock(self, *, client: str = _IN_PROCESS) -> int:
+        """Adopt a forward step of this node's clock, and return its size in seconds, or 0."""
+        with _logged("confirm-clock", client) as result:
+            result["step_s"] = step_s = await self._confirm_clock()
+            return step_s
 
     async def register_initial_key(self, public_key: bytes) -> None:
         """Register a recovery key when this node leads, and return once the chain has any key."""

@@ -66,6 +66,7 @@ class MemberLoop:
         on_repaired: Callable[[], None],
         on_failure: Callable[[BaseException], None],
         admission: Admission,
+        wall_us: Callable[[], int],
     ) -> None:
         """Nothing runs before `start`.
 
@@ -78,7 +79,9 @@ class MemberLoop:
             on_repaired: called when a damaged block is readable again.
             on_failure: receives the exception that must stop the node.
             admission: decides when new transactions would wait too long.
+            wall_us: returns the Unix time for blocks.
         """
+        self.wall_us = wall_us
         self.dropped: Counter[str] = Counter()
         self._driver = Driver(replica, self, admission)
         self.submit = self._driver.submit
@@ -239,10 +242,6 @@ class MemberLoop:
     def now_us(self) -> int:
         """Read the monotonic clock."""
         return time.monotonic_ns() // NANOS_PER_MICRO
-
-    def wall_us(self) -> int:
-        """Read the wall clock."""
-        return time.time_ns() // NANOS_PER_MICRO
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Schedule a callback whose exception stops the node."""

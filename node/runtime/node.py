@@ -67,6 +67,7 @@ from bitnexus.node.runtime.account_views import raise_decline
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.approvals import ChangeApprovals
+from bitnexus.node.runtime.block_clock import BlockClock
 from bitnexus.node.runtime.calls import SubmissionTracker, new_transaction
 from bitnexus.node.runtime.continuous_backup import ContinuousBackup
 from bitnexus.node.runtime.cosigning import APPLY_S, Cosigner
@@ -540,6 +541,7 @@ class Node(AccountMethods):
         own = (
             *self._stalls.alarms,
             self._disk_space.alarm,
+            self._clock.alarm,
             self._history.alarm,
             *access,
             backup,
@@ -585,6 +587,7 @@ class Node(AccountMethods):
         own["long_readers"] = len(self._readers.alarms)
         own["dependencies_stalled"] = len(self._stalls.stalls)
         own["log_lines_dropped_total"] = 0 if self._log_queue is None else self._log_queue.dropped
+        own["clock_step_s"] = self._clock.step_s
         own["disk_sync_us"] = self._disk_space.sync_us
         numbers |= scrub_metrics(self._indexer.scrubbed, self._repairs.rows_repaired)
         numbers |= members_metrics(self._watch) | self._alarm_monitor.metrics
@@ -670,18 +673,7 @@ class Node(AccountMethods):
             ),
         )
         self._disk_space = ChainDiskSpace(self._chain, config)
-        self._loop = MemberLoop(
-            replica=self._replica,
-            chain=self._chain,
-            probe_space=self._disk_space.check,
-            on_applied=self._on_applied,
-            on_members=self._connect_peers,
-            on_repaired=lambda: self._indexer.request(self.applied_index),
-            on_failure=self.fail,
-            admission=Admission(
-                wait_us=config.queue_wait_ms * MICROS_PER_MILLI, arriving=lambda: self.arriving
-            ),
-        )
+        self._open_loop()
         opened.push_async_callback(self._loop.close)
         self._calls = SubmissionTracker(offer=self._loop.submit, expire=self._expire)
         self._signatures = RequestSignatures(self._replica.books.signatures)
@@ -693,6 +685,7 @@ class Node(AccountMethods):
             self._replica,
             switch_format=self._switch_format,
             wait_approved=self._approvals.wait_exchanged,
+            confirm_clock=self._clock.confirm,
         )
         await self._open_history()
         await self._open_transport(opened)
@@ -703,6 +696,27 @@ class Node(AccountMethods):
         opened.callback(self._leave)
         self._start_tasks(opened)
 
+    def _open_loop(self) -> None:
+        config, log = self.config, self._raft.log
+        self._clock = BlockClock(
+            config.data_dir,
+            grace_s=config.clock_grace_s,
+            last_block_us=lambda: log.last_tip.timestamp_us,
+        )
+        self._loop = MemberLoop(
+            replica=self._replica,
+            chain=self._chain,
+            probe_space=self._disk_space.check,
+            on_applied=self._on_applied,
+            on_members=self._connect_peers,
+            on_repaired=lambda: self._indexer.request(self.applied_index),
+            on_failure=self.fail,
+            wall_us=self._clock.wall_us,
+            admission=Admission(
+                wait_us=config.queue_wait_ms * MICROS_PER_MILLI, arriving=lambda: self.arriving
+            ),
+        )
+
     def _start_tasks(self, opened: AsyncExitStack) -> None:
         """Start the background work of a running node."""
         config = self.config
@@ -710,6 +724,7 @@ class Node(AccountMethods):
             key = bytes.fromhex(config.initial_recovery_key)
             self._run_task(opened, self._administration.register_initial_key(key))
         self._start_copies(opened)
+        self._run_task(opened, self._clock.run())
         self._run_task(opened, self._approvals.run())
         self._run_task(opened, self.cosigning.run())
         if config.witnesses:

@@ -55,6 +55,9 @@ class FakeAdministration:
         self._begin("upgrade", timeout_s, client)
         return 2
 
+    async def confirm_clock(self, *, client=""):
+        return 0
+
     async def set_recovery_key(self, public_key, *, timeout_s, client=""):
         return self._make("set-recovery-key", RecoveryKeyChange(public_key), timeout_s, client)
 

@@ -52,6 +52,7 @@ max_map_bytes = 4_194_304
 reserve_bytes = 2_097_152
 scrub_mb_per_s = 5
 scrub_pause_s = 60
+clock_grace_s = 30
 max_chain_format = 1
 read_replica = true
 ignored_recoveries = ["cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd"]
@@ -123,6 +124,7 @@ def test_every_key_is_read(tmp_path):
         reserve_bytes=2_097_152,
         scrub_mb_per_s=5,
         scrub_pause_s=60,
+        clock_grace_s=30,
         max_chain_format=1,
         read_replica=True,
         initial_recovery_key="ab" * 32,
@@ -137,6 +139,7 @@ def test_every_key_is_read(tmp_path):
     "line",
     [
         "max_chain_format = 0",
+        "clock_grace_s = -1",
         "max_chain_format = 3",
         'initial_recovery_key = "ab"',
         'ignored_recoveries = ["ab"]',

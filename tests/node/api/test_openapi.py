@@ -105,6 +105,7 @@ CALLS = [
     ("GET", "/api/v1/cluster/history", "/api/v1/cluster/history?member=x", b"", 400),
     ("POST", "/api/v1/cluster/upgrade", "/api/v1/cluster/upgrade", b"", 200),
     ("POST", RECOVERY_KEY, RECOVERY_KEY, b'{"public_key":"%s"}' % OFFLINE_KEY, 200),
+    ("POST", "/api/v1/cluster/confirm-clock", "/api/v1/cluster/confirm-clock", b"", 200),
     ("GET", MEMBERS, MEMBERS, b"", 200),
     ("GET", "/api/v1/access", "/api/v1/access", b"", 200),
     ("GET", "/livez", "/livez", b"", 200),

@@ -51,6 +51,7 @@ def test_all_the_commands_are_there():
         ("cluster", "new"),
         ("cluster", "renew"),
         ("cluster", "new-authority"),
+        ("cluster", "confirm-clock"),
         ("cluster", "recovery-key"),
         ("cluster", "restore"),
         ("cluster", "upgrade"),

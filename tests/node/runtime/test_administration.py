@@ -84,7 +84,9 @@ async def test_a_follower_judges_nothing():
     """Its chain may be behind: a member that it does not know may be one all the same."""
     log = SimpleNamespace(roster=SimpleNamespace(latest=Membership((NODE4,))))
     replica = SimpleNamespace(raft=SimpleNamespace(leadership=None, log=log))
-    calls = Administration(None, replica, switch_format=None, wait_approved=None)
+    calls = Administration(
+        None, replica, switch_format=None, wait_approved=None, confirm_clock=None
+    )
     for call in (
         calls.add(NODE4, timeout_s=1),
         calls.promote("node9", timeout_s=1),

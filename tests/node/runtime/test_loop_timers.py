@@ -92,6 +92,7 @@ def member_loop(replica, admission=None):
         on_members=lambda: None,
         on_repaired=lambda: None,
         on_failure=lambda _: None,
+        wall_us=lambda: 0,
     )
 
 
@@ -398,7 +399,7 @@ async def test_a_client_that_begins_to_wait_ends_the_delay():
 @pytest.mark.asyncio
 async def test_the_loop_watches_closely_after_a_block_and_then_rests(monkeypatch):
     """Stalls are seen while it is busy, and an idle node does not wake up for that."""
-    stopped = SimpleNamespace(monotonic_ns=lambda: 0, time_ns=lambda: 0)
+    stopped = SimpleNamespace(monotonic_ns=lambda: 0)
     monkeypatch.setattr("bitnexus.node.runtime.loop.time", stopped)
     replica = Gathering()
     async with running(replica) as loop:

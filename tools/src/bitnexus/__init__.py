@@ -39,6 +39,9 @@ if TYPE_CHECKING:
     from bitnexus.node.api.shapes import (
         Cluster as Cluster,
     )
+    from bitnexus.node.api.shapes import (
+        ConfirmedClock as ConfirmedClock,
+    )
     from bitnexus.node.api.shapes import Fault as Fault
     from bitnexus.node.api.shapes import FilteredBlock as FilteredBlock
     from bitnexus.node.api.shapes import (
@@ -242,6 +245,7 @@ _NAMES: Final = {
     "node.runtime.account_methods": "UnknownAccountError UnknownTransferError",
     "node.api.shapes": "Backup "
     "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault FilteredBlock "
+    "ConfirmedClock "
     "HistoryItem HistoryPage MemberList MembersChanged MemberState NewTransaction Problem Receipt "
     "ReceiptLookup RecordedTransaction Total TotalsPage Verdict",
     "node.client.ledger": "LedgerClient",

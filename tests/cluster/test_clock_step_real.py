@@ -1,0 +1,82 @@
+"""Real nodes whose processes see a wall clock that steps forward by a day."""
+
+import sys
+import time
+from contextlib import ExitStack
+from datetime import datetime
+from subprocess import Popen
+
+import pytest
+
+from bitnexus import Ledger
+from bitnexus.cluster.chaos.world import World
+from tests.cluster.test_new_cluster_real import NAMES, TIMEOUT_S, Site
+
+pytestmark = pytest.mark.cluster
+
+DAY_S = 86_400
+
+
+def until(condition):
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.05)
+
+
+def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_path):
+    site = Site(tmp_path / "shop")
+    with ExitStack() as stack:
+        worlds = [stack.enter_context(World(tmp_path / name)) for name in NAMES]
+        ledger = stack.enter_context(
+            Ledger(site.urls, token=site.token, ca_file=site.folder / "ca.crt", timeout_s=TIMEOUT_S)
+        )
+
+        def start():
+            command = (sys.executable, "-m", "bitnexus.cluster.chaos.world", "--world")
+            nodes = [
+                stack.enter_context(Popen([*command, world.file, "--data-dir", site.folder / name]))
+                for name, world in zip(NAMES, worlds, strict=True)
+            ]
+            for node in nodes:
+                stack.callback(node.kill)
+            return nodes
+
+        def step(offsets_s):
+            for world, offset_s in zip(worlds, offsets_s, strict=True):
+                world.step_clock(offset_s)
+            until(lambda: [bool(one) for one in offsets_s] == alarms())
+
+        def alarms():
+            members = ledger.cluster().members
+            return [any("CLOCKSTEP" in alarm for alarm in one.alarms or ()) for one in members]
+
+        def block_time_error_s():
+            receipt = ledger.record_transaction(user_id="ada", kind="note", payload=1)
+            return datetime.fromisoformat(receipt.timestamp).timestamp() - time.time()
+
+        nodes = start()
+        until(lambda: ledger.cluster().chain_format == 2)
+        ledger.open_account("bank", currency="EUR", floor=None)
+        ledger.open_account("shop", currency="EUR")
+        hold = ledger.transfer("bank", "shop", "5", "EUR", hold_s=3_600)
+        step([0, DAY_S, 0])
+        step([DAY_S] * 3)
+        assert abs(block_time_error_s()) < TIMEOUT_S
+        for node in nodes:
+            node.kill()
+            node.wait()
+        start()
+        assert abs(block_time_error_s()) < TIMEOUT_S
+        step([0] * 3)
+        short = ledger.transfer("bank", "shop", "5", "EUR", hold_s=1)
+        until(lambda: ledger.get_transfer(short.id).status == "expired")
+        assert "held" == ledger.get_transfer(hold.id).status
+
+        step([DAY_S] * 3)
+        confirmed = site.run("cluster", "confirm-clock", "--json").document["nodes"]
+        assert list(NAMES) == [one["node"] for one in confirmed]
+        assert [DAY_S] * 2 == [one["step_s"] for one in confirmed[:2]]
+        until(lambda: ledger.get_transfer(hold.id).status == "expired")
+        assert abs(block_time_error_s() - DAY_S) < TIMEOUT_S
+        until(lambda: not any(alarms()))
