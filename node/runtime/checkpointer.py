@@ -161,7 +161,10 @@ class Checkpointer:
         Raises CheckpointLockedError or CheckpointMovedError if another node is writing.
         """
         try:
+            is_reported = store.views_error is not None
             await store.ensure_schema()
+            if store.views_error is not None and not is_reported:
+                _log.warning("checkpoint_views_outdated", detail=str(store.views_error))
             self.is_writer = True
             await self._read_progress(store)
             while self.lag > 0:

@@ -39,9 +39,11 @@ from bitnexus.storage.postgres.schema import (
     LOCK_KEY,
     CheckpointError,
     MissingPrivilegeError,
+    OutdatedViewsError,
     grant,
     installed_version,
     migrate,
+    update_views,
 )
 
 if TYPE_CHECKING:
@@ -163,6 +165,8 @@ class CheckpointStore:
         assert len(cluster_id) == len(ZERO_HASH)
         self.connection = connection
         self.cluster_id = cluster_id
+        self.views_error: OutdatedViewsError | None = None
+        """Why this connection could not update the views. It does not try again."""
 
     @classmethod
     async def connect(cls, dsn: str, *, cluster_id: bytes) -> Self:
@@ -225,6 +229,15 @@ class CheckpointStore:
                 (self.cluster_id, ZERO_HASH),
             )
             await self.progress()
+            await self._update_views()
+
+    async def _update_views(self) -> None:
+        """Update the views if possible. Outdated views must not stop the copy."""
+        if self.views_error is None:
+            try:
+                await update_views(self.connection)
+            except OutdatedViewsError as error:
+                self.views_error = error
 
     async def progress(self) -> Progress | None:
         """Return the index and hash of the last copied block, or None if nothing was copied yet.
@@ -273,6 +286,7 @@ class CheckpointStore:
                 await self._move(cursor, blocks)
                 for switch in filter(is_format_switch, blocks):
                     await migrate(self.connection, chain_format=switch.header.version)
+                    await self._update_views()
                 await _copy_blocks(cursor, blocks)
                 await _copy_transactions(cursor, blocks)
                 if decided := [block for block in blocks if has_decisions(block.transactions)]:
@@ -310,6 +324,7 @@ async def prepare(dsn: str, *, role: str | None, chain_format: int = 1) -> int |
     """
     async with await _connect(dsn) as connection, connection.transaction():
         await migrate(connection, chain_format=chain_format)
+        await update_views(connection)
         if role is not None:
             await grant(connection, role)
         return await installed_version(connection)

@@ -2,7 +2,8 @@
 
 Each file in `migrations/` is named after the version that it creates. All pending migrations run in
 one transaction. The schema is only as new as the chain's format requires, so that an older release
-can use the database until the chain switches its format.
+can use the database until the chain switches its format. For the same reason, `views.sql` replaces
+views without a new version. It keeps their columns, so every release can use either definition.
 
 A partition's block range is fixed when the partition is created. Ending a partition at a row count
 would need an exclusive lock, and equal ranges would give 1,500 partitions for 100 million
@@ -31,6 +32,9 @@ SCHEMA_VERSION = len(STEPS)
 SCHEMA_OF_FORMAT = {1: 2, 2: 3}
 """The schema version that each chain format requires."""
 _GRANTS = _DIRECTORY / "grants.sql"
+_VIEWS = _DIRECTORY / "views.sql"
+_VIEWS_REVISION = 1
+"""The revision in the comment that `views.sql` puts on a column. Without the comment, it is 0."""
 _ACCOUNT_GRANTS = """
     GRANT SELECT, INSERT ON bitnexus.decisions, bitnexus.entries TO {role};
     GRANT SELECT ON bitnexus.accounts, bitnexus.balances, bitnexus.transfers, bitnexus.declines
@@ -49,6 +53,10 @@ class CheckpointError(StorageError):
 
 class CheckpointSchemaError(CheckpointError):
     """The database has no checkpoint tables, or its schema or encoding is not supported."""
+
+
+class OutdatedViewsError(CheckpointSchemaError):
+    """The views could not be replaced. The tables are usable."""
 
 
 class MissingPrivilegeError(CheckpointSchemaError):
@@ -127,6 +135,32 @@ async def migrate(connection: AsyncConnection, *, chain_format: int = 1) -> None
         raise CheckpointSchemaError(
             f"the tables are {found}, and this role may not create version {wanted}: "
             f"{remedy} ({error.diag.message_primary})"
+        ) from error
+
+
+async def update_views(connection: AsyncConnection) -> None:
+    """Replace outdated views of accounts, in a savepoint of the open transaction.
+
+    Raises OutdatedViewsError, after which the transaction can continue, or psycopg.Error.
+    """
+    if not await has_accounts(connection):
+        return
+    cursor = await connection.execute(
+        "SELECT substring(col_description(attrelid, attnum) FROM 'revision ([0-9]+)')::integer"
+        " FROM pg_attribute"
+        " WHERE attrelid = to_regclass('bitnexus.transfers') AND attname = 'reference'"
+    )
+    row = await cursor.fetchone()
+    if row is None or (row[0] or 0) >= _VIEWS_REVISION:
+        return
+    try:
+        async with connection.transaction():
+            await connection.execute(_VIEWS.read_bytes())
+    except (errors.InsufficientPrivilege, errors.LockNotAvailable) as error:
+        raise OutdatedViewsError(
+            f"cannot update the view bitnexus.transfers ({error.diag.message_primary}), so it "
+            "lacks inherited references and memos. Run `bitnexus checkpoint prepare` as the owner "
+            "of the tables while no query uses the view"
         ) from error
 
 

@@ -77,6 +77,7 @@ async def test_the_views_show_the_current_state(copied):
     assert [("7.00", "51.01", "0.00")] == await fetch(copied, f"{query} = 'ada'")
     assert [("0.00", "41.99", "1.50")] == await fetch(copied, f"{query} = 'shop'")
     query = "SELECT status, amount FROM bitnexus.transfers WHERE reference IS NOT NULL"
+    query += " AND original IS NULL"
     assert [
         ("posted", Decimal("39.99")),
         ("declined", 500),
