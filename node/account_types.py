@@ -10,7 +10,7 @@ from decimal import Context, Decimal
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from bitnexus.node.errors import LedgerClientError, LedgerError
 from bitnexus.node.json_types import Hash, Index, Position, Shape, SignerKeys, Time, TransactionId
@@ -68,7 +68,11 @@ class Posting(Shape, frozen=True, kw_only=True):
 
 
 class Transfer(Shape, frozen=True, kw_only=True):
-    """A recorded transfer, hold, capture, void, expiry or reversal."""
+    """A recorded transfer, hold, capture, void, expiry or reversal.
+
+    An accepted capture, void, expiry or reversal has the `memo` and the `reference` of its
+    original, unless it has its own. `released` is present only if it ended a hold.
+    """
 
     id: TransactionId
     kind: Annotated[str, Meta(description=_KINDS)]
@@ -94,6 +98,10 @@ class Transfer(Shape, frozen=True, kw_only=True):
     account: Annotated[str, Meta(description="The account that caused the decline")] | None = None
     available: Annotated[Decimal, Meta(description="With `insufficient_funds`")] | None = None
     signers: SignerKeys = []  # noqa: RUF012 - msgspec copies it
+    released: (
+        Annotated[list[Posting], Meta(description="The held amounts that became available again")]
+        | UnsetType
+    ) = UNSET
 
 
 class TransferPage(Shape, frozen=True, kw_only=True):

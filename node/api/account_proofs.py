@@ -58,9 +58,10 @@ STATEMENT_PARAMETERS: Final = (
 
 async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the proof of a decision, which may be a decline."""
-    account, scope = request.query.text("account"), request.client.users
-    if account is not None:
-        _require_account(request, "query.account", account)
+    readings, scope = request.query.readings("account"), request.client.users
+    allowed = [name for name in readings if scope is None or name in scope]
+    if readings and not allowed:
+        _require_account(request, "query.account", readings[0])
     receipt, raw, head = await find_provable(api, request)
     if raw is None:
         detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
@@ -68,11 +69,12 @@ async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
     decision = decode_decision(raw)
     owners = [name for name in map(owner_of, decision.results) if name is not None]
     named = [*owners, *(posting.account for posting in decision.postings)]
-    if account is None:
-        account = next((name for name in owners if scope is None or name in scope), None)
-    elif account not in {*named, *await api.node.books.parties(decision)}:
-        detail = f"{account!r:.300} is not an account of this operation"
-        raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
+    account = next((name for name in owners if scope is None or name in scope), None)
+    if allowed:
+        named += await api.node.books.parties(decision)
+        if (account := next((name for name in allowed if name in named), None)) is None:
+            detail = f"{allowed[0]!r:.300} is not an account of this operation"
+            raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
         proof = await api.node.proving.decision(receipt, head.size, account, scope=scope)
     return await proof_reply(api, request, proof, head)

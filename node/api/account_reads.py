@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import datetime as dt
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -28,7 +29,9 @@ from bitnexus.node.api.account_shapes import BalancePoint, BalanceSample
 from bitnexus.node.api.history_query import (
     FROM,
     TO,
+    CursorError,
     check_text,
+    decode_cursor,
     encode_cursor,
     parse_time_range,
     read_cursor,
@@ -41,21 +44,21 @@ from bitnexus.node.api.reads import (
     MAX_PAGE_ROWS,
     READ_PARAMETERS,
     barrier,
+    check_names,
     find_names,
     read_id,
-    read_name,
     slot,
 )
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.input.times import FORM, parse_zone
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.runtime.account_reads import EntryQuery
+from bitnexus.node.runtime.account_reads import EntryQuery, SearchKey
 from bitnexus.node.runtime.booking_dates import EntryKey
 from bitnexus.node.runtime.statements import statement_page
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
@@ -63,6 +66,8 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
+_PAGE_SHARE: Final = 0.5
+"""A page of accounts ends early after this share of `timeout_ms`, so that a client progresses."""
 _LIMIT: Final = IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The maximum number of items")
 _PREFIX: Final = TextParam("prefix", "Only accounts whose name starts with this text")
 _BY: Final = ChoiceParam(
@@ -119,6 +124,7 @@ BALANCES_PARAMETERS: Final = (
 )
 _NAME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([^\0]{1,256})")
 _DATE_CURSOR: Final = re.compile(r"([0-9]{1,12})\.([0-9-]{10})\.(.*)")
+_SEARCH_CURSOR: Final = re.compile(r"([^.]*)(?:\.([1-3]))?")
 _TIME_CURSOR: Final = re.compile(r"([0-9]{1,12})\.()\.(.*)")
 
 
@@ -176,9 +182,9 @@ async def account_reply(
 
 async def read_accounts(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of accounts. For a scoped token, search only within its scope."""
-    after = read_name(request, "after")
-    index = await _barrier(api, request)
-    accounts, last = await _page_of_accounts(api, request, after, index, None)
+    check_names(request, "after")
+    index, afters = await _barrier(api, request), request.query.readings("after")
+    accounts, last = await _page_of_accounts(api, request, afters, index, None)
     return Reply(_OK, encode_exact(AccountPage(accounts=accounts, next=last, read_index=index)))
 
 
@@ -186,7 +192,8 @@ async def read_trial_balance(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of balances and their sums, at the block of the first page."""
     cursor = _match_cursor(request, _NAME_CURSOR)
     index, day = await _pin(api, request, None if cursor is None else int(cursor[1]))
-    accounts, last = await _page_of_accounts(api, request, cursor[2] if cursor else "", index, day)
+    afters = [text.partition(".")[2] for text in request.query.readings("after")]
+    accounts, last = await _page_of_accounts(api, request, afters, index, day)
     following = None if last is None else f"{index}.{last}"
     page = TrialBalance(accounts=accounts, sums=sums_of(accounts), next=following, read_index=index)
     return Reply(_OK, encode_exact(page))
@@ -213,7 +220,7 @@ async def read_statement(api: ApiContext, request: ApiRequest) -> Reply:
     """
     query = request.query
     try:
-        zone = parse_zone("UTC" if (name := query.text("time_zone")) is None else name)
+        zone = parse_zone("UTC" if (name := query.literal("time_zone")) is None else name)
     except ValueError as error:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.time_zone", str(error)) from None
     form = _DATE_CURSOR if query.choice("by") == "date" else _TIME_CURSOR
@@ -263,19 +270,42 @@ async def read_transfer(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
-    """Respond with a page of the transfers that have a reference."""
+    """Respond with a page of the transfers that have a reference.
+
+    The search tries the second reading of a `+` if the first finds nothing in the token's scope.
+    That can take several pages, so the cursor's checksum covers the readings that remain.
+    """
     query = request.query
-    reference = query.text("reference") or ""
-    check_text("query.reference", reference, MAX_REFERENCE_BYTES)
-    after = read_cursor(query.text("after"), reference)
+    check_text("query.reference", query.text("reference") or "", MAX_REFERENCE_BYTES)
+    readings, key = _read_search_cursor(request)
     index = await _barrier(api, request)
     async with _slot(api, request, by_date=False):
-        transfers, place = await api.node.books.transfers(
-            reference, after=after, limit=query.integer("limit"), scope=request.client.users
-        )
-    following = None if place is None else encode_cursor(place, reference)
+        while True:
+            transfers, key = await api.node.books.transfers(
+                readings[0], after=key, limit=query.integer("limit"), scope=request.client.users
+            )
+            if transfers or key is not None or not (readings := readings[1:]):
+                break
+    following = None
+    if key is not None:
+        following = encode_cursor(key.place, "\0".join(readings[:1] if transfers else readings))
+        following += f".{key.skipped}" if key.skipped else ""
     page = TransferPage(transfers=transfers, next=following, read_index=index)
     return Reply(_OK, encode_exact(page))
+
+
+def _read_search_cursor(request: ApiRequest) -> tuple[tuple[str, ...], SearchKey | None]:
+    """Return the readings of `reference` that remain to be searched, and the key to start after."""
+    readings = request.query.readings("reference")
+    cursor = _match_cursor(request, _SEARCH_CURSOR)
+    if cursor is None:
+        return readings, None
+    for remaining in (readings, readings[:1], readings[-1:]):
+        with suppress(CursorError):
+            place = decode_cursor(cursor[1], "\0".join(remaining))
+            return remaining, SearchKey(place, int(cursor[2] or 0))
+    detail = "is not a valid cursor for this reference"
+    raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", detail)
 
 
 async def read_activity(api: ApiContext, request: ApiRequest) -> Reply:
@@ -324,15 +354,18 @@ async def read_balances(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 async def _page_of_accounts(
-    api: ApiContext, request: ApiRequest, after: str, index: int, day: str | None
+    api: ApiContext, request: ApiRequest, afters: Sequence[str], index: int, day: str | None
 ) -> tuple[list[Account], str | None]:
     """Return a page of accounts, and the name to continue after. It omits later accounts."""
     books, limit = api.node.books, request.query.integer("limit")
-    prefix = read_name(request, "prefix")
+    check_names(request, "prefix")
     async with _slot(api, request, by_date=day is not None):
-        names = await find_names(api, request, books.names, prefix, after, limit + 1)
-        accounts = await books.accounts(names[:limit], index=index, day=day)
-    return accounts, names[limit - 1] if len(names) > limit else None
+        names = await find_names(api, request, books.names, afters, limit + 1)
+        within_s = request.query.integer("timeout_ms") / 1000 * _PAGE_SHARE
+        accounts, count = await books.accounts(
+            names[:limit], index=index, day=day, within_s=within_s
+        )
+    return accounts, names[count - 1] if len(names) > count else None
 
 
 async def _pin(

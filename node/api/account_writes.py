@@ -85,7 +85,8 @@ async def record_follow_up(
     encode = partial(encode_follow_up, action, read_id(request.path))
     request = msgspec.structs.replace(request, body=request.body or b"{}")
     outcome = await _decide(api, request, NewCapture if action == "capture" else Booking, encode)
-    return transfer_reply(outcome, request.client.users)
+    recorded = await api.node.books.with_original(Recorded.of(outcome))
+    return _decided_reply(recorded, request.client.users)
 
 
 async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
@@ -149,7 +150,10 @@ def transfer_reply(outcome: Outcome, scope: Scope) -> Reply:
     if isinstance(outcome, Refusal):
         return problem_reply(refusal_problem(outcome))
     assert isinstance(outcome, Decided), "a committed operation has a decision"
-    recorded = Recorded.of(outcome)
+    return _decided_reply(Recorded.of(outcome), scope)
+
+
+def _decided_reply(recorded: Recorded, scope: Scope) -> Reply:
     if recorded.decision.reason is not None:
         return error_reply(decline_error(recorded.decision, scope))
     return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))

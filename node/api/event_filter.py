@@ -25,7 +25,7 @@ from bitnexus.node.runtime.account_views import Recorded, kind_shown, signers_of
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
@@ -65,22 +65,22 @@ class EncodedDecision(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TransactionFilter:
-    """The conditions that a transaction must meet. A condition that is None matches everything."""
+    """The conditions that a transaction must meet. Each matches any of its `Query.readings`."""
 
-    user_prefix: str
-    kind: str | None
+    user_prefixes: tuple[str, ...]
+    kinds: tuple[str, ...]
     scope: Users | None
 
     def select(
         self, rows: Sequence[EncodedTransaction], decisions: Sequence[EncodedDecision]
     ) -> Iterator[bytes]:
         """Yield the JSON of the matches with their separators, to follow `encode_start`."""
-        prefix, kind, scope = self.user_prefix, self.kind, self.scope
+        prefixes, kinds, scope = self.user_prefixes, self.kinds, self.scope
         separator = b""
         for row in rows:
             if (
-                row.user_id.startswith(prefix)
-                and (kind is None or row.kind == kind)
+                row.user_id.startswith(prefixes)
+                and (not kinds or row.kind in kinds)
                 and (scope is None or row.user_id in scope)
             ):
                 yield separator + row.data
@@ -94,8 +94,8 @@ class TransactionFilter:
                     separator = b","
 
     def _matches(self, decision: EncodedDecision) -> bool:
-        return self.kind in {None, decision.kind} and any(
-            name.startswith(self.user_prefix) and (self.scope is None or name in self.scope)
+        return (not self.kinds or decision.kind in self.kinds) and any(
+            name.startswith(self.user_prefixes) and (self.scope is None or name in self.scope)
             for name in decision.parties
         )
 
@@ -120,7 +120,8 @@ def read_filter(request: ApiRequest) -> TransactionFilter | None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.transactions", detail)
     _check_text("user_prefix", prefix, 0, MAX_USER_ID_BYTES)
     _check_text("kind", kind, 1, MAX_KIND_BYTES)
-    return TransactionFilter(prefix or "", kind, request.client.users)
+    prefixes = request.query.readings("user_prefix") or ("",)
+    return TransactionFilter(prefixes, request.query.readings("kind"), request.client.users)
 
 
 def encode_start(block: Block) -> bytes:
@@ -151,18 +152,24 @@ def encode_rows(block: Block) -> list[EncodedTransaction]:
 
 async def encode_decisions(block: Block, books: AccountReader) -> list[EncodedDecision]:
     """Encode each transfer and changed account of a block. Raises DamagedBlockError."""
-    decisions, size_bytes = [], 0
-    for position in range(count_plain(block.transactions), len(block.transactions)):
-        recorded = Recorded.at(block, position)
+    decisions = []
+    async for recorded in read_decisions(block, books):
         field, value = decision_item(recorded)
         if field in _DECISION_LISTS:
             parties, kind = await books.parties(recorded.decision), kind_shown(recorded.decision)
             decisions.append(EncodedDecision(parties, kind, field, encode_exact(value), recorded))
-        size_bytes += len(block.transactions[position])
-        if size_bytes > STEP_BYTES:
+    return decisions
+
+
+async def read_decisions(block: Block, books: AccountReader) -> AsyncIterator[Recorded]:
+    """Yield a block's decisions with their originals, in short steps. Raises DamagedBlockError."""
+    size_bytes = 0
+    for position in range(count_plain(block.transactions), len(block.transactions)):
+        recorded = await books.with_original(Recorded.at(block, position))
+        yield recorded
+        if (size_bytes := size_bytes + recorded.read_bytes) > STEP_BYTES:
             size_bytes = 0
             await asyncio.sleep(0)
-    return decisions
 
 
 def _check_text(name: str, text: str | None, min_bytes: int, max_bytes: int) -> None:

@@ -22,6 +22,9 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+import msgspec
+
+from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.decisions import has_decisions
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.event_filter import (
@@ -30,6 +33,7 @@ from bitnexus.node.api.event_filter import (
     encode_decisions,
     encode_rows,
     encode_start,
+    read_decisions,
     read_filter,
 )
 from bitnexus.node.api.event_position import POSITION_PARAMETERS, read_position
@@ -44,13 +48,19 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.query import ChoiceParam
 from bitnexus.node.api.reply import StreamReply, encode_json
-from bitnexus.node.api.serializers import block_detail, block_summary
+from bitnexus.node.api.serializers import (
+    BlockItem,
+    block_detail,
+    block_item,
+    block_summary,
+    decision_item,
+)
 from bitnexus.node.limits.connection_limits import ConnectionLimit
 from bitnexus.node.limits.step_limiter import StepLimiter
 from bitnexus.node.outcomes import LedgerError, NoLeaderError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.event_filter import (
@@ -63,7 +73,10 @@ if TYPE_CHECKING:
     from bitnexus.node.api.reply import Write
     from bitnexus.node.api.request import ApiRequest
     from bitnexus.node.api.shapes import Problem
+    from bitnexus.node.limits.fair_scheduling import FairScheduler
     from bitnexus.node.runtime.node import Node
+
+    _TakeTurn = Callable[[], Awaitable[None]]
 
 HEARTBEAT_S: Final = 3.0
 """An idle stream sends a keep-alive after 3 to 4 s. Clients time out after 7 s."""
@@ -348,12 +361,20 @@ class EventFeed:
             blocks = await self._source.committed_blocks(first, _PAGE_BYTES)
             events = await asyncio.to_thread(_encode, blocks, view)
             for number, block in enumerate(blocks):
-                if view is EventEncoding.ROWS and has_decisions(block.transactions):
-                    decisions = await encode_decisions(block, self._node.books)
-                    events[number] = Event(events[number].data, events[number].rows, decisions)
+                if view is not EventEncoding.HEADER and has_decisions(block.transactions):
+                    events[number] = await self._with_decisions(block, events[number], view)
         # Insert in reverse, so that the requested block is the last to be evicted.
         for block, event in reversed(list(zip(blocks, events, strict=True))):
             self._put((block.index, view), event)
+
+    async def _with_decisions(self, block: Block, event: Event, view: EventEncoding) -> Event:
+        """Complete a block's event on the event loop, because follow-ups need their originals."""
+        if view is EventEncoding.ROWS:
+            return Event(event.data, event.rows, await encode_decisions(block, self._node.books))
+        items = await asyncio.to_thread(_plain_items, block)
+        async for recorded in read_decisions(block, self._node.books):
+            items.append(_encoded(decision_item(recorded)))
+        return _block_event(block, block_detail(block, items))
 
     def _on_read(self, key: tuple[int, EventEncoding], done: asyncio.Task[None]) -> None:
         del self._reading[key]
@@ -435,12 +456,27 @@ def _stale_problem(error: LedgerError) -> Problem:
 
 
 def _encode(blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
+    """Encode blocks as far as possible without `EventFeed._with_decisions`."""
     if view is EventEncoding.ROWS:
         return [Event(encode_start(block), encode_rows(block)) for block in blocks]
-    shape = block_detail if view is EventEncoding.FULL else block_summary
+    if view is EventEncoding.HEADER:
+        return [_block_event(block, block_summary(block)) for block in blocks]
     return [
-        Event(b"id: %d\ndata: %b\n\n" % (one.index, encode_exact(shape(one)))) for one in blocks
+        Event(b"") if has_decisions(one.transactions) else _block_event(one, block_detail(one))
+        for one in blocks
     ]
+
+
+def _plain_items(block: Block) -> list[BlockItem]:
+    return [_encoded(block_item(block, at)) for at in range(count_plain(block.transactions))]
+
+
+def _encoded(item: BlockItem) -> BlockItem:
+    return BlockItem(item.field, msgspec.Raw(encode_exact(item.value)))
+
+
+def _block_event(block: Block, shape: msgspec.Struct) -> Event:
+    return Event(b"id: %d\ndata: %b\n\n" % (block.index, encode_exact(shape)))
 
 
 class HasEvents(Protocol):
@@ -449,6 +485,10 @@ class HasEvents(Protocol):
     @property
     def events(self) -> EventFeed:
         """The node's event feed."""
+
+    @property
+    def fair(self) -> FairScheduler:
+        """The server's scheduler."""
 
 
 async def follow_blocks(api: HasEvents, request: ApiRequest) -> StreamReply:
@@ -470,11 +510,19 @@ async def follow_blocks(api: HasEvents, request: ApiRequest) -> StreamReply:
         source=request.source,
         abort=request.abort,
     )
-    return StreamReply(_HEADERS, partial(_serve, feed, stream, wanted), partial(feed.close, stream))
+    # A scoped stream encodes its transfers again, so its steps are long enough to be timed.
+    is_scoped = request.client.users is not None
+    take_turn = partial(api.fair.take, request.source) if is_scoped else feed.turns.take
+    serve = partial(_serve, feed, stream, wanted, take_turn)
+    return StreamReply(_HEADERS, serve, partial(feed.close, stream))
 
 
 async def _serve(
-    feed: EventFeed, stream: Stream, wanted: TransactionFilter | None, write: Write
+    feed: EventFeed,
+    stream: Stream,
+    wanted: TransactionFilter | None,
+    take_turn: _TakeTurn,
+    write: Write,
 ) -> None:
     """Send events, no faster than the client reads, until the node stops or cannot continue."""
     put = partial(stream.put, write)
@@ -498,7 +546,7 @@ async def _serve(
         elif wanted is None:
             await _send_events(feed, stream, events, put)
         else:
-            await _send_matches(feed, stream, wanted, events, put)
+            await _send_matches(feed, stream, wanted, events, put, take_turn=take_turn)
 
 
 async def _send_events(feed: EventFeed, stream: Stream, events: list[Event], put: Write) -> None:
@@ -515,13 +563,19 @@ async def _send_events(feed: EventFeed, stream: Stream, events: list[Event], put
 
 
 async def _send_matches(
-    feed: EventFeed, stream: Stream, wanted: TransactionFilter, events: list[Event], put: Write
+    feed: EventFeed,
+    stream: Stream,
+    wanted: TransactionFilter,
+    events: list[Event],
+    put: Write,
+    *,
+    take_turn: _TakeTurn,
 ) -> None:
     """Send the matching transactions in chunks, to avoid copying the block for each stream."""
     chunk = bytearray()
     has_match = False
     try:
-        await feed.turns.take()
+        await take_turn()
         for event in events:
             has_match = False
             for row in wanted.select(event.rows, event.decisions):
@@ -532,7 +586,7 @@ async def _send_matches(
                 if len(chunk) >= CHUNK_BYTES:
                     await put(bytes(chunk))
                     chunk.clear()
-                    await feed.turns.take()
+                    await take_turn()
             if not has_match:
                 continue
             chunk += EVENT_END

@@ -119,7 +119,7 @@ def read_moment(
     query: Query, name: str, *, needs_day: bool = False, zone: dt.tzinfo = dt.UTC
 ) -> Moment | None:
     """Parse a parameter that is a day or a time. Raises ProblemError."""
-    text = query.text(name)
+    text = query.literal(name)
     try:
         return None if text is None else parse_moment(text, needs_day=needs_day, zone=zone)
     except ValueError as error:

@@ -2,6 +2,9 @@
 
 One declaration drives the parser, its errors and the OpenAPI document. Unknown and repeated
 parameters are rejected, so that a typo is never silently ignored.
+
+A `+` is a space, as in HTML forms. Some clients send a literal `+` without encoding it, so a value
+that has a `+` has a second *reading*, which a lookup tries if the first reading finds nothing.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from urllib.parse import unquote_to_bytes
 from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
     from typing import TypeAlias
 
 _MAX_QUERY_BYTES: Final = 4096
@@ -54,6 +58,7 @@ class TextParam:
 
 
 Parameter: TypeAlias = IntParam | ChoiceParam | TextParam
+_Value: TypeAlias = int | str | tuple[str, ...] | None
 
 
 class Query:
@@ -61,8 +66,12 @@ class Query:
 
     __slots__ = ("_values",)
 
-    def __init__(self, values: dict[str, int | str | None]) -> None:
+    def __init__(self, values: dict[str, _Value]) -> None:
         self._values = values
+
+    def __contains__(self, name: str) -> bool:
+        """Return True if the route has this parameter, even if the request omits it."""
+        return name in self._values
 
     def integer(self, name: str) -> int:
         """Return the value of an `IntParam` that has a default."""
@@ -73,7 +82,7 @@ class Query:
     def optional_integer(self, name: str) -> int | None:
         """Return the value of an `IntParam`, or None if it was omitted."""
         value = self._values[name]
-        assert not isinstance(value, str)
+        assert value is None or isinstance(value, int)
         return value
 
     def choice(self, name: str) -> str:
@@ -84,9 +93,24 @@ class Query:
 
     def text(self, name: str) -> str | None:
         """Return the value of a `TextParam`, or None if it was omitted."""
+        return next(iter(self.readings(name)), None)
+
+    def literal(self, name: str) -> str | None:
+        """Like `text`, but keep each `+`. Use this for values that cannot contain a space."""
+        return next(reversed(self.readings(name)), None)
+
+    def readings(self, name: str) -> tuple[str, ...]:
+        """Return `text`, and `literal` if it differs. An omitted parameter has no reading."""
         value = self._values[name]
-        assert not isinstance(value, int)
+        assert isinstance(value, tuple)
         return value
+
+    async def choose(self, name: str, finds: Callable[[str], Awaitable[object]]) -> str | None:
+        """Return `text`, unless `finds` is true only for `literal`."""
+        readings = self.readings(name)
+        if len(readings) > 1 and not await finds(readings[0]) and await finds(readings[1]):
+            return readings[1]
+        return self.text(name)
 
 
 def parse_query(raw: bytes, parameters: tuple[Parameter, ...]) -> Query:
@@ -107,27 +131,31 @@ def decode_percent(raw: str) -> str:
     return unquote_to_bytes(raw).decode()
 
 
-def _pairs(raw: bytes) -> dict[str, str]:
+def _pairs(raw: bytes) -> dict[str, tuple[str, ...]]:
+    """Return the readings of each parameter."""
     if not raw.isascii() or len(raw) > _MAX_QUERY_BYTES:
         detail = f"must be ASCII and have at most {_MAX_QUERY_BYTES} bytes"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query", detail)
-    given: dict[str, str] = {}
+    given: dict[str, tuple[str, ...]] = {}
     for part in filter(None, raw.decode("ascii").split("&")):  # Many clients send a trailing "&".
         encoded_name, _, encoded_value = part.partition("=")
         try:
-            name, value = decode_percent(encoded_name), decode_percent(encoded_value)
+            name = decode_percent(encoded_name.replace("+", " "))
+            forms = dict.fromkeys((encoded_value.replace("+", " "), encoded_value))
+            readings = tuple(map(decode_percent, forms))
         except ValueError:
             raise _fault(encoded_name, "is not percent-encoded UTF-8") from None
         if not name:
             raise fault_error(ProblemKind.INVALID_REQUEST, "query", "has an unnamed parameter")
         if name in given:
             raise _fault(name, "is given twice")
-        given[name] = value
+        given[name] = readings
     return given
 
 
-def _read(parameter: Parameter, given: dict[str, str]) -> int | str | None:
-    value = given.get(parameter.name)
+def _read(parameter: Parameter, given: dict[str, tuple[str, ...]]) -> _Value:
+    readings = given.get(parameter.name, ())
+    value = readings[0] if readings else None
     match parameter:
         case IntParam():
             return parameter.default if value is None else _read_integer(parameter, value)
@@ -138,7 +166,7 @@ def _read(parameter: Parameter, given: dict[str, str]) -> int | str | None:
                 raise _fault(parameter.name, f"must be {' or '.join(parameter.options)}")
             return value
         case TextParam():
-            return value
+            return readings
 
 
 def _read_integer(parameter: IntParam, value: str) -> int:

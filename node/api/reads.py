@@ -25,7 +25,13 @@ from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, MAX_USER_ID_BYTES, d
 from bitnexus.consensus.membership.members import CLUSTER_USER_ID
 from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.authorization import own_status, reject_scoped
-from bitnexus.node.api.history_query import FROM, TO, encode_cursor, parse_history_query
+from bitnexus.node.api.history_query import (
+    FROM,
+    TO,
+    HistoryQuery,
+    encode_cursor,
+    parse_history_query,
+)
 from bitnexus.node.api.problems import (
     ProblemError,
     ProblemKind,
@@ -107,7 +113,7 @@ READ_PARAMETERS: Final[tuple[Parameter, ...]] = (_CONSISTENCY, _MIN_INDEX, TIMEO
 KEY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     TextParam(
         "key",
-        "The idempotency key, without quotes, percent-encoded. A space is %20",
+        "The idempotency key, without quotes, percent-encoded",
         is_required=True,
     ),
     *READ_PARAMETERS,
@@ -187,7 +193,7 @@ async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
         read_index = await barrier(api.node, query)
     limit = query.integer("limit")
     async with slot(api.pages, request, timeout_ms):
-        wanted = await history.selection(api.node)
+        wanted = await _selection(api, request, history)
         rows, following = await _read_rows(api, request.source, wanted, limit=limit)
         if not rows:
             await refuse_other_spelling(api.node, wanted.user_id)
@@ -206,6 +212,18 @@ async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
         return json_reply(_OK, page)
 
 
+async def _selection(api: ApiContext, request: ApiRequest, history: HistoryQuery) -> Selection:
+    """Return the positions that a query selects, with the reading of `kind` that the user has."""
+
+    async def has_kind(kind: str) -> bool:
+        wanted = Selection(history.user_id, newest_first=True, kind=kind)
+        rows, _ = await _read_rows(api, request.source, wanted, limit=0)
+        return bool(rows)
+
+    kind = await request.query.choose("kind", has_kind)
+    return await replace(history, kind=kind).selection(api.node)
+
+
 async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the status of a transaction, and its receipt if it is committed."""
     identifier = read_id(request.path)
@@ -215,7 +233,9 @@ async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
 
 async def read_transaction_by_id(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the committed transaction that has the id in the path."""
-    return await _transaction_reply(api, request, read_id(request.path), request.client.users)
+    identifier = read_id(request.path)
+    await barrier(api.node, request.query)
+    return await _transaction_reply(api, request, identifier, request.client.users)
 
 
 async def read_transaction_by_key(api: ApiContext, request: ApiRequest) -> Reply:
@@ -223,6 +243,12 @@ async def read_transaction_by_key(api: ApiContext, request: ApiRequest) -> Reply
     user_id, key = request.path["user_id"], request.query.text("key")
     if not key:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.key", "is required")
+
+    async def is_recorded(key: str) -> bool:
+        return (await api.node.lookup(id_of_reference(user_id, key))).receipt is not None
+
+    await barrier(api.node, request.query)
+    key = await request.query.choose("key", is_recorded) or key
     return await _transaction_reply(api, request, id_of_reference(user_id, key), {user_id})
 
 
@@ -230,7 +256,6 @@ async def _transaction_reply(
     api: ApiContext, request: ApiRequest, identifier: bytes, users: Users | set[str] | None
 ) -> Reply:
     """Respond with a transaction if it belongs to one of `users`, or else with 404."""
-    await barrier(api.node, request.query)
     status = await api.node.lookup(identifier)
     receipt, raw = status.receipt, None
     signers: tuple[str, ...] = ()
@@ -444,25 +469,26 @@ class _UserRange(NamedTuple):
 async def read_users(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of users. For a scoped token, search only within its scope."""
     query = request.query
-    prefix, after = read_name(request, "prefix"), read_name(request, "after")
+    check_names(request, "prefix", "after")
     timeout_ms, limit = query.integer("timeout_ms"), query.integer("limit")
     async with slot(api.barriers, request, timeout_ms):
         read_index = await barrier(api.node, query)
     async with slot(api.pages, request, timeout_ms):
-        names = await find_names(api, request, api.node.users, prefix, after, limit + 2)
+        afters = query.readings("after")
+        names = await find_names(api, request, api.node.users, afters, limit + 2)
     names = [name for name in names if name != CLUSTER_USER_ID]
     users = [User(user_id=name) for name in names[:limit]]
     following = names[limit - 1] if len(names) > limit else None
     return json_reply(_OK, UserPage(users=users, next=following, read_index=read_index))
 
 
-def read_name(request: ApiRequest, parameter: str) -> str:
-    """Return a parameter that is a name or a prefix, or "" if omitted. Raises ProblemError."""
-    text = request.query.text(parameter) or ""
-    if "\0" in text or len(text.encode()) > MAX_USER_ID_BYTES:
-        detail = f"must have at most {MAX_USER_ID_BYTES} bytes, and no NUL character"
-        raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{parameter}", detail)
-    return text
+def check_names(request: ApiRequest, *parameters: str) -> None:
+    """Raise ProblemError unless each of the parameters can be a name or a prefix."""
+    for parameter in parameters:
+        text = request.query.text(parameter) or ""
+        if "\0" in text or len(text.encode()) > MAX_USER_ID_BYTES:
+            detail = f"must have at most {MAX_USER_ID_BYTES} bytes, and no NUL character"
+            raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{parameter}", detail)
 
 
 def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
@@ -483,6 +509,29 @@ def _user_ranges(users: Users | None, prefix: str) -> list[_UserRange]:
 
 
 async def find_names(
+    api: ApiContext,
+    request: ApiRequest,
+    names: Callable[..., list[str]],
+    afters: Sequence[str],
+    limit: int,
+) -> list[str]:
+    """Return up to `limit` users or accounts that are in the token's scope and match `prefix`.
+
+    `afters` are the readings of the name to continue after. A cursor is the name of an earlier
+    page, so the reading that exists is the right one.
+    """
+
+    async def first_with(prefix: str) -> list[str]:
+        return await _find_names(api, request, names, prefix, "", 1)
+
+    prefix = await request.query.choose("prefix", first_with) or ""
+    after, *others = afters or ("",)
+    if others and await first_with(after) != [after] and await first_with(others[0]) == others:
+        after = others[0]
+    return await _find_names(api, request, names, prefix, after, limit)
+
+
+async def _find_names(
     api: ApiContext,
     request: ApiRequest,
     names: Callable[..., list[str]],
@@ -513,7 +562,7 @@ async def read_totals(api: ApiContext, request: ApiRequest) -> Reply:
     async with slot(api.barriers, request, timeout_ms):
         read_index = await barrier(api.node, query)
     async with slot(api.pages, request, timeout_ms):
-        wanted = await history.selection(api.node)
+        wanted = await _selection(api, request, history)
         end = Place(read_index + 1, 0)
         wanted = replace(wanted, until=min(wanted.until or end, end))
         totals, following = await _add_up(api, request.source, wanted, limit or MAX_ADDED)

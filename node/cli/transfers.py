@@ -224,3 +224,7 @@ def print_transfer(found: Transfer, nodes: ClientOptions) -> None:
     if rows:
         print_line("")
         print_table(("account", "amount", "currency", "balance"), rows, right="amount balance")
+    if found.released:
+        print_line("")
+        released = [(p.account, f"{p.amount:f}", p.currency) for p in found.released]
+        print_table(("account", "released", "currency"), released, right="released")

@@ -386,7 +386,7 @@ class AccountCalls(HttpCalls):
         min_index: int | None = None,
         page_size: int = 100,
     ) -> AsyncIterator[Transfer]:
-        """Yield the transfers that have a reference, oldest first, including declined transfers."""
+        """Yield the transfers with a reference, oldest first, each followed by its follow-ups."""
         query = _query(
             reference=_text("reference", reference),
             limit=page_size,

@@ -291,7 +291,7 @@ class AccountMethods(ABC):
     async def find_transfers(
         self, reference: str, *, timeout_s: float = TIMEOUT_S
     ) -> AsyncIterator[Transfer]:
-        """Yield the transfers that have a reference, oldest first, including declined transfers."""
+        """Yield the transfers with a reference, oldest first, each followed by its follow-ups."""
         await self.read_barrier(timeout_s=timeout_s)
         after = None
         while True:
@@ -323,7 +323,7 @@ class AccountMethods(ABC):
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
             raise decline_error(recorded.decision)
-        return recorded
+        return await self.books.with_original(recorded)
 
     async def _sign(self, raws: list[bytes]) -> list[bytes]:
         """Add the signatures of the node's signers. A slow signer must not block the node."""
@@ -342,7 +342,8 @@ class AccountMethods(ABC):
     async def _accounts(self, prefix: str, index: int, day: str | None) -> AsyncIterator[Account]:
         after = ""
         while names := self.books.names(prefix, after=after, limit=STEP_ROWS):
-            for account in await self.books.accounts(names, index=index, day=day):
+            accounts, _ = await self.books.accounts(names, index=index, day=day)
+            for account in accounts:
                 yield account
             after = names[-1]
 

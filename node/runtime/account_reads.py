@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections import Counter
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -22,7 +23,13 @@ from bitnexus.consensus.accounts.results import TransferStatus, decode_decision
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored, is_decision
 from bitnexus.node.input.times import Moment
 from bitnexus.node.outcomes import Receipt
-from bitnexus.node.runtime.account_views import Recorded, account_view, entry_view, transfer_view
+from bitnexus.node.runtime.account_views import (
+    Original,
+    Recorded,
+    account_view,
+    entry_view,
+    transfer_view,
+)
 from bitnexus.node.runtime.booking_dates import LAST_DAY, DateOrder, DateOrders, EntryKey
 from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
 from bitnexus.storage.index.subjects import ACCOUNT, REFERENCE, TRANSFER, describe, subjects_of
@@ -40,16 +47,17 @@ STEP_ROWS: Final = 100
 STEP_BYTES: Final = 16 << 10
 """The bytes of decisions to decode per event-loop iteration, which takes about a millisecond."""
 PAGE_BYTES: Final = 4 << 20
-"""A page ends early after about this many bytes, because one transfer can take 100 kB."""
+"""A page ends early after reading about this much, because one transfer can take 100 kB."""
 SEARCHED_BYTES: Final = 2 << 20
-"""A search for holds or for the latest transfers ends its page after reading about this much."""
+"""A search for transfers or holds ends its page after reading about this much."""
 SAMPLED_ENTRIES: Final = 250_000
 """A sample of balances covers at most this many of an account's newest entries."""
-_POSTING_BYTES: Final = 100
 _ENTRY_BYTES: Final = 300
 _BLOCK_BYTES: Final = 4 << 10
 """What a search charges for the fixed cost of reading one entry and one block."""
+_METADATA_FACTOR: Final = 7
 _STEP_PLACES: Final = 1_000
+_LARGE_BYTES: Final = 2 << 10
 
 
 class EntryQuery(msgspec.Struct, frozen=True):
@@ -64,6 +72,16 @@ class EntryQuery(msgspec.Struct, frozen=True):
     by_date: bool = False
     """If true, `first` and `last` must be days, and select by booking date."""
     after: EntryKey | None = None
+
+
+class SearchKey(NamedTuple):
+    """The position in a search by reference: a transfer, and its follow-ups that are still due.
+
+    `skipped` counts the returned transfers from `place` on, or is 0 if all were returned.
+    """
+
+    place: Place
+    skipped: int = 0
 
 
 class AccountReader:
@@ -121,16 +139,26 @@ class AccountReader:
         return [subject.removeprefix(ACCOUNT) for subject in found]
 
     async def accounts(
-        self, names: Sequence[str], *, index: int, day: str | None = None
-    ) -> list[types.Account]:
-        """Return the named accounts that existed at block `index`. See `account`."""
-        accounts = []
-        for number, name in enumerate(names):
-            if number % 10 == 0:
+        self,
+        names: Sequence[str],
+        *,
+        index: int,
+        day: str | None = None,
+        within_s: float = math.inf,
+    ) -> tuple[list[types.Account], int]:
+        """Return the named accounts that existed at block `index`, and how many names were read.
+
+        It reads no further name after `within_s`, because each account can need a scan.
+        """
+        accounts, ends_s = [], time.monotonic() + within_s
+        for count, name in enumerate(names, 1):
+            if count % 10 == 0:
                 await asyncio.sleep(0)
             if (account := await self.account(name, index=index, day=day)) is not None:
                 accounts.append(account)
-        return accounts
+            if time.monotonic() >= ends_s:
+                return accounts, count
+        return accounts, len(names)
 
     async def entries(self, wanted: EntryQuery) -> tuple[list[types.Entry], EntryKey | None]:
         """Return a page of entries, and the key to continue after, or None at the end."""
@@ -152,11 +180,12 @@ class AccountReader:
             ACCOUNT + name, low, high, wanted.limit + 1, is_down=wanted.newest_first
         )
         async with aclosing(listed):
-            async for recorded in listed:
+            async for stored in listed:
                 if len(entries) == wanted.limit or size_bytes > PAGE_BYTES:
                     return entries, EntryKey("", Place(entries[-1].index, entries[-1].position))
+                recorded = await self.with_original(stored)
                 entries.append(entry_view(recorded, _state_in(recorded, name)))
-                size_bytes += _size_of(recorded)
+                size_bytes += recorded.read_bytes
         return entries, None
 
     async def recorded(self, operation_id: bytes) -> Recorded | None:
@@ -164,33 +193,66 @@ class AccountReader:
         status = await self._queries.receipt(operation_id)
         if status is None or status.receipt is None or status.decision is None:
             return None
-        return Recorded(status.receipt, decode_decision(status.decision))
+        return await _decode(status.receipt, status.decision)
+
+    async def with_original(self, recorded: Recorded) -> Recorded:
+        """Add the fields of its original to an accepted capture, void, expiry or reversal."""
+        decision = recorded.decision
+        terms = decision.operation.terms
+        if decision.reason is not None or not isinstance(terms, FollowUp):
+            return recorded
+        original = await self.recorded(terms.original)
+        if original is None:
+            raise self._queries.index_mismatch(f"the index lacks transfer {terms.original.hex()}")
+        original = await self.with_original(original)  # a reversed capture continues to its hold
+        return replace(recorded, original=Original.of(original, decision))
 
     async def transfer(self, transfer_id: bytes, scope: Scope = None) -> types.Transfer | None:
         """Return a transfer with its current status, or None if `scope` may not see it."""
         recorded = await self.recorded(transfer_id)
-        return None if recorded is None else await self._current(recorded, scope)
+        if recorded is None or not await self._is_shown(recorded, scope):
+            return None
+        return (await self._current(recorded, scope))[0]
 
-    async def ending(self, transfer_id: bytes, index: int) -> Decision | None:
+    async def ending(self, transfer_id: bytes, index: int) -> Recorded | None:
         """Return a transfer's capture, void, expiry or reversal up to block `index`, if any."""
-        end = await self._newest(TRANSFER + transfer_id.hex(), index)
-        return None if end is None else end.decision
+        return await self._newest(TRANSFER + transfer_id.hex(), index)
 
     async def transfers(
-        self, reference: str, *, after: Place | None, limit: int, scope: Scope = None
-    ) -> tuple[list[types.Transfer], Place | None]:
-        """Return up to `limit` transfers with a reference, and the position to continue after."""
+        self, reference: str, *, after: SearchKey | None, limit: int, scope: Scope = None
+    ) -> tuple[list[types.Transfer], SearchKey | None]:
+        """Return up to `limit` transfers with a reference, and the key to continue after.
+
+        The index lists only a transfer's own reference, so each transfer is followed by the
+        follow-ups that inherit it. A page can be short or empty without being the last page.
+        """
         transfers: list[types.Transfer] = []
+        key = start = after or SearchKey(Place(0, 0))
+        low = Place(key.place.index, key.place.position - 1) if key.skipped else key.place
+        if low.position < 0:
+            low = Place(max(0, low.index - 1), MAX_POSITION)
         high, size_bytes = Place(self._applied_index() + 1, 0), 0
-        listed = self._listed(REFERENCE + reference, after or Place(0, 0), high)
+        listed = self._listed(REFERENCE + reference, low, high)
         async with aclosing(listed):
-            async for recorded in listed:
-                if (transfer := await self._current(recorded, scope)) is None:
-                    continue
-                if len(transfers) == limit or size_bytes > PAGE_BYTES:
-                    return transfers, Place(transfers[-1].index, transfers[-1].position)
-                transfers.append(transfer)
-                size_bytes += _size_of(recorded)
+            async for first in listed:
+                if size_bytes > SEARCHED_BYTES:
+                    return transfers, key
+                place = Place(first.receipt.index, first.receipt.position)
+                number, recorded = 0, first
+                size_bytes += _ENTRY_BYTES + first.size_bytes + _scope_check_bytes(first)
+                while await self._is_shown(recorded, scope):
+                    transfer, end, related_bytes = await self._current(recorded, scope)
+                    size_bytes += related_bytes
+                    number += 1
+                    if place != start.place or number > start.skipped:
+                        if len(transfers) == limit:
+                            return transfers, key
+                        transfers.append(transfer)
+                        key = SearchKey(place, number)
+                    if end is None or end.reference is not None:
+                        break
+                    recorded = end
+                key = SearchKey(place)
         return transfers, None
 
     async def latest(
@@ -210,8 +272,12 @@ class AccountReader:
                 if not is_decision(raw):
                     break  # the plain records precede the decisions
                 if is_declined in {None, decode_stored(raw).verdict != ACCEPTED}:
-                    transfer = await self._current(Recorded.at(block, position), scope)
-                    transfers += [] if transfer is None else [transfer]
+                    recorded = Recorded.at(block, position)
+                    if await self._is_shown(recorded, scope):
+                        transfer, _, related_bytes = await self._current(recorded, scope)
+                        transfers.append(transfer)
+                        size_bytes += related_bytes
+                    size_bytes += _scope_check_bytes(recorded)
                 if size_bytes // STEP_BYTES != (size_bytes := size_bytes + len(raw)) // STEP_BYTES:
                     await asyncio.sleep(0)
                 if len(transfers) == limit or size_bytes > SEARCHED_BYTES:
@@ -238,13 +304,14 @@ class AccountReader:
                 state, receipt = _state_in(recorded, name), recorded.receipt
                 unexplained = state.held if unexplained is None else min(unexplained, state.held)
                 is_hold = recorded.decision.status is TransferStatus.HELD
-                if is_hold and await self._newest(TRANSFER + receipt.id.hex(), index) is None:
+                if is_hold and await self.ending(receipt.id, index) is None:
                     holds.append(transfer_view(recorded, scope))
+                    size_bytes += _metadata_bytes(recorded)
                     own = (one for one in recorded.decision.postings if one.account == name)
                     unexplained += sum(to_units(one.amount, state.decimals) or 0 for one in own)
                 if unexplained == 0:
                     break
-                size_bytes += _ENTRY_BYTES + _size_of(recorded)
+                size_bytes += _ENTRY_BYTES + recorded.size_bytes
                 if len(holds) == limit or size_bytes > SEARCHED_BYTES:
                     return holds, Place(receipt.index, receipt.position)
         return holds, None
@@ -290,13 +357,19 @@ class AccountReader:
         """Return True if `scope` covers one of the decision's `parties`."""
         return scope is None or any(name in scope for name in await self.parties(decision))
 
-    async def _current(self, recorded: Recorded, scope: Scope) -> types.Transfer | None:
-        decision = recorded.decision
-        is_transfer = isinstance(decision.operation.terms, Movement)
-        if not is_transfer or not await self.is_visible(decision, scope):
-            return None
+    async def _is_shown(self, recorded: Recorded, scope: Scope) -> bool:
+        is_transfer = isinstance(recorded.decision.operation.terms, Movement)
+        return is_transfer and await self.is_visible(recorded.decision, scope)
+
+    async def _current(
+        self, recorded: Recorded, scope: Scope
+    ) -> tuple[types.Transfer, Recorded | None, int]:
+        """Return a transfer with its current status, its end, and their extra cost."""
+        recorded = await self.with_original(recorded)
         end = await self.ending(recorded.receipt.id, self._applied_index())
-        return transfer_view(recorded, scope, end)
+        related_bytes = recorded.read_bytes - recorded.size_bytes + (end.size_bytes if end else 0)
+        related_bytes += _metadata_bytes(recorded)
+        return transfer_view(recorded, scope, end.decision if end else None), end, related_bytes
 
     async def _entries_by_date(
         self, wanted: EntryQuery
@@ -314,11 +387,12 @@ class AccountReader:
         size_bytes = 0
         read = self._read(ACCOUNT + name, [one.key.place for one in page[: wanted.limit]])
         async with aclosing(read):
-            async for recorded in read:
+            async for stored in read:
+                recorded = await self.with_original(stored)
                 _, balance, held = page[len(entries)]
                 state = replace(_state_in(recorded, name), balance=balance, held=held)
                 entries.append(entry_view(recorded, state))
-                if (size_bytes := size_bytes + _size_of(recorded)) > PAGE_BYTES:
+                if (size_bytes := size_bytes + recorded.read_bytes) > PAGE_BYTES:
                     break
         return entries, page[len(entries) - 1].key if len(entries) < len(page) else None
 
@@ -329,7 +403,8 @@ class AccountReader:
             async for recorded in self._listed(ACCOUNT + name, order.last, Place(index + 1, 0)):
                 state, receipt = _state_in(recorded, name), recorded.receipt
                 key = EntryKey(recorded.date, Place(receipt.index, receipt.position))
-                order.add(key, state.amount, state.held)
+                change = recorded.decision.status_change
+                order.add(key, state.amount, state.held, change.transfer if change else b"")
         finally:
             self._orders.keep(name, order)
         return order
@@ -362,17 +437,15 @@ class AccountReader:
             rows = await self._queries.rows_at(places[start : start + STEP_ROWS])
             for place, row in rows.items():
                 raw = b"" if row is None else row.transaction
+                if (size_bytes := size_bytes + len(raw)) > STEP_BYTES:
+                    size_bytes = len(raw)
+                    await asyncio.sleep(0)
                 decision = decode_decision(raw) if is_decision(raw) else None
                 if row is None or decision is None or subject not in subjects_of(decision):
                     what = f"the index lists {place} for {describe(subject)}, which is not there"
                     raise self._queries.index_mismatch(what)
-                yield Recorded(
-                    Receipt(id_of(raw), *place, row.block_hash, row.timestamp_us), decision
-                )
-                size_bytes += len(raw)
-                if size_bytes > STEP_BYTES:
-                    size_bytes = 0
-                    await asyncio.sleep(0)
+                receipt = Receipt(id_of(raw), *place, row.block_hash, row.timestamp_us)
+                yield Recorded(receipt, decision, len(raw))
 
 
 def credited_accounts(decision: Decision) -> list[str]:
@@ -383,10 +456,21 @@ def credited_accounts(decision: Decision) -> list[str]:
     return list(+changes)
 
 
-def _size_of(recorded: Recorded) -> int:
-    """Estimate the size of a decision's postings and metadata in a response."""
-    decision = recorded.decision
-    return len(decision.operation.payload) + _POSTING_BYTES * len(decision.postings)
+async def _decode(receipt: Receipt, raw: bytes) -> Recorded:
+    """Decode a single decision. A large decision gets an event-loop iteration of its own."""
+    if len(raw) > _LARGE_BYTES:
+        await asyncio.sleep(0)
+    return Recorded.decode(receipt, raw)
+
+
+def _metadata_bytes(recorded: Recorded) -> int:
+    """Return what a search charges for metadata, of which each byte can become an object."""
+    return _METADATA_FACTOR * len(recorded.decision.operation.payload)
+
+
+def _scope_check_bytes(recorded: Recorded) -> int:
+    """Return what a search charges for `parties`, which may read the original of a follow-up."""
+    return _BLOCK_BYTES if isinstance(recorded.decision.operation.terms, FollowUp) else 0
 
 
 def _state_in(recorded: Recorded, name: str) -> AccountState:

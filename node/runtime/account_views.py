@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from bitnexus.consensus.accounts import operations
-from bitnexus.consensus.accounts.amounts import format_units
+from bitnexus.consensus.accounts.amounts import format_units, to_units
 from bitnexus.consensus.accounts.results import Decision, TransferStatus, decode_decision
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.account_types import Account, DeclinedError, Entry, Posting, Transfer
 from bitnexus.node.input.times import time_text
 from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.outcomes import Receipt
+from bitnexus.storage.index.recent import id_of
 
 if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState
@@ -45,23 +46,65 @@ _EXPLANATIONS: Final = {
 """Additions to the message of the decline reasons that do not explain themselves."""
 
 
+class Original(msgspec.Struct, frozen=True, gc=False):
+    """What an accepted capture, void, expiry or reversal shows of its original."""
+
+    memo: str | None
+    reference: str | None
+    released: list[Posting] | msgspec.UnsetType
+    size_bytes: int
+    """The size of the decisions that were decoded for these fields."""
+
+    @classmethod
+    def of(cls, original: Recorded, follow_up: Decision) -> Original:
+        """Take the fields from an original, which may have inherited its own texts."""
+        is_hold = original.decision.status is TransferStatus.HELD
+        released = _released(original.decision, follow_up) if is_hold else msgspec.UNSET
+        return cls(original.memo, original.reference, released, original.read_bytes)
+
+
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """A decoded decision and its position in the chain."""
+    """A decoded decision and its position. `AccountReader.with_original` sets `original`."""
 
     receipt: Receipt
     decision: Decision
+    size_bytes: int
+    original: Original | None = None
+
+    @classmethod
+    def decode(cls, receipt: Receipt, raw: bytes) -> Recorded:
+        """Decode a stored decision."""
+        return cls(receipt, decode_decision(raw), len(raw))
 
     @classmethod
     def of(cls, outcome: Decided) -> Recorded:
         """Decode the outcome of a submitted operation."""
-        return cls(outcome.receipt, decode_decision(outcome.decision))
+        return cls.decode(outcome.receipt, outcome.decision)
 
     @classmethod
     def at(cls, block: Block, position: int) -> Recorded:
         """Decode the decision at a position of a block."""
-        decision = decode_decision(block.transactions[position])
-        place = block.index, position
-        return cls(Receipt(decision.operation.id, *place, block.hash, block.timestamp_us), decision)
+        raw, place = block.transactions[position], (block.index, position)
+        return cls.decode(Receipt(id_of(raw), *place, block.hash, block.timestamp_us), raw)
+
+    @property
+    def read_bytes(self) -> int:
+        """The size of this decision and of the originals that were read for it."""
+        return self.size_bytes + (self.original.size_bytes if self.original else 0)
+
+    @property
+    def memo(self) -> str | None:
+        """The transfer's memo, or else the memo of its original."""
+        terms = self.decision.operation.terms
+        own = terms.memo if isinstance(terms, operations.Movement) else None
+        return self.original.memo if own is None and self.original else own
+
+    @property
+    def reference(self) -> str | None:
+        """The transfer's reference, or else the reference of its original."""
+        terms = self.decision.operation.terms
+        own = terms.reference if isinstance(terms, operations.Movement) else None
+        return self.original.reference if own is None and self.original else own
 
     @property
     def date(self) -> str:
@@ -109,8 +152,8 @@ def transfer_view(recorded: Recorded, scope: Scope, ended_by: Decision | None = 
         block_hash=receipt.block_hash.hex(),
         timestamp=time_text(receipt.timestamp_us),
         date=recorded.date,
-        memo=terms.memo,
-        reference=terms.reference,
+        memo=recorded.memo,
+        reference=recorded.reference,
         metadata=_METADATA_DECODER.decode(decision.operation.payload),
         expires_at=time_text(hold.deadline_us) if hold and hold.deadline_us else None,
         original=uuid_text(terms.original) if isinstance(terms, operations.FollowUp) else None,
@@ -119,19 +162,19 @@ def transfer_view(recorded: Recorded, scope: Scope, ended_by: Decision | None = 
         account=None if decline is None else decline.account,
         available=None if decline is None else decline.available,
         signers=signers_of(decision),
+        released=recorded.original.released if recorded.original else msgspec.UNSET,
     )
 
 
 def entry_view(recorded: Recorded, state: AccountState) -> Entry:
     """Convert the version `state` of an account, which `recorded` created."""
     receipt, decision = recorded.receipt, recorded.decision
-    terms = decision.operation.terms
-    movement = terms if isinstance(terms, operations.Movement) else None
+    is_transfer = isinstance(decision.operation.terms, operations.Movement)
     parties = dict.fromkeys(posting.account for posting in decision.postings)
     return Entry(
         version=state.version,
         kind=kind_shown(decision),
-        transfer=None if movement is None else uuid_text(receipt.id),
+        transfer=uuid_text(receipt.id) if is_transfer else None,
         amount=_amount(state.amount, state.decimals),
         balance=_amount(state.balance, state.decimals),
         held=_amount(state.held, state.decimals),
@@ -140,8 +183,8 @@ def entry_view(recorded: Recorded, state: AccountState) -> Entry:
         timestamp=time_text(receipt.timestamp_us),
         index=receipt.index,
         position=receipt.position,
-        memo=None if movement is None else movement.memo,
-        reference=None if movement is None else movement.reference,
+        memo=recorded.memo,
+        reference=recorded.reference,
         counterparties=[name for name in parties if name != state.name],
         signers=signers_of(decision),
     )
@@ -211,6 +254,20 @@ def _postings(decision: Decision, scope: Scope) -> list[Posting]:
         amount = Decimal(f"{whole}.{fraction.ljust(wanted, '0')}")
         postings.append(Posting(account=name, amount=amount, currency=currency, balance=balance))
     return postings
+
+
+def _released(hold: Decision, end: Decision) -> list[Posting]:
+    """Return the part of each account's reservation that the end of a hold did not post."""
+    states = {state.name: state for state in end.accounts}
+    units = {name: state.amount for name, state in states.items()}
+    for posting in hold.postings:
+        if (state := states.get(posting.account)) is not None:
+            units[state.name] -= to_units(posting.amount, state.decimals) or 0
+    return [
+        Posting(account=name, amount=_amount(units[name], one.decimals), currency=one.currency)
+        for name, one in states.items()
+        if units[name] > 0
+    ]
 
 
 def _amount(units: int, decimals: int) -> Decimal:

@@ -2,6 +2,9 @@
 
 Applied blocks never change, so an order only grows, and it serves any block that it has reached.
 It takes 24 bytes per entry.
+
+A hold can end on an earlier booking date than its own. It then reserves money on no day, so neither
+the hold nor its end changes the held amount, from the block of that end on.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from array import array
 from bisect import bisect_left, insort
+from itertools import accumulate
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.storage.index.recent import MAX_POSITION, POSITION_BITS, Place
@@ -22,7 +26,9 @@ LAST_DAY: Final = "~"
 """Sorts after every booking date."""
 _ENTRY_BYTES: Final = 24
 _DAY_BYTES: Final = 600
-_STEP_DAYS: Final = 1_000
+_HOLD_BYTES: Final = 300
+_STEP_DAYS: Final = 500
+_STEP_HOLDS: Final = 2_000
 _INT64_LIMIT: Final = 1 << 63
 
 
@@ -41,15 +47,25 @@ class Position(NamedTuple):
     held: int
 
 
+class _Cancelled(NamedTuple):
+    """A hold that ended on an earlier date. `total` sums `units` over its day, up to `end`."""
+
+    end: int
+    place: int
+    units: int
+    total: int
+
+
 class _Day:
     """The entries of one booking date. `amounts[n]` and `held[n]` sum the first n entries."""
 
-    __slots__ = ("amounts", "held", "places")
+    __slots__ = ("amounts", "cancelled", "held", "places")
 
     def __init__(self) -> None:
         self.places = array("Q")
         self.amounts: MutableSequence[int] = array("q", [0])
         self.held: MutableSequence[int] = array("q", [0])
+        self.cancelled = [_Cancelled(0, 0, 0, 0)]
 
     def add(self, place: Place, amount: int, held: int) -> None:
         amount, held = amount + self.amounts[-1], held + self.held[-1]
@@ -62,6 +78,28 @@ class _Day:
     def count_before(self, place: Place) -> int:
         return bisect_left(self.places, _packed(place))
 
+    def cancel(self, place: Place, end: Place, units: int) -> None:
+        total = self.cancelled[-1].total + units
+        self.cancelled.append(_Cancelled(_packed(end), _packed(place), units, total))
+
+    def sums(self, end: Place) -> tuple[int, int]:
+        """Return the day's change of the balance and of the held amount before `end`."""
+        count, ended = self.count_before(end), bisect_left(self.cancelled, (_packed(end),))
+        return self.amounts[count], self.held[count] - self.cancelled[ended - 1].total
+
+    async def held_after(self, numbers: range, end: Place) -> list[int]:
+        """Return the day's change of the held amount after each of some consecutive entries."""
+        places, units = self.places[numbers.start : numbers.stop], [0] * (len(numbers) + 1)
+        for number in range(1, bisect_left(self.cancelled, (_packed(end),))):
+            hold = self.cancelled[number]
+            units[bisect_left(places, hold.place)] += hold.units
+            if number % _STEP_HOLDS == 0:
+                await asyncio.sleep(0)
+        return [
+            self.held[number + 1] - cancelled
+            for number, cancelled in zip(numbers, accumulate(units), strict=False)
+        ]
+
 
 class DateOrder:
     """An account's entries up to `last`, by booking date and then in recording order."""
@@ -72,55 +110,72 @@ class DateOrder:
         self._held = 0
         self._days: dict[str, _Day] = {}
         self._dates: list[str] = []
+        self._open_holds: dict[bytes, EntryKey] = {}
 
-    def add(self, key: EntryKey, amount: int, held: int) -> None:
-        """Add the next entry with its resulting held amount, unless another scan has added it."""
+    def add(self, key: EntryKey, amount: int, held: int, hold_id: bytes) -> None:
+        """Add the next entry with its resulting held amount, unless another scan has added it.
+
+        If the entry changes the held amount, `hold_id` is the hold that it opens or ends.
+        """
         if key.place <= self.last:
             return
         if key.date not in self._days:
             self._days[key.date] = _Day()
             insort(self._dates, key.date)
             self.size_bytes += _DAY_BYTES
-        self._days[key.date].add(key.place, amount, held - self._held)
+        change = held - self._held
+        if change > 0:
+            self._open_holds[hold_id] = key
+            self.size_bytes += _HOLD_BYTES
+        elif change < 0 and (hold := self._open_holds.pop(hold_id)).date > key.date:
+            self._days[hold.date].cancel(hold.place, key.place, -change)
+            change = 0
+        elif change < 0:
+            self.size_bytes -= _HOLD_BYTES
+        self._days[key.date].add(key.place, amount, change)
         self.last, self._held = key.place, held
         self.size_bytes += _ENTRY_BYTES
 
     async def sums(self, day: str, index: int) -> tuple[int, int]:
         """Return the balance and the held amount at the end of `day`, as of block `index`."""
         balance = held = 0
-        async for _, entries, count in self._walk(day, index):
-            balance, held = balance + entries.amounts[count], held + entries.held[count]
+        async for _, entries in self._walk(day):
+            amount, change = entries.sums(Place(index + 1, 0))
+            balance, held = balance + amount, held + change
         return balance, held
 
     async def page(
         self, low: EntryKey, high: EntryKey, index: int, limit: int, *, is_down: bool
     ) -> list[Position]:
         """Return the first or the last `limit` entries between two exclusive keys."""
-        spans, balance, held = [], 0, 0
-        async for date, entries, count in self._walk(high.date, index):
+        spans, balance, held, end = [], 0, 0, Place(index + 1, 0)
+        async for date, entries in self._walk(high.date):
             following = Place(low.place.index, low.place.position + 1)
             start = entries.count_before(following) if date == low.date else 0
-            end = min(count, entries.count_before(high.place)) if date == high.date else count
-            if date >= low.date and start < end:
-                spans.append((date, entries, range(start, end), balance, held))
-            balance, held = balance + entries.amounts[count], held + entries.held[count]
+            stop = entries.count_before(min(end, high.place) if date == high.date else end)
+            if date >= low.date and start < stop:
+                spans.append((date, entries, range(start, stop), balance, held))
+            amount, change = entries.sums(end)
+            balance, held = balance + amount, held + change
         page: list[Position] = []
         step = -1 if is_down else 1
-        for date, entries, numbers, balance, held in spans[::step][:limit]:
-            for number in numbers[::step][: limit - len(page)]:
+        for date, entries, span, balance, held in spans[::step]:
+            if not (left := limit - len(page)):
+                break
+            numbers = span[-left:] if is_down else span[:left]
+            changes = await entries.held_after(numbers, end)
+            for number, change in zip(numbers[::step], changes[::step], strict=True):
                 packed = entries.places[number]
                 key = EntryKey(date, Place(packed >> POSITION_BITS, packed & MAX_POSITION))
-                sums = balance + entries.amounts[number + 1], held + entries.held[number + 1]
-                page.append(Position(key, *sums))
+                page.append(Position(key, balance + entries.amounts[number + 1], held + change))
         return page
 
-    async def _walk(self, last: str, index: int) -> AsyncIterator[tuple[str, _Day, int]]:
-        """Yield the days up to `last`, each with its number of entries as of block `index`."""
-        end = Place(index + 1, 0)
+    async def _walk(self, last: str) -> AsyncIterator[tuple[str, _Day]]:
+        """Yield the days up to `last`."""
         for number, date in enumerate(self._dates[:], 1):
             if date > last:
                 return
-            yield date, self._days[date], self._days[date].count_before(end)
+            yield date, self._days[date]
             if number % _STEP_DAYS == 0:
                 await asyncio.sleep(0)
 

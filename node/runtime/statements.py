@@ -61,8 +61,8 @@ async def _row(books: AccountReader, entry: Entry, index: int, zone: dt.tzinfo) 
     if status is None:
         status = "held" if entry.kind == "hold" else "posted"
         end = await books.ending(UUID(entry.transfer).bytes, index)
-        if end is not None and end.status_change is not None:
-            status, ended_by = end.status_change.status.value, str(UUID(bytes=end.operation.id))
+        if end is not None and (change := end.decision.status_change) is not None:
+            status, ended_by = change.status.value, str(UUID(bytes=end.receipt.id))
     recorded = local_time(entry.timestamp, zone).isoformat(timespec="seconds")
     return StatementRow(**asdict(entry), recorded=recorded, status=status, ended_by=ended_by)
 

@@ -159,7 +159,8 @@ async def test_holds_and_reversals_name_each_other(books):
     now = await books.read(f"transfers/{capture['id']}")
     assert ("reversed", reversal["id"]) == (now["status"], now["ended_by"])
     found = await books.pages("transfers", "transfers", reference=ada, limit=2)
-    assert [("captured", capture["id"]), ("voided", void["id"]), ("posted", None)] == [
+    ends = [("captured", capture["id"]), ("reversed", reversal["id"])]
+    assert [*ends, ("voided", void["id"]), ("voided", None), ("posted", None)] == [
         (one["status"], one["ended_by"]) for one in found
     ]
     foreign = {"origin": "http://other.example"}
@@ -308,6 +309,7 @@ async def test_a_page_of_large_transfers_ends_early(books, monkeypatch):
         whole = (await books.read(path, **query))[field]
         with monkeypatch.context() as patch:
             patch.setattr("bitnexus.node.runtime.account_reads.PAGE_BYTES", 2_500)
+            patch.setattr("bitnexus.node.runtime.account_reads.SEARCHED_BYTES", 2_500)
             assert len((await books.read(path, **query))[field]) < len(whole)
             assert whole == await books.pages(path, field, **query)
 
@@ -465,7 +467,7 @@ async def test_the_embedded_node_runs_the_first_example(books):
     assert Decimal("58.00") == (await node.account(ada)).available
     await node.reverse(capture.id, memo="Refund")
     assert "captured" == (await node.get_transfer(hold.id)).status
-    assert [hold.id] == [one.id async for one in node.find_transfers(ada)]
+    assert ["hold", "capture", "reverse"] == [one.kind async for one in node.find_transfers(ada)]
     assert [100, 58, 100, 100, 5, 0] == [one.balance async for one in node.entries(ada)]
     assert ada in [one.account async for one in node.accounts("ada-")]
     with pytest.raises(InvalidTransactionError, match="float"):

@@ -135,3 +135,18 @@ async def test_invalid_and_forbidden_requests(books):
     zones = [{"time_zone": name} for name in ("", "Mars", "Europe", "../x", "a\0", "x" * 999)]
     for query in (*zones, {"after": "x"}, {"from": "2020-01-01T00:00:00Z"}):
         problem_of(await books.get(path, **query), 400, "invalid-request")
+
+
+async def test_a_hold_that_ends_before_its_booking_date_is_held_on_no_day(books):
+    bank, ada, shop = await books.open(deposit=None)
+    await deposit(books, bank, ada, [("2020-01-01", 100)])
+    hold = await books.node.transfer(ada, shop, "60", "EUR", hold_s=600, date="2020-01-09")
+    await books.node.capture(hold.id, amount="10", date="2020-01-05")
+    rows = (await books.read(f"accounts/{ada}/statement"))["rows"]
+    assert [("2020-01-05", "90.00", "0.00"), ("2020-01-09", "90.00", "0.00")] == [
+        (row["date"], row["balance"], row["held"]) for row in rows[1:]
+    ]
+    account = await books.read(f"accounts/{ada}", by="date", at="2020-01-06")
+    assert ["90.00", "0.00", "90.00"] == [account[one] for one in ("balance", "held", "available")]
+    before = await books.read(f"accounts/{ada}", by="date", at="2020-01-09", at_index=hold.index)
+    assert "60.00" == before["held"]

@@ -56,7 +56,8 @@ def test_holds_postings_and_reversals(served, command):
     assert ["Tea", "2026-01-02", [1]] == [paid[name] for name in ("memo", "date", "metadata")]
     command(f"reverse {paid['id']} --key refund")
     command(f"reverse {paid['id']}", ExitCode.DECLINED)
-    assert "reversed" == command(f"transfer --reference r-{ada} --json").document["status"]
+    found = command(f"transfer --reference r-{ada} --json").documents
+    assert ["reversed", "posted"] == [one["status"] for one in found]
     assert "65.00 EUR\n" == command(f"balance {ada} --at {paid['timestamp']}").stdout
     assert "65.00 EUR\n" == command(f"balance {ada} --at-index {paid['index']}").stdout
     rows = cells(command(f"statement {ada} --by time"))

@@ -1,0 +1,55 @@
+"""Balances and held amounts in booking-date order, compared with a direct computation."""
+
+import random
+
+import pytest
+
+from bitnexus.node.runtime.booking_dates import LAST_DAY, DateOrder, EntryKey
+from bitnexus.storage.index.recent import Place
+
+pytestmark = pytest.mark.asyncio
+
+DAYS = [f"2020-01-0{day}" for day in range(1, 5)]
+
+
+def random_entries(chance):
+    """Return (key, amount, change of the held amount, hold) for each block from 1 on."""
+    entries, holds = [], {}
+    for index in range(1, 30):
+        key = EntryKey(chance.choice(DAYS), Place(index, 0))
+        if holds and chance.getrandbits(1):
+            units = holds.pop(hold := chance.choice(list(holds)))
+            entries.append((key, -chance.randint(0, units), -units, hold))
+        else:
+            units = holds[hold := bytes([index])] = chance.randint(1, 10 ** chance.choice((2, 20)))
+            entries.append((key, 0, units, hold))
+    return entries
+
+
+def expected_rows(entries):
+    """A hold counts in booking-date order, unless its end comes before it."""
+    starts = {hold: key for key, _, change, hold in entries if change > 0}
+    undone = {hold for key, _, _, hold in entries if key < starts[hold]}
+    rows, balance, held = [], 0, 0
+    for key, amount, change, hold in sorted(entries):
+        balance, held = balance + amount, held + (0 if hold in undone else change)
+        rows.append((key, balance, held))
+    return rows
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_the_held_amount_is_never_negative_at_any_block(seed):
+    entries, order, held = random_entries(random.Random(seed)), DateOrder(), 0
+    for key, amount, change, hold in entries:
+        order.add(key, amount, held := held + change, hold)
+    assert held == (await order.sums(LAST_DAY, len(entries)))[1]
+    for index in range(1, len(entries) + 1):
+        rows = expected_rows(entries[:index])
+        assert all(held >= 0 for _, _, held in rows)
+        for day in DAYS:
+            sums = [(0, 0)] + [row[1:] for row in rows if row[0].date <= day]
+            assert sums[-1] == await order.sums(day, index)
+        low, high = EntryKey("", Place(0, 0)), EntryKey(LAST_DAY, Place(index + 1, 0))
+        for at, (key, _, _) in enumerate(rows):
+            assert rows[at + 1 :][:3] == await order.page(key, high, index, 3, is_down=False)
+            assert rows[:at][::-1][:3] == await order.page(low, key, index, 3, is_down=True)
