@@ -27,6 +27,7 @@ from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
     ProblemKind,
+    back_off_s,
     error_reply,
     make_problem,
     problem_reply,
@@ -63,6 +64,9 @@ TURN_S: Final = 0.005
 """The time per event-loop iteration for starting batches. The last batch may exceed it."""
 FIRST_STEP_S: Final = 0.0001
 """The estimated time that a new task runs before its first await."""
+READ_GRACE_S: Final = 0.2
+"""How long a read may exceed `timeout_ms`, so that a wait that times out reports its own cause."""
+_READ_METHODS: Final = ("GET", "HEAD")
 
 STOPPING: Final = make_problem(ProblemKind.UNAVAILABLE, "this node is stopping", retry_after_s=1)
 STOPPING_SUBMIT: Final = make_problem(
@@ -302,6 +306,7 @@ class ReadBatch(BatchJob):
 
     async def _read(self) -> None:
         with Guard(partial(self.fail, self._connections)):
+            began_s = asyncio.get_running_loop().time()
             try:
                 await barrier(self._service.api.node, self._query)
                 replies = self._replies_at_hand()
@@ -315,7 +320,7 @@ class ReadBatch(BatchJob):
                     continue
                 if reply is None:
                     single = SingleJob(self._service, connection, connection.source)
-                    single.start(partial(self._fetch, item, client))
+                    single.start_read(partial(self._fetch, item, client), self._query, began_s)
                 else:
                     connection.respond(reply)
 
@@ -376,7 +381,10 @@ class SingleJob(Job):
     def begin(self, handler: Handler, request: ApiRequest) -> None:
         """Schedule a handler. A coroutine handler runs in a task."""
         make_reply = partial(handler, self._service.api, request)
-        if _waits(handler):
+        if _waits(handler) and request.method in _READ_METHODS:
+            began_s = asyncio.get_running_loop().time()
+            self.start_read(cast("ReplyFactory", make_reply), request.query, began_s)
+        elif _waits(handler):
             self.start(cast("ReplyFactory", make_reply))
         else:
             self._service.api.fair.run(
@@ -392,6 +400,10 @@ class SingleJob(Job):
         begin = partial(self._start_task, make_reply)
         self._service.api.fair.run(self._source, begin, more_s=FIRST_STEP_S)
 
+    def start_read(self, make_reply: ReplyFactory, query: Query, began_s: float) -> None:
+        """Like `start`, but schedule every step fairly, and stop after the query's `timeout_ms`."""
+        self.start(partial(self._read, make_reply, query, began_s))
+
     def leave(self, connection: Requester) -> None:
         """Cancel the request, unless it is a cluster change, which may be partly done."""
         self._connections.remove(connection)
@@ -399,6 +411,28 @@ class SingleJob(Job):
             # Schedule the cancellation too, because thousands of clients may disconnect at once.
             self._service.api.fair.run(self._source, self._task.cancel, more_s=FIRST_STEP_S)
         self._task = None  # Break the reference cycle through the task's traceback.
+
+    async def _read(
+        self, make_reply: ReplyFactory, query: Query, began_s: float
+    ) -> Reply | StreamReply:
+        timeout_ms = query.integer("timeout_ms") if "timeout_ms" in query else None
+        ends_s = None if timeout_ms is None else began_s + timeout_ms / 1000 + READ_GRACE_S
+        deadline = asyncio.timeout_at(ends_s)
+        try:
+            async with deadline:
+                return await self._service.api.fair.pace(self._source, make_reply)
+        except TimeoutError:
+            if not deadline.expired():
+                raise
+        detail = (
+            f"the read did not finish within timeout_ms ({timeout_ms}); "
+            "retry, raise timeout_ms or lower limit"
+        )
+        return problem_reply(
+            make_problem(
+                ProblemKind.UNAVAILABLE, detail, reason="timeout", retry_after_s=back_off_s()
+            )
+        )
 
     def _respond_now(self, make_reply: Callable[[], Reply]) -> None:
         if not self._connections:

@@ -11,6 +11,8 @@ and an idle source earns no credit (start-time fair queueing, Goyal et al. 1996)
     await scheduler.take(source)                # a coroutine: call this before each step
     body = encode(rows)                         # timed until the next await
 
+    await scheduler.pace(source, read_page)     # a coroutine that is scheduled after every await
+
     slots = FairSemaphore(2)                    # work in threads, which compete for the GIL
     async with slots.take(source, timeout_s=10):
         rows = await asyncio.to_thread(read_rows)
@@ -24,12 +26,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from collections.abc import Generator
 from contextlib import asynccontextmanager
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
 TURN_S: Final = 0.005
 """The time slice per event-loop iteration. The last step may exceed it."""
@@ -140,11 +143,19 @@ class FairScheduler:
         self._step_s = turn_s
         """The estimated time of a coroutine step: a decaying maximum of recent steps."""
         self._step_began_s = 0.0
+        self._stepped_s = 0.0
+        """The measured time of the coroutine steps since this time slice began."""
+        self._newest_turn: asyncio.Future[None] | None = None
 
     @property
     def waiting(self) -> int:
         """The number of queued steps."""
         return len(self._queue)
+
+    @property
+    def is_overdrawn(self) -> bool:
+        """True if steps that took longer than estimated have used up this time slice."""
+        return self._stepped_s > self._turn_s
 
     def run(self, source: str, work: Callable[[], object], *, more_s: float = 0.0) -> None:
         """Call `work` now if the queue is empty and time is left. Otherwise queue it.
@@ -162,10 +173,28 @@ class FairScheduler:
 
         Await this directly. Inside `asyncio.wait_for` or `gather`, the wrong task would be timed.
         """
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        await self.queue_turn(source)
+        while self.is_overdrawn:
+            await self.queue_turn(source)
+
+    async def pace(self, source: str, work: Callable[[], Awaitable[Item]]) -> Item:
+        """Run `work` as if it called `take` at its start and after every wait.
+
+        Otherwise all reads that wait for one event, such as a read barrier, would resume together.
+        """
+        await self.take(source)
+        return await _Paced(self, source, work().__await__())
+
+    def queue_turn(self, source: str) -> asyncio.Future[None]:
+        """Return a future that completes when the source is scheduled. Await it at once."""
+        turn = self._newest_turn = asyncio.get_running_loop().create_future()
         self._queue.put(source, turn)
         self._expect_next()
-        await turn
+        return turn
+
+    def is_newest_turn(self, awaited: object) -> bool:
+        """Return True if `awaited` is the latest result of `queue_turn`."""
+        return awaited is self._newest_turn
 
     def _expect_next(self) -> None:
         if not self._is_due:
@@ -175,7 +204,7 @@ class FairScheduler:
     def _begin(self) -> None:
         """Start a new time slice and run queued work until it is used up."""
         self._is_due = False
-        self._left_s = self._turn_s
+        self._left_s, self._stepped_s = self._turn_s, 0.0
         if not self._queue:
             return
         try:
@@ -217,8 +246,42 @@ class FairScheduler:
 
     def _note_step_end(self, source: str, guess_s: float) -> None:
         used_s = self._clock() - self._step_began_s
+        self._stepped_s += used_s
         self._queue.charge(source, used_s - guess_s)
         self._step_s = max(used_s, _DECAY * self._step_s, self._turn_s / MAX_STEPS)
+
+
+class _Paced(Generator[Any, None, Item]):
+    """Passes on what a coroutine waits for, and then waits for a turn before it resumes."""
+
+    def __init__(
+        self, scheduler: FairScheduler, source: str, steps: Generator[Any, None, Item]
+    ) -> None:
+        self._scheduler = scheduler
+        self._source = source
+        self._steps = steps
+        self._needs_turn = False
+
+    def __await__(self) -> Generator[Any, None, Item]:
+        return self
+
+    def send(self, _: None, /) -> object:
+        if self._needs_turn or self._scheduler.is_overdrawn:
+            return self._turn()
+        return self._wait_for(self._steps.send(None))
+
+    def throw(self, *error: Any) -> object:  # noqa: ANN401 - the arguments of `Generator.throw`
+        return self._wait_for(self._steps.throw(*error))
+
+    def _wait_for(self, awaited: object) -> object:
+        if awaited is None:  # `asyncio.sleep(0)`
+            return self._turn()
+        self._needs_turn = not self._scheduler.is_newest_turn(awaited)
+        return awaited
+
+    def _turn(self) -> object:
+        self._needs_turn = False
+        return next(self._scheduler.queue_turn(self._source).__await__())
 
 
 class FairSemaphore:
