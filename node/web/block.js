@@ -12,7 +12,7 @@ import { count, number, size } from "./format.js";
 
 const PAGE_ROWS = 50;
 const LISTS = [
-  ["transactions", "Transactions", RecordTable], ["transfers", "Transfers", TransferTable], ["accounts", "Opened or changed accounts", AccountTable],
+  ["transactions", "Transactions", RecordTable], ["transfers", "Transfers", BlockTransfers], ["accounts", "Opened or changed accounts", AccountTable],
 ];
 
 export function BlockView({ subject, filters, clusterState }) {
@@ -56,6 +56,17 @@ function PagedList({ block, name, title, Table, filters }) {
         <${PageLink} to=${to(page - 1)}>Previous page<//><${PageLink} to=${to(page + 1)}>Next page<//>
       </nav>
     </section>`;
+}
+
+/** A block has each request as it was sent, so the texts that a follow-up inherits are read separately. */
+function BlockTransfers({ rows }) {
+  const withTexts = async (row) => {
+    if (!row.original) return row;
+    const { memo, reference } = await fetchJson(`api/v1/ledger/transfers/${row.id}`, { query: { consistency: "local", min_index: row.index } });
+    return { ...row, memo, reference };
+  };
+  const found = useQuery(`transfers from ${rows[0].id}`, () => Promise.all(rows.map(withTexts)));
+  return html`<${QueryResult} of=${found}>${(shown) => html`<${TransferTable} rows=${shown} />`}<//>`;
 }
 
 function RecordTable({ rows }) {

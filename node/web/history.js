@@ -22,9 +22,19 @@ export async function fetchFreshText(path, query = {}, timeoutMs = undefined) {
       return { text: await fetchText(path, { query: { ...query, timeout_ms: CONFIRM_MS }, timeoutMs }), isStale: false };
     } catch (problem) {
       if (problem.status !== 503) throw problem;
+      // The read was slow, which is no reason to show data that may be stale.
+      if (problem.body.reason === "timeout") return { text: await fetchText(path, { query, timeoutMs }), isStale: false };
     }
   }
   return { text: await fetchText(path, { query: { ...query, consistency: "local" }, timeoutMs }), isStale: true };
+}
+
+/** Return the first page of a search by reference that is not empty, or else the last page. */
+export async function findTransfers(query) {
+  let page = { next: query.after };
+  do page = await fetchFresh("api/v1/ledger/transfers", { ...query, after: page.next });
+  while (page.transfers.length === 0 && page.next !== null);
+  return page;
 }
 
 export const historyPath = (user) => `api/v1/ledger/transactions/${encodeURIComponent(user)}`;

@@ -3,7 +3,7 @@
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
-import { fetchFresh } from "./history.js";
+import { fetchFresh, findTransfers } from "./history.js";
 
 const ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const HASH = /^[0-9a-f]{64}$/i;
@@ -102,7 +102,7 @@ async function findMatches(text) {
   const list = (name, query) => fetchFresh(`api/v1/ledger/${name}`, query).then((page) => page[name], () => []);
   const query = { prefix: text, limit: MAX_NAMES };
   const [accounts, users, transfers] = await Promise.all([
-    list("accounts", query), list("users", query), list("transfers", { reference: text, limit: 1 }),
+    list("accounts", query), list("users", query), findTransfers({ reference: text, limit: 1 }).then((page) => page.transfers, () => []),
   ]);
   return { text, accounts: accounts.map((one) => one.account), users: users.map((one) => one.user_id), hasReference: transfers.length > 0 };
 }

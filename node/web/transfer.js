@@ -69,6 +69,8 @@ const Details = ({ transfer }) => html`<${Facts} rows=${[
   ["Memo", transfer.memo && html`<span class="text" dir="auto">${transfer.memo}</span>`],
   ["Reference", transfer.reference && html`<a href=${addressOf("transfers", null, { reference: transfer.reference })}><bdi>${transfer.reference}</bdi></a>`],
   [transfer.kind === "reverse" ? "Reversal of" : "Hold", transfer.original && html`<a class="code" href=${transferAddress(transfer.original)}>${transfer.original}</a>`],
+  ["Released", transfer.released?.length > 0 ? transfer.released.map(({ account, amount, currency }) => html`
+    <div><${Money} amount=${amount} currency=${currency} /> in <${AccountLink} account=${account} /></div>`) : null],
   ["Signed by", transfer.signers.length > 0 ? html`<${Keys} keys=${transfer.signers} />` : null],
   ["Booking date", html`<${Day} date=${transfer.date} />`],
   ["Recorded", html`<${Timestamp} at=${transfer.timestamp} show=${zonedMoment} />, in block <${BlockLink} index=${transfer.index} />`],

@@ -4,7 +4,7 @@ import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
 import { NewButtons } from "./accounts.js";
 import { AccountLink, Day, Freshness, PageLink, QueryResult, Title, useQuery } from "./components.js";
-import { fetchFresh } from "./history.js";
+import { fetchFresh, findTransfers } from "./history.js";
 import { Money, byCurrency, netPostings, signOf, sumOf } from "./money.js";
 import { label, number } from "./format.js";
 
@@ -23,14 +23,14 @@ export const declineText = ({ reason }) => label(reason);
 export function TransfersView({ filters, access }) {
   const { reference, outcome = "", after } = filters;
   const found = useQuery(`transfers ${JSON.stringify(filters)}`, () => (reference
-    ? fetchFresh("api/v1/ledger/transfers", { reference, after, limit: PAGE_ROWS })
+    ? findTransfers({ reference, after, limit: PAGE_ROWS })
     : fetchFresh(ACTIVITY_PATH, { outcome, after, limit: PAGE_ROWS })));
   const search = (event) => {
     event.preventDefault();
     go(addressOf("transfers", null, { reference: new FormData(event.target).get("reference").trim() }));
   };
   const nothing = (data) => {
-    if (reference) return "No transfer has this reference. A reference must match exactly.";
+    if (reference) return after ? "No further transfer has this reference." : "No transfer has this reference. A reference must match exactly.";
     return data.next ? "No matching transfers in these blocks. Older blocks may have some." : "No matching transfers.";
   };
   return html`
@@ -57,7 +57,7 @@ export const TransferTable = ({ rows }) => html`
     <tbody>${rows.map((row) => html`<tr key=${row.id}>
       <td class="date"><${Day} date=${row.date} /></td>
       <td class="what"><a href=${transferAddress(row.id)} dir="auto">${row.memo || kindText(row.kind)}</a>
-        <small><bdi>${row.reference}</bdi></small></td>
+        <small><bdi>${row.reference}</bdi></small>${row.memo && row.original && html` <span class="tag">${kindText(row.kind)}</span>`}</td>
       <td class="party"><${Names} names=${accountsOf(row, -1)} /></td>
       <td class="party to"><${Names} names=${accountsOf(row, 1)} /></td>
       <td class="status"><${Status} status=${row.status} />${row.reason && html`<small>${declineText(row)}</small>`}</td>

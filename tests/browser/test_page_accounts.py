@@ -160,6 +160,25 @@ def test_postings_are_shown_net_and_text_is_escaped(page, books):
     assert "\u202e" not in page.locator("main").text_content() + page.title()
 
 
+def test_a_follow_up_shows_the_texts_of_its_hold(page, books, monkeypatch):
+    monkeypatch.setattr("bitnexus.node.runtime.account_reads.SEARCHED_BYTES", 1)
+    bank, ada, shop = books.run(books.open())
+    for _ in range(3):  # each fills a page of the search, and is outside the shop's scope
+        books.run(books.node.transfer(bank, ada, "1", "EUR", reference="order-9"))
+    details = {"hold_s": 600, "memo": "Tea", "reference": "order-9"}
+    hold = books.run(books.node.transfer(ada, shop, "30", "EUR", **details))
+    void = books.run(books.node.void(hold.id))
+    visit(page, books, "transfers?reference=order-9", token="shop")
+    expect(page.locator(".transfers .what")).to_have_text(["Teaorder-9", "Teaorder-9 Hold voided"])
+    page.get_by_role("link", name="Tea").last.click()
+    expect(page.get_by_text(f"30.00 EUR in {ada}")).to_be_visible()
+    verify(page)
+    expect(page.get_by_text("valid: this request was recorded as voided")).to_be_visible()
+    other = page.context.new_page()
+    visit(other, books, f"block/{void.index}")
+    expect(other.locator(".transfers .what")).to_have_text(["Teaorder-9 Hold voided"])
+
+
 def test_statement_of_a_future_period_proves_only_the_balance(page, books):
     _, ada, _ = books.run(books.open())
     visit(page, books, f"account-statement/{ada}?by=time&from=2998-01-01&to=2999-01-01")
