@@ -14,7 +14,9 @@ from bitnexus.node.cli.write_options import SigningOptions
 
 @with_options(timeout=30.0)
 def import_file(
-    file: Annotated[Path, typer.Argument(help="A CSV or TSV file, or a workbook.")],
+    file: Annotated[
+        Path, typer.Argument(help="A CSV, TSV, CAMT.053, MT940 or OFX file, or a workbook.")
+    ],
     *,
     request: TransfersRequest,
     nodes: SigningOptions,

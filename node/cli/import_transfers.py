@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, groupby
 from typing import TYPE_CHECKING, BinaryIO, Final
 from uuid import UUID
@@ -19,6 +20,7 @@ from bitnexus.node.amounts import EXACT
 from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import open_scratch_file
+from bitnexus.node.cli.import_undo import undo_import
 from bitnexus.node.cli.lines import Pipe, open_input
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.submit import Summary
@@ -31,7 +33,7 @@ from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.formats import open_table
 from bitnexus.node.imports.former import match_former_readings
 from bitnexus.node.imports.lookups import for_each, read_rights
-from bitnexus.node.imports.matching import Match, Matches, doubt_undated
+from bitnexus.node.imports.matching import Match, Matches, doubt_undated, last_copy
 from bitnexus.node.imports.options import CONSTANT, TransferOptions, file_options
 from bitnexus.node.imports.questions import one_round
 from bitnexus.node.imports.reconciliation import History, Plan, Reconciliation
@@ -44,6 +46,7 @@ from bitnexus.node.imports.transfers import (
     latest_attempts,
     staged_record,
 )
+from bitnexus.node.imports.undo import Imported, import_mark
 from bitnexus.node.input.account_requests import encode_transfer
 from bitnexus.node.input.operations import open_operation
 from bitnexus.node.input.uuid7 import uuid_text
@@ -73,6 +76,8 @@ _DECLINED: Final = Match(None)
 def import_transfers(nodes: SigningOptions, file: Path, request: TransfersRequest) -> None:
     """Record the rows of a table as transfers and print the results, or preview them."""
     options = _options(request)
+    if request.yes and not request.undo:
+        raise CommandError("--yes applies only to --undo", ExitCode.USAGE)
     if request.retry_declined and not request.again:
         request = replace(request, rest=True)
     report = ImportReport(file, "row", as_json=nodes.as_json)
@@ -81,6 +86,9 @@ def import_transfers(nodes: SigningOptions, file: Path, request: TransfersReques
         with reading(file), one_round(partial(open_table, stream, file.name), options):
             table = open_table(stream, file.name, options)
             rows = TransferImport(table, scratch, request, report, options)
+        if request.undo:
+            undo_import(nodes, request, report, rows.find_imported)
+            return
         if request.dry_run:
             rows.preview(nodes)
         else:
@@ -133,6 +141,8 @@ class TransferImport(TableImport):
         self.summary = Summary()
         self.declined: dict[int, Attempt] = {}
         """The rows whose latest attempt was declined."""
+        self._undone: dict[int, Attempt] = {}
+        """The rows whose latest attempt was undone. They are new, but need their next key."""
         self._wanted = request
         self._statement_of = options.account
         """The account of a bank statement, or None for a list of transfers."""
@@ -165,9 +175,9 @@ class TransferImport(TableImport):
     async def compare(self, ledger: LedgerClient) -> None:
         """Check the rows against the accounts and their entries. Raises CommandError."""
         rights = await read_rights(ledger)
-        self._check_rights(rights)
+        self._check_rights(rights, self._rows())
         existing = await self._check_accounts(ledger, rights)
-        posted = PostedEntries()
+        posted = PostedEntries(has_unique_references=self._table.has_unique_references)
         await posted.read(ledger, {row.account for row in self._rows()} & existing, self._days)
         matches = await self._match(ledger, posted)
         await self._choose_copy(ledger, matches)
@@ -212,6 +222,19 @@ class TransferImport(TableImport):
         for row in self._plan.after if self._plan else ():
             await self._record_opening(ledger, row, None)
 
+    async def find_imported(self, ledger: LedgerClient) -> Imported:
+        """Return the transfers that this command recorded. Raises CommandError."""
+        self._check_rights(await read_rights(ledger), ())
+        if self._wanted.again:
+            self._copy, _ = await last_copy(self.staging, partial(self._recorded, ledger))
+        imported = Imported(self._mark)
+        await imported.find_rows(ledger, lambda: self._rows(self._copy))
+        if self._statement_of is not None:
+            day, source = min(self._days, default=None), self._wanted.opening_from
+            with suppress(NotFoundError):
+                await imported.find_openings(ledger, self._statement_of, day, source)
+        return imported
+
     def end(self) -> None:
         """List the declined rows of this run and of earlier runs. Raises CommandError if any."""
         is_retried = self._wanted.dry_run and self._wanted.retry_declined
@@ -225,6 +248,10 @@ class TransferImport(TableImport):
             detail = f"the ledger declined {counted(len(notes), 'row')}"
             advice = "Remove the cause, and run the command again with `--retry-declined`."
             raise CommandError(f"{self._report.file}: {detail}. {advice}", ExitCode.DECLINED)
+
+    @cached_property
+    def _mark(self) -> str:
+        return import_mark(self._rows(self._copy))
 
     @property
     def _floor(self) -> str | None:
@@ -266,12 +293,12 @@ class TransferImport(TableImport):
             self._ends = self._ends[0] or row.date, row.date
         return staged
 
-    def _rows(self) -> Iterator[Row]:
-        return (Row.of(one.entry) for one in self.staging)
+    def _rows(self, copy: int = 0) -> Iterator[Row]:
+        return (Row.of(one.entry) for one in self.staging.rows(copy))
 
     def _document(self, entry: Entry) -> NewTransfer:
-        row, declined = Row.of(entry), self.declined.get(entry.line)
-        return row.transfer(self._currency_of(row), 0 if declined is None else declined.number + 1)
+        row, last = Row.of(entry), self.declined.get(entry.line) or self._undone.get(entry.line)
+        return row.transfer(self._currency_of(row), last.number + 1 if last else 0, self._mark)
 
     def _currency_of(self, row: Row) -> str:
         return self._currencies.get(row.account) or self._currencies.get(row.other, _NO_CURRENCY)
@@ -293,13 +320,13 @@ class TransferImport(TableImport):
         names = {"to": "account", "from": "counter-account"} if self._statement_of else {}
         return [(names.get(role, role), column) for role, column in super()._roles()]
 
-    def _check_rights(self, rights: Rights) -> None:
+    def _check_rights(self, rights: Rights, rows: Iterable[Row]) -> None:
         if not {"transfer", "read"} <= set(rights.may):
             detail = "the token needs the rights `transfer` and `read`; nothing was recorded"
             raise CommandError(f"{self._report.file}: {detail}", ExitCode.NOT_ALLOWED)
         faults = [
             Fault(row.line, f"the token is not scoped to the account {row.debited!r}")
-            for row in (self._rows() if rights.users else ())
+            for row in (rows if rights.users else ())
             if not rights.allows(row.debited)
         ]
         if faults:
@@ -374,14 +401,19 @@ class TransferImport(TableImport):
         matches = Matches()
         for one in self.staging:
             row = Row.of(one.entry)
-            if not one.has_own_id and (match := posted.take(row.account, row.id_of())):
+            place = row.account, row.id_of()
+            if not (one.has_own_id or posted.is_reversed(*place)) and (
+                match := posted.take(*place)
+            ):
                 matches.known[row.line] = match
         missing = set(self._missing)  # their rows are new, so they need no lookup
-        rows = (row for row in self._rows() if missing.isdisjoint((row.account, row.other)))
+        rows = (row for row in self._rows() if missing.isdisjoint((row.account, row.debited)))
         attempts = await latest_attempts(
             ledger, (row for row in rows if row.line not in matches.known)
         )
-        for one in (one for one in self.staging if one.row in attempts):
+        self._undone = {line: one for line, one in attempts.items() if one.is_undone}
+        recorded = attempts.keys() - self._undone.keys()
+        for one in (one for one in self.staging if one.row in recorded):
             row, transfer = Row.of(one.entry), attempts[one.row].transfer
             if transfer.status == "declined":
                 self.declined[row.line] = attempts[row.line]
@@ -410,10 +442,17 @@ class TransferImport(TableImport):
         return {line: Match(UUID(one.transfer.id).bytes) for line, one in attempts.items()}
 
     async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
+        copy, _ = await last_copy(self.staging, partial(self._recorded, ledger))
+        if copy and not self._wanted.again:
+            last = (await latest_attempts(ledger, self._rows(copy))).values()
+            if any(one.is_undone for one in last):
+                return  # Only `--again` records an undone copy again.
         await super()._choose_copy(ledger, matches)
         if self._copy:  # the declines of an earlier copy no longer count
-            rows = (Row.of(one.entry) for one in self.staging.rows(self._copy))
-            attempts = (await latest_attempts(ledger, rows)).items()
+            attempts = (await latest_attempts(ledger, self._rows(self._copy))).items()
+            self._undone = {line: one for line, one in attempts if one.is_undone}
+            for line in self._undone:
+                matches.known.pop(line, None)
             self.declined = {line: one for line, one in attempts if one.transfer.reason}
             matches.known |= dict.fromkeys(self.declined, _DECLINED)
 
@@ -453,11 +492,12 @@ class TransferImport(TableImport):
 
     async def _record_opening(self, ledger: LedgerClient, row: Row, version: int | None) -> None:
         """Record or cancel an opening balance, so that a concurrent import cannot repeat it."""
-        new = row.transfer(self._currencies[row.account])
+        new = row.transfer(self._currencies[row.account], mark=self._mark)
         await ledger.transfer(
             *(new.source, new.target, new.amount, new.currency),
             date=new.date,
             memo=new.memo,
+            metadata=new.metadata,
             if_version={row.account: version or (await ledger.account(row.account)).version},
         )
 

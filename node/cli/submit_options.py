@@ -175,3 +175,10 @@ class TransfersRequest(FileRequest):
     retry_declined: Annotated[
         bool, typer.Option("--retry-declined", help="Submit declined rows again, under new ids.")
     ] = False
+    undo: Annotated[
+        bool,
+        typer.Option(
+            "--undo", help="Preview and reverse the transfers that this command recorded."
+        ),
+    ] = False
+    yes: Annotated[bool, typer.Option("--yes", help="With --undo, do not ask.")] = False

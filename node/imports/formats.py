@@ -29,7 +29,10 @@ _HEAD_BYTES: Final = 8 << 10
 _STATEMENT_FORMATS: Final = {
     "OFX": r"(?is)\s*(?:OFXHEADER\s*:|(?=<).*<OFX>)",
     "CAMT.053": r"\s*<(?:\?xml|!DOCTYPE|!--|(?:\w+:)?Document\b)",
-    "MT940": r"(?s)(?:.*(?:[\r\n\x01]|\{4:))?:2[05]:[^\r\n]*[\r\n]+:(?:2[158]C?|60[FM]|NS):",
+    "MT940": (
+        r"(?s)\s*:(?:20|6[01]F?):"
+        r"|.*(?:[\r\n\x01]|\{4:):2[05]:[^\r\n]*[\r\n]+:(?:2[158]C?|60[FM]|NS):"
+    ),
 }
 
 

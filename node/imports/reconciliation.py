@@ -133,7 +133,7 @@ class Reconciliation:
         }
         is_connected = all(self._reaches(opening, *one) for one in replaced.items())
         oldest = history.oldest
-        is_empty = oldest is None or oldest.date > (history.last or oldest.date)
+        is_empty = oldest is None or (history.last is not None and oldest.date >= history.last)
         can_open = is_connected and not history.has_earlier and (is_empty or bool(replaced))
         if (day := self._later_opening()) and not can_open:
             raise TableError(

@@ -106,6 +106,8 @@ class Table:
         self.options = options
         self.split_at = split_at
         """For CSV, returns the rows that a given delimiter produces."""
+        self.has_unique_references = False
+        """Whether the references are the bank's ids of the rows, rather than free text."""
         self.warnings: list[str] = []
         """Set by `read`."""
         self.periods: list[Period] = []

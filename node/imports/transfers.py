@@ -2,12 +2,13 @@
 
 A table's `user` is the account that receives a positive amount, and its `kind` is the other
 account. A row's idempotency key contains the id that `staging` derives. A declined key stays
-declined, so each retry of a row uses that row's next key.
+declined, so each retry of a row uses that row's next key. So does a row whose import was undone.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from datetime import date
 from decimal import Decimal
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -35,6 +36,10 @@ if TYPE_CHECKING:
 
 OPENING_MEMO: Final = "Opening balance"
 """The start of the memo that marks a transfer as an opening balance."""
+MARK_KEY: Final = "bitnexus_import"
+"""The metadata key that identifies the import of a transfer, or the undo of a reversal."""
+_REDATED_DAYS: Final = 7
+"""How far a bank may move the date of an entry that keeps its id."""
 _SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
 
 
@@ -84,8 +89,8 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
             return min(name for name, amount in self.changes.items() if amount < 0)
         return self.other if self.amount > 0 else self.account
 
-    def transfer(self, currency: str, attempt: int = 0) -> NewTransfer:
-        """Return the transfer, after `attempt` earlier attempts were declined."""
+    def transfer(self, currency: str, attempt: int = 0, mark: str = "") -> NewTransfer:
+        """Return the transfer, after `attempt` earlier attempts were declined or undone."""
         currency = self.currency or currency
         new = NewTransfer(
             source=self.debited,
@@ -93,9 +98,9 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
             amount=f"{self.amount.copy_abs():f}",
             currency=currency,
             date=self.date,
-            memo=self.memo,
+            memo=_row_memo(self.memo) if self.key else self.memo,
             reference=self.reference,
-            metadata=self.metadata,
+            metadata={**(self.metadata or {}), MARK_KEY: mark},
             key=self._key(attempt),
         )
         if not self.fee:
@@ -114,9 +119,9 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     def equals(self, transfer: Transfer) -> bool:
         """Return whether a recorded transfer has this row's accounts, amount and details."""
         amounts = {one.account: one.amount for one in transfer.postings}
-        details = (self.date or transfer.date, self.memo, self.reference)
+        details = (self.date or transfer.date, _row_memo(self.memo), self.reference)
         is_equal = amounts == self.changes
-        return is_equal and details == (transfer.date, transfer.memo, transfer.reference)
+        return is_equal and details == (transfer.date, _row_memo(transfer.memo), transfer.reference)
 
     def _key(self, attempt: int) -> str:
         return f"{self.key}:{attempt}" if attempt else self.key
@@ -144,6 +149,13 @@ class Attempt(NamedTuple):
 
     number: int
     transfer: Transfer
+    is_undone: bool = False
+    """Whether `--undo` reversed the transfer. A row that was reversed otherwise stays known."""
+
+
+def mark_of(transfer: Transfer) -> str | None:
+    """Return the mark of the import that recorded a transfer, if it has one."""
+    return transfer.metadata.get(MARK_KEY) if isinstance(transfer.metadata, dict) else None
 
 
 async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int, Attempt]:
@@ -153,10 +165,13 @@ async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int
     async def look_up(row: Row) -> None:
         for number in count():
             try:
-                found[row.line] = Attempt(number, await ledger.get_transfer(row.id_of(number)))
+                transfer = await ledger.get_transfer(row.id_of(number))
             except NotFoundError:
                 return
-            if found[row.line].transfer.status != "declined":
+            reversal = transfer.ended_by and await ledger.get_transfer(transfer.ended_by)
+            is_undone = bool(reversal and mark_of(reversal))
+            found[row.line] = Attempt(number, transfer, is_undone)
+            if transfer.status != "declined" and not is_undone:
                 return
 
     await for_each(rows, look_up)
@@ -170,19 +185,24 @@ class _Posted(NamedTuple):
     amount: Decimal
     others: list[str]
     description: str
+    is_reversed: bool
 
 
 class PostedEntries:
     """The entries of the file's accounts in the file's period that no row accounts for yet."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_unique_references: bool) -> None:
+        self._has_unique_references = has_unique_references
         self._entries: dict[tuple[str, str], _Posted] = {}
         """By account and transfer id."""
         self._near: defaultdict[tuple[str, str, Decimal], list[str]] = defaultdict(list)
+        self._referenced: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
 
     async def read(self, ledger: LedgerClient, accounts: Iterable[str], days: set[str]) -> None:
         """Read the statements of the accounts from the first to the last of `days`."""
         since, until = min(days, default=None), max(days, default=None)
+        if since and until and self._has_unique_references:
+            since, until = _shifted(since, -_REDATED_DAYS), _shifted(until, _REDATED_DAYS)
 
         async def scan(name: str) -> None:
             async for page in ledger.statement(name, since=since, until=until, page_size=PAGE_SIZE):
@@ -195,6 +215,11 @@ class PostedEntries:
         """Account for the entry of a transfer, if there is such an entry."""
         entry = self._entries.pop((account, transfer_id), None)
         return entry and Match(UUID(transfer_id).bytes, entry.description)
+
+    def is_reversed(self, account: str, transfer_id: str) -> bool:
+        """Return whether the entry of a transfer exists and is reversed."""
+        entry = self._entries.get((account, transfer_id))
+        return entry is not None and entry.is_reversed
 
     def take_near(self, row: Row, *, needs_other: bool) -> tuple[Match, bool] | None:
         """Take an entry with the row's date and amount. Also return whether it has the row's key.
@@ -209,6 +234,12 @@ class PostedEntries:
             if entry is not None and (not needs_other or row.other in entry.others):
                 match = self.take(row.account, transfer_id)
                 return match and (match, transfer_id == row.id_of(debited=entry.others[0]))
+        # Some banks reuse ids, so a changed entry must have kept its date or its amount.
+        for transfer_id in self._referenced.get((row.account, row.reference or ""), ()):
+            entry = self._entries.get((row.account, transfer_id))
+            if entry is not None and (entry.date == row.date or entry.amount == row.amount):
+                match = self.take(row.account, transfer_id)
+                return match and (match, False)
         return None
 
     def amounts_on(self, day: str | None) -> list[Decimal]:
@@ -220,7 +251,19 @@ class PostedEntries:
             return
         parts = (row.date, f"{row.amount:f}", *row.counterparties[:1], row.memo)
         text = f"{' | '.join(filter(None, parts)):.100} (block {row.index})"
-        posted = _Posted(row.date, row.amount, row.counterparties, text)
+        posted = _Posted(row.date, row.amount, row.counterparties, text, row.status == "reversed")
         self._entries[account, row.transfer] = posted
         if row.status != "reversed" and row.kind != "reverse":
             self._near[account, row.date, row.amount].append(row.transfer)
+            if row.reference and self._has_unique_references:
+                self._referenced[account, row.reference].append(row.transfer)
+
+
+def _row_memo(memo: str | None) -> str | None:
+    """Return a row's memo in a form that does not mark an opening balance. Payers write memos."""
+    return memo[0].lower() + memo[1:] if memo and memo.startswith(OPENING_MEMO) else memo
+
+
+def _shifted(day: str, days: int) -> str:
+    ordinal = date.fromisoformat(day).toordinal() + days
+    return date.fromordinal(min(max(1, ordinal), date.max.toordinal())).isoformat()

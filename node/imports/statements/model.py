@@ -19,10 +19,10 @@ class BankEntry(NamedTuple):
 
     day: str
     amount: Decimal
-    entry_id: str = ""
+    reference: str = ""
     """The bank's id of the entry."""
     memo: str = ""
-    reference: str = ""
+    payer_reference: str = ""
     """The payer's reference, such as an end-to-end id or a check number."""
     counterparty: str = ""
     counterparty_account: str = ""

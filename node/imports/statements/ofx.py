@@ -87,7 +87,7 @@ def _closed(element: Element) -> Element:
 
 
 def _statement(statement: Element, unsigned: str | None) -> BankStatement:
-    currency = _text(statement, "CURDEF").upper()
+    currency = (_text(statement, "CURDEF") or _text(statement, ".//CURRENCY/CURSYM")).upper()
     listed = statement.findall("BANKTRANLIST/STMTTRN")
     booked = [one for one in listed if _type(one) != "HOLD"]
     pending = [one for one in listed if _type(one) == "HOLD"] + statement.findall(".//STMTTRNP")
@@ -140,7 +140,7 @@ def _with_signs(
     for one, kind in pairs if unsigned is None else ():
         if kind in doubted and one.amount > 0:
             raise TableError(
-                f"transaction {one.entry_id[:50]!r} has the type {kind}, but the positive amount "
+                f"transaction {one.reference[:50]!r} has the type {kind}, but the positive amount "
                 f"{one.amount:f}. Pass `--unsigned debit` to take the direction from the types, or "
                 "`--unsigned credit` if positive amounts are money in"
             )

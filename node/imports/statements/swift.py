@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 _TAG: Final = re.compile(r"(?:\{.*\{4:|[\x01\x03]*):(2[0158]|6[01245]|86|13|34|90|NS)[A-Z]?:")
 _TRAILER: Final = re.compile(r"-(?:\}.*|\x03|XXX)?\s*")
-_BALANCE: Final = re.compile(r"([CD])[0-9]{6}([A-Z]{3})(.*)")
+_BALANCE: Final = re.compile(r"([CD])[0-9]{6}([A-Z]{3}|)(.*)")
+_SPACED_TYPE: Final = re.compile(r"^([0-9 ]{6,10}[A-Z]{1,3}[0-9,]+) +(?=[NFS])")
 _OPTIONS: Final = mt940.Options.all()
 """By default, the library gives the reversal of a credit a positive amount."""
 _TAGS: Final[dict[int | str, mt940.tags.Tag]] = {61: mt940.tags.StatementGLS()}
@@ -55,7 +56,7 @@ def read_mt940(text: str) -> list[BankStatement]:
             elif field.tag == "61":
                 _opened(current).entries.append(_entry(field, _details(fields, at + 1)))
             elif field.tag == "62":
-                statements.append(_opened(current)._replace(closing=_balance(value)[1]))
+                statements.append(_closed(_opened(current), value))
                 current = None
         except TableError as error:
             raise TableError(f"line {field.line}: {error}") from error
@@ -89,6 +90,13 @@ def _opened(statement: BankStatement | None) -> BankStatement:
     return statement
 
 
+def _closed(statement: BankStatement, value: str) -> BankStatement:
+    currency, closing = _balance(value)
+    if currency not in {"", statement.currency}:
+        raise TableError(f"the statement opens in {statement.currency!r}, but closes in {currency}")
+    return statement._replace(closing=closing)
+
+
 def _balance(value: str) -> tuple[str, Decimal]:
     found = _BALANCE.fullmatch(value)
     if found is None:
@@ -107,7 +115,8 @@ def _details(fields: list[_Field], at: int) -> list[str]:
 
 
 def _entry(field: _Field, details: list[str]) -> BankEntry:
-    source = "\n".join([":61:" + field.lines[0], *field.lines[1:2], ":86:" + "\n".join(details)])
+    first = _SPACED_TYPE.sub(r"\1", field.lines[0])  # some banks pad the amount
+    source = "\n".join([f":61:{first}", *field.lines[1:2], ":86:" + "\n".join(details)])
     try:
         (entry,) = mt940.models.Transactions(tags=_TAGS, options=_OPTIONS).parse(source)
     except (RuntimeError, ValueError, ArithmeticError) as error:

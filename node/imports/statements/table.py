@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections import Counter
 from decimal import Decimal
 from functools import reduce
 from itertools import pairwise
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 
 MAX_FILE_BYTES: Final = 64 << 20
 _DECLARED: Final = re.compile(rb"""<\?xml[^>]*encoding=["']([\w-]+)|CHARSET: *([\w-]+)""")
-_DETAILS: Final = ("memo", "reference", "entry_id", "counterparty", "counterparty_account")
+_DETAILS: Final = ("reference", "memo", "payer_reference", "counterparty", "counterparty_account")
 _HEADER: Final = ["date", "amount", "balance", *_DETAILS]
 _ACCEPTED_OPTIONS: Final = frozenset(
     {"user", "kind", "account", "counter_account", "bank_account", "source", "encoding"}
@@ -87,6 +88,7 @@ class StatementTable(Table):
             keep_rows=f"1-{len(entries) + 1}",  # a payee can be named like a total
         )
         super().__init__(self._entry_rows, fixed)
+        self.has_unique_references = name != "MT940"
 
     def describe(self) -> list[tuple[str, str]]:
         """Return the format, the bank account and the ledger's accounts, for the preview."""
@@ -101,7 +103,7 @@ class StatementTable(Table):
                 entry = self._entries[outcome.row - 1]
                 # The bank's id replaces the text, which can change between downloads. The date
                 # and the amount still count, because some banks reuse their ids.
-                cells = [f"id {entry.entry_id}"] if entry.entry_id else list(entry[3:])
+                cells = [f"id {entry.reference}"] if entry.reference else list(entry[3:])
                 payload = {key: value for key, value in outcome.payload.items() if value}
                 yield outcome._replace(cells=cells, payload=payload)
             else:
@@ -110,6 +112,13 @@ class StatementTable(Table):
         for row, text in enumerate(pending, len(self._entries) + 1):
             yield Skipped(row, f"not booked yet: {text:.100}")
         self.warnings += [one.warning for one in self._statements if one.warning]
+        counts = Counter(one[:3] for one in self._entries if one.reference)
+        repeated = [key[2] for key, count in counts.items() if count > 1]
+        if repeated and self._format == "OFX":  # no opening balance confirms the entries
+            self.warnings.append(
+                f"several entries have the id {repeated[0][:50]!r} and the same date and amount. "
+                "Each is recorded, unless you pass `--skip-rows`."
+            )
 
     def _entry_rows(self) -> Iterator[Row]:
         yield 0, _HEADER
@@ -187,7 +196,7 @@ def _checked_opening(statements: list[BankStatement]) -> Decimal | None:
         closing = EXACT.add(opening, total)
         if one.closing not in {None, closing}:
             raise TableError(
-                f"the statement opens with {opening:f} and its entries add up to {total:f}, which "
+                f"a statement opens with {opening:f} and its entries add up to {total:f}, which "
                 f"gives {closing:f}, but it closes with {one.closing:f}. Download it again"
             )
         if one.entries:

@@ -62,6 +62,7 @@ def test_overlapping_bank_statements_reconcile(served, load, bank, step):
     assert [2, 3, 4, 5, 6] == [one["line"] for one in results]
     assert [True, True, True, False, False][::step] == ["known" in one for one in results]
     rent = results[::step][3]["transfer"]
+    del rent["metadata"]["bitnexus_import"]
     assert ["2026-03-14", "Miete", {"IBAN": "DE3"}] == [
         rent[n] for n in ("date", "memo", "metadata")
     ]

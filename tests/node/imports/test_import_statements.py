@@ -39,7 +39,7 @@ def ids(content):
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_every_format_gives_the_same_rows(write, encoding):
     content = write().encode(encoding)
-    assert ENTRIES == values(content, "date", "amount", "entry_id", "memo")
+    assert ENTRIES == values(content, "date", "amount", "reference", "memo")
     assert ["3500.00", "3495.50", "3491.00", "2690.875"] == [
         str(Decimal(balance).quantize(Decimal(amount)))
         for balance, amount in values(content, "balance", "amount")
@@ -64,7 +64,7 @@ def test_the_ids_of_statement_rows_never_change():
 
 @every_format
 def test_a_file_with_the_newest_entry_first_is_read_oldest_first(write):
-    assert [("A1",), ("A2",), ("A3",), ("A4",)] == values(write(ENTRIES[::-1]), "entry_id")
+    assert [("A1",), ("A2",), ("A3",), ("A4",)] == values(write(ENTRIES[::-1]), "reference")
 
 
 @every_format
@@ -77,7 +77,7 @@ def test_every_truncated_file_is_refused_or_complete(write):
     content = write()
     for end in range(content.index("KW81") + 20, len(content), 7):
         try:
-            assert ENTRIES == values(content[:end], "date", "amount", "entry_id", "memo")
+            assert ENTRIES == values(content[:end], "date", "amount", "reference", "memo")
         except TableError:
             continue
 
@@ -115,6 +115,7 @@ REFUSED = {
     "'2,500.00' is not an amount": ofx().replace("2500.00", "2,500.00"),
     "line 5: :61:2601010302C2500.00": mt940().replace("2500,00", "2500.00"),
     "line 5: :61:2601011302": mt940().replace("0302C", "1302C"),
+    "closes in USD": mt940().replace("260331KWD", "260331USD"),
     "MT942": mt940().replace(":60F:", ":34F:"),
     "<BkToCstmrAcctRpt>": camt()
     .replace("BkToCstmrStmt", "BkToCstmrAcctRpt")
@@ -164,7 +165,7 @@ def test_a_camt_batch_is_one_row_and_a_reversal_keeps_its_direction():
         ("2026-03-03", "3.00", "R", "Return", "BOOK", reversal),
     ]
     assert [("-6.00", "Batch", None, None), ("3.00", "Invoice 7", "E1", "Shop")] == values(
-        camt(entries), "amount", "memo", "reference", "counterparty"
+        camt(entries), "amount", "memo", "payer_reference", "counterparty"
     )
 
 
@@ -172,12 +173,12 @@ def test_mt940_reversals_structured_details_and_the_turn_of_the_year():
     content = (
         "{1:F01BANK}{2:O940BANK}{4:\n:20:1\n:25:B\n:60F:D251230EUR10,\n"
         ":61:2601021231RCR1,5NTRFNONREF\n:86:166?00GUTSCHRIFT?20EREF+E1?21SVWZ+Mie\nte?31DE1?32Ada\n"
-        ":61:260102RD4,NTRFREF7//B2\n:62F:D260102EUR7,5\n:86:Not an entry's text\n-}"
+        ":61:260102RD4, NTRFREF7//B2\n:62F:D2601027,5\n:86:Not an entry's text\n-}"
     )
     assert [
         ("2025-12-31", "-1.5", "Miete", "E1", "Ada"),
         ("2026-01-02", "4", None, "REF7", None),
-    ] == values(content, "date", "amount", "memo", "reference", "counterparty")
+    ] == values(content, "date", "amount", "memo", "payer_reference", "counterparty")
 
 
 def test_an_ofx_debit_with_a_positive_amount_needs_a_decision():
@@ -193,6 +194,17 @@ def test_an_ofx_balance_of_a_later_day_is_not_used():
     table = opened(content)
     assert not any("balance" in one.payload for one in table.read())
     assert "dated '20260520'" in " ".join(table.warnings)
+
+
+def test_a_repeated_ofx_entry_is_recorded_with_a_warning():
+    table = opened(ofx(ENTRIES[:1] * 2))
+    assert 2 == len(list(table.read()))
+    assert "several entries have the id 'A1'" in " ".join(table.warnings)
+
+
+def test_ofx_entries_can_state_the_currency_of_the_account():
+    content = ofx().replace("KWD", "").replace("<FITID>", "<CURRENCY><CURSYM>AUD</CURRENCY><FITID>")
+    assert {("AUD",)} == set(values(content, "currency"))
 
 
 def test_ofx_text_keeps_its_special_characters():
