@@ -196,7 +196,8 @@ class PostedEntries:
         self._entries: dict[tuple[str, str], _Posted] = {}
         """By account and transfer id."""
         self._near: defaultdict[tuple[str, str, Decimal], list[str]] = defaultdict(list)
-        self._referenced: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        self._referenced: defaultdict[tuple[object, ...], list[str]] = defaultdict(list)
+        """By account, reference, and either the date or the amount."""
 
     async def read(self, ledger: LedgerClient, accounts: Iterable[str], days: set[str]) -> None:
         """Read the statements of the accounts from the first to the last of `days`."""
@@ -235,11 +236,11 @@ class PostedEntries:
                 match = self.take(row.account, transfer_id)
                 return match and (match, transfer_id == row.id_of(debited=entry.others[0]))
         # Some banks reuse ids, so a changed entry must have kept its date or its amount.
-        for transfer_id in self._referenced.get((row.account, row.reference or ""), ()):
-            entry = self._entries.get((row.account, transfer_id))
-            if entry is not None and (entry.date == row.date or entry.amount == row.amount):
-                match = self.take(row.account, transfer_id)
-                return match and (match, False)
+        for kept in (row.date, row.amount):
+            ids = self._referenced.get((row.account, row.reference, kept), [])
+            while ids:
+                if match := self.take(row.account, ids.pop()):
+                    return match, False
         return None
 
     def amounts_on(self, day: str | None) -> list[Decimal]:
@@ -256,7 +257,8 @@ class PostedEntries:
         if row.status != "reversed" and row.kind != "reverse":
             self._near[account, row.date, row.amount].append(row.transfer)
             if row.reference and self._has_unique_references:
-                self._referenced[account, row.reference].append(row.transfer)
+                for kept in (row.date, row.amount):
+                    self._referenced[account, row.reference, kept].append(row.transfer)
 
 
 def _row_memo(memo: str | None) -> str | None:

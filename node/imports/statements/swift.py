@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from decimal import Decimal
 
 _TAG: Final = re.compile(r"(?:\{.*\{4:|[\x01\x03]*):(2[0158]|6[01245]|86|13|34|90|NS)[A-Z]?:")
-_TRAILER: Final = re.compile(r"-(?:\}.*|\x03|XXX)?\s*")
+_TRAILER: Final = re.compile(r"-(?:\}.*|\x03|X{3})?\s*")
 _BALANCE: Final = re.compile(r"([CD])[0-9]{6}([A-Z]{3}|)(.*)")
 _SPACED_TYPE: Final = re.compile(r"^([0-9 ]{6,10}[A-Z]{1,3}[0-9,]+) +(?=[NFS])")
 _OPTIONS: Final = mt940.Options.all()

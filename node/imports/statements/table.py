@@ -56,7 +56,7 @@ def open_statement(stream: BinaryIO, name: str, options: FileOptions) -> Table:
         )
     text = _decode(stream, options.encoding)
     if name == "MT940":
-        from bitnexus.node.imports.statements.swift import read_mt940  # noqa: PLC0415 - slow
+        from bitnexus.node.imports.statements.swift import read_mt940  # noqa: PLC0415 - only for MT940
 
         statements = read_mt940(text)
     else:
