@@ -75,7 +75,7 @@ async def update_account(api: ApiContext, request: ApiRequest) -> Reply:
 async def record_transfer(api: ApiContext, request: ApiRequest) -> Reply:
     """Record one transfer or hold."""
     outcome = await _decide(api, request, NewTransfer, encode_transfer)
-    return transfer_reply(outcome, request.client.users)
+    return transfer_reply(api.node, outcome, request.client.users)
 
 
 async def record_follow_up(
@@ -86,7 +86,7 @@ async def record_follow_up(
     request = msgspec.structs.replace(request, body=request.body or b"{}")
     outcome = await _decide(api, request, NewCapture if action == "capture" else Booking, encode)
     recorded = await api.node.books.with_original(Recorded.of(outcome))
-    return _decided_reply(recorded, request.client.users)
+    return _decided_reply(api.node, recorded, request.client.users)
 
 
 async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
@@ -137,25 +137,25 @@ def read_plain_transfers(node: Node, bodies: Sequence[bytes]) -> list[bytes] | N
     return None if maybe_signed(raws) else raws  # only `Node.submit` verifies signatures
 
 
-def transfer_replies(outcomes: Sequence[Outcome]) -> list[Reply]:
+def transfer_replies(node: Node, outcomes: Sequence[Outcome]) -> list[Reply]:
     """Build the response to each single transfer of an unscoped token."""
     return [
-        transfer_reply(outcome, None) if body is None else Reply(_CREATED, body)
+        transfer_reply(node, outcome, None) if body is None else Reply(_CREATED, body)
         for outcome, body in zip(outcomes, posted_bodies(outcomes), strict=True)
     ]
 
 
-def transfer_reply(outcome: Outcome, scope: Scope) -> Reply:
+def transfer_reply(node: Node, outcome: Outcome, scope: Scope) -> Reply:
     """Build the response to one transfer: the transfer, its decline, or why it has no outcome."""
     if isinstance(outcome, Refusal):
         return problem_reply(refusal_problem(outcome))
     assert isinstance(outcome, Decided), "a committed operation has a decision"
-    return _decided_reply(Recorded.of(outcome), scope)
+    return _decided_reply(node, Recorded.of(outcome), scope)
 
 
-def _decided_reply(recorded: Recorded, scope: Scope) -> Reply:
+def _decided_reply(node: Node, recorded: Recorded, scope: Scope) -> Reply:
     if recorded.decision.reason is not None:
-        return error_reply(decline_error(recorded.decision, scope))
+        return error_reply(decline_error(recorded.decision, scope, node.account_at_hand))
     return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))
 
 

@@ -57,7 +57,7 @@ class ProblemKind(StrEnum):
     INTERNAL = "internal", 500, "Internal server error"
     UNKNOWN = "unknown", 503, "Outcome unknown"
     UNAVAILABLE = "unavailable", 503, "Node unavailable"
-    NO_LEADER = "no-leader", 503, "The cluster has no leader"
+    NO_LEADER = "no-leader", 503, "No leader responded in time"
     NO_MAJORITY = "no-majority", 503, "Too few voters signed"
     NOT_WITNESSED = "not-witnessed", 503, "Too few witnesses cosigned"
     NOT_LEADER = "not-leader", 307, "This node is not the leader"

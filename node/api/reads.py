@@ -269,12 +269,15 @@ async def _transaction_reply(
         row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us, signers)
         return json_reply(_OK, history_item(row))
     text = uuid_text(identifier)
-    detail = f"no committed transaction was found for the id {text}"
-    if users is None and status.decision is not None:
-        detail = (
-            f"{text} is an account operation or a decline, not a plain record. "
-            "Look it up as a transfer, or read its receipt"
-        )
+    place = "" if request.client.users is None else " in the token's scope"
+    detail = f"no committed transaction{place} was found for the id {text}"
+    if status.decision is not None and await api.node.books.is_visible(decision, users):
+        what, route = "an opening or a change of an account", f"receipts/{text}"
+        if decision.status is not None:
+            what, route = "a transfer", f"transfers/{text} or `get_transfer`"
+        elif decision.reason is not None:
+            what = "a declined request"
+        detail = f"{text} is {what}, not a plain record. Read it with /api/v1/ledger/{route}"
     raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
 
 
@@ -285,7 +288,7 @@ async def fetch_receipt_reply(node: Node, transaction_id: bytes, client: ApiClie
     """
     status = await own_status(client, node, await node.lookup(transaction_id))
     sees_balances = not client.may.isdisjoint({Right.READ, Right.TRANSFER})
-    raise_decline(status, client.users if sees_balances else ())
+    raise_decline(status, client.users if sees_balances else (), node.account_at_hand)
     return receipt_reply(status)
 
 
@@ -636,7 +639,7 @@ async def read_proof(api: ApiContext, request: ApiRequest) -> Reply:
     receipt, decision, head = await find_provable(api, request)
     if decision is not None:
         detail = (
-            "the id belongs to an account operation or a conditional record. "
+            "the id belongs to a transfer, an account change or a conditional or signed record. "
             "Request /proofs/{id}/decision, or call `decision_proof` in Python"
         )
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))

@@ -61,8 +61,8 @@ class TrustOptions:
         bool,
         typer.Option(
             "--majority",
-            help="Require the signatures of a majority of the voters. Needs --cluster-id or "
-            "--genesis. (default cluster: BITNEXUS_CLUSTER_ID)",
+            help="Require the signatures of a majority of the voters. Needs --cluster-id, "
+            "--genesis or BITNEXUS_CLUSTER_ID.",
         ),
     ] = False
     policy: Annotated[

@@ -281,7 +281,7 @@ class TransferBatch(SubmitBatch):
         return read_plain_transfers(self._service.api.node, bodies)
 
     def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
-        return transfer_replies(outcomes)
+        return transfer_replies(self._service.api.node, outcomes)
 
     def _run_alone(self, request: ApiRequest) -> Awaitable[Reply]:
         return record_transfer(self._service.api, request)

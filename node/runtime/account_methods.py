@@ -35,6 +35,7 @@ from bitnexus.node.runtime.account_views import Recorded, decline_error, transfe
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 
+    from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.node.account_types import Account, Entry, Transfer
     from bitnexus.node.input.account_requests import By, Details, NewTransfer
     from bitnexus.node.input.identifiers import HashLike, IdLike
@@ -65,6 +66,10 @@ class AccountMethods(ABC):
     @abstractmethod
     def books(self) -> AccountReader:
         """The accounts as this node has applied them, without a read barrier."""
+
+    @abstractmethod
+    def account_at_hand(self, name: str) -> AccountState | None:
+        """Return an account's applied state if it is in memory."""
 
     @abstractmethod
     async def submit(
@@ -322,7 +327,7 @@ class AccountMethods(ABC):
         (outcome,) = await self.submit([raw], timeout_s=timeout_s)
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
-            raise decline_error(recorded.decision)
+            raise decline_error(recorded.decision, cached=self.account_at_hand)
         return await self.books.with_original(recorded)
 
     async def _sign(self, raws: list[bytes]) -> list[bytes]:
@@ -336,7 +341,8 @@ class AccountMethods(ABC):
     ) -> Account:
         account = await self.books.account(name, index=index, day=day)
         if account is None:
-            raise UnknownAccountError(f"account {name!r} does not exist")
+            when = "" if index is None else f" as of block {index}"
+            raise UnknownAccountError(f"account {name!r} does not exist{when}")
         return account
 
     async def _accounts(self, prefix: str, index: int, day: str | None) -> AsyncIterator[Account]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from bitnexus.consensus.accounts import operations
-from bitnexus.consensus.accounts.amounts import format_units, to_units
+from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, format_units, to_units
 from bitnexus.consensus.accounts.results import Decision, TransferStatus, decode_decision
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.account_types import Account, DeclinedError, Entry, Posting, Transfer
@@ -21,9 +21,13 @@ from bitnexus.node.outcomes import Receipt
 from bitnexus.storage.index.recent import id_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.consensus.block import Block
     from bitnexus.node.outcomes import Decided, ReceiptStatus
+
+    CachedAccounts = Callable[[str], AccountState | None]
 
 
 class _Names(Protocol):
@@ -34,6 +38,7 @@ Scope = _Names | None
 
 _METADATA_DECODER: Final = msgspec.msgpack.Decoder()
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
+_BELOW_FLOOR: Final = "The debit would leave less than the account's floor"
 _EXPLANATIONS: Final = {
     "account_exists": "It was opened with another currency, floor, number of decimals or keys",
     "not_divisible": "A hold with more than two postings can be captured only in full",
@@ -195,18 +200,17 @@ def signers_of(decision: Decision) -> list[str]:
     return [one.key.hex() for one in decision.operation.signatures]
 
 
-def decline_error(decision: Decision, scope: Scope = None) -> DeclinedError:
-    """Return the error that describes a declined operation."""
+def decline_error(
+    decision: Decision, scope: Scope = None, cached: CachedAccounts | None = None
+) -> DeclinedError:
+    """Return the error that describes a declined operation. `cached` supplies the floor."""
     assert decision.reason is not None, "the operation was declined"
     facts, reason = decision.facts, decision.reason.value
     available = facts.available if scope is None or (facts.account or "") in scope else None
     last = None if facts.last is None else uuid_text(facts.last)
     message = f"declined: {reason.replace('_', ' ')}"
     if available is not None:
-        currency = next((p.currency for p in decision.postings if p.account == facts.account), "")
-        debited = {p.account for p in decision.postings if p.amount.startswith("-")}
-        place = "" if debited == {facts.account} else f" in {facts.account!r}"
-        message += f" ({f'{available} {currency}'.rstrip()} available{place})"
+        message += _funds_text(decision, available, cached(facts.account or "") if cached else None)
     elif facts.account is not None:
         message += f" (account {facts.account!r})"
     elif isinstance(decision.operation.terms, operations.Condition):
@@ -223,10 +227,34 @@ def decline_error(decision: Decision, scope: Scope = None) -> DeclinedError:
     )
 
 
-def raise_decline(status: ReceiptStatus, scope: Scope = None) -> None:
+def _funds_text(decision: Decision, available: str, current: AccountState | None) -> str:
+    """Describe insufficient funds.
+
+    A decline does not record the floor, so the `current` floor is named only if it explains the
+    decline too.
+    """
+    name, postings = decision.facts.account, decision.postings
+    own = [one for one in postings if one.account == name]
+    currency = own[0].currency if own else current and current.currency
+    debited = {one.account for one in postings if one.amount.startswith("-")}
+    text = f"{available} {currency} available" if currency else f"{available} available"
+    text += "" if debited == {name} else f" in {name!r}"
+    amounts = (available, *(one.amount for one in own))
+    left = sum(to_units(amount, MAX_DECIMALS) or 0 for amount in amounts)
+    floor = format_units(current.floor, current.decimals) if current and current.floor else None
+    if floor and (
+        not own or left < (to_units(floor, MAX_DECIMALS) or 0)
+    ):  # a reversal has no `own`
+        return f" ({text}, floor {floor}). {_BELOW_FLOOR}"
+    return f" ({text})" if left < 0 else f" ({text}). {_BELOW_FLOOR}"
+
+
+def raise_decline(
+    status: ReceiptStatus, scope: Scope = None, cached: CachedAccounts | None = None
+) -> None:
     """Raise DeclinedError if the result of `Node.lookup` is a decline."""
     if status.decision is not None and (decision := decode_decision(status.decision)).reason:
-        raise decline_error(decision, scope)
+        raise decline_error(decision, scope, cached)
 
 
 def kind_shown(decision: Decision) -> str:
