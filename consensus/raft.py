@@ -384,10 +384,14 @@ class Raft:
             self._lost_leader = peer
             self._election_timer.leader_disconnected(self._now_us)
 
-    def raise_alarm(self, text: str, *, code: str = "CORRUPT") -> None:
-        """Raise an alarm and stop participating in Raft, keeping all local data."""
+    def raise_alarm(self, text: str) -> None:
+        """Raise the CORRUPT alarm and stop participating in Raft."""
+        self.halt(f"CORRUPT: {text}")
+
+    def halt(self, alarm: str) -> None:
+        """Stop participating in Raft because of `alarm`, keeping all local data."""
         self._become_follower(self.term)
-        self.alarm = f"{code}: {text}"
+        self.alarm = alarm
 
     def saved(self, save: Save) -> None:
         """Record that `save` is durable. The next `ready` returns the messages that awaited it."""

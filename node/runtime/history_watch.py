@@ -63,12 +63,14 @@ class HistoryMonitor:
         raft: Raft,
         chain: Chain,
         *,
-        halt: Callable[[str, str], None],
+        halt: Callable[[str], None],
         health: Callable[[], Mapping[MemberId, MemberHealth]],
     ) -> None:
-        """`halt` stops the node with an alarm's code and text."""
+        """`halt` stops the node with an alarm."""
         self._config = config
+        self._raft_log = raft.log
         self._roster = raft.log.roster
+        self._joined_index = bootstrap.seeds_index
         self._chain = chain
         self._halt = halt
         self._health = health
@@ -161,8 +163,9 @@ class HistoryMonitor:
 
     @property
     def _has_caught_up(self) -> bool:
-        """False while a new member's chain lacks the recovery of the incarnation that it joined."""
-        return self._roster.incarnation == self._incarnation
+        """False while a new member's chain may lack a recovery, or still trust a retired key."""
+        has_joined = self._raft_log.last_index >= self._joined_index
+        return has_joined and self._roster.incarnation == self._incarnation
 
     def _read_files(self) -> dict[str, bytes]:
         found = {}
@@ -247,11 +250,11 @@ class HistoryMonitor:
             return False
         self._superseded_by, self._evidence = recovery, recovery.evidence
         self._halt(
-            SUPERSEDED,
-            f"this node runs incarnation {self._incarnation.hex()}, but {recovery.member} was "
-            f"recovered at block {recovery.block.index} as incarnation {recovery.block.hash.hex()}"
-            ". This node accepts no writes. Shut it down, keep its data, and reconcile its "
-            "transfers. If that recovery was a mistake, set ignored_recoveries (docs/recovery.md)",
+            f"{SUPERSEDED}: this node runs incarnation {self._incarnation.hex()}, but "
+            f"{recovery.member} was recovered at block {recovery.block.index} as incarnation "
+            f"{recovery.block.hash.hex()}. This node accepts no writes. Shut it down, keep its "
+            "data, and reconcile its transfers. If that recovery was a mistake, set "
+            "ignored_recoveries (docs/recovery.md)"
         )
         return True
 

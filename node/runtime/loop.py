@@ -215,12 +215,12 @@ class MemberLoop:
 
     def distrust(self, error: ChainInvariantError) -> None:
         """Raise the CORRUPT alarm. The member leaves consensus, but still serves local reads."""
-        self.halt("CORRUPT", str(error))
+        self.halt(f"CORRUPT: {error}")
 
-    def halt(self, code: str, text: str) -> None:
+    def halt(self, alarm: str) -> None:
         """Leave consensus with an alarm, unless the member has already left with an alarm."""
         if self._replica.raft.alarm is None:
-            self._replica.raft.raise_alarm(text, code=code)
+            self._replica.raft.halt(alarm)
             self._driver.wake()
 
     def write(self, work: Callable[[], None]) -> None:
