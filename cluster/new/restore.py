@@ -117,7 +117,7 @@ def _genesis_in(source: BackupSource | RepositorySource) -> Genesis:
         if isinstance(source, BackupSource):
             with source.open() as chain:
                 return genesis_of(chain.block(0))
-        return genesis_of(source.repository.block(0))
+        return genesis_of(source.repository.first_of(0))
 
 
 def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:

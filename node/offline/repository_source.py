@@ -54,7 +54,7 @@ class RepositorySource:
         elif isinstance(until, datetime):
             last = repository.block_at((until - _EPOCH) // timedelta(microseconds=1))
         else:
-            last = repository.block(until)
+            last = repository.block(until, starts)
         if until is not None:  # a backup may have added `last` since the first listing
             starts = sorted(repository.starts())
         needed = [first for first in starts if first <= last.index]
@@ -75,7 +75,7 @@ class RepositorySource:
             raise NotInRepositoryError(f"{self.where} does not mark its recovery keys")
         for index in sorted(filter(self.head.index.__ge__, marked), reverse=True):
             # A mark precedes its segment, so a recovery may have put another block there.
-            if is_membership_change(block := self.repository.block(index)):
+            if is_membership_change(block := self.repository.block(index, self.starts)):
                 change = recorded_change(block).change
                 if isinstance(change, RecoveryKeyChange):
                     return change.public_key

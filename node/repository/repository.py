@@ -18,7 +18,7 @@ from bisect import bisect_right
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from itertools import islice
+from itertools import dropwhile, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -152,9 +152,12 @@ class Repository:
         frames = self._frames(first)
         return self._decode(first, frames, len(frames) - 1)
 
-    def block(self, index: int) -> Block:
-        """Return one block."""
-        first = next(Listing(self.objects).starts(index), None)
+    def block(self, index: int, starts: Sequence[int] | None = None) -> Block:
+        """Return one block. `starts` is a complete ascending listing, if the caller has one."""
+        if starts is None:
+            first = next(Listing(self.objects).starts(index), None)
+        else:
+            first = next((first for first in reversed(starts) if first <= index), None)
         if first is None or index - first >= len(frames := self._frames(first)):
             raise NotInRepositoryError(f"{self.location} does not contain block {index}")
         return self._decode(first, frames, index - first)
@@ -262,7 +265,13 @@ class Listing:
             yield self._known[position]
         if end := min(self.known_from, through + 1):
             names = self._objects.names(SEGMENTS, after=segment_name(end))
-            yield from (first for first in _starts_in(names) if first < end)
+            for first in dropwhile(end.__le__, _starts_in(names)):  # a server may ignore `after`
+                if first >= end:
+                    raise RepositoryUnavailableError(
+                        f"the storage lists {segment_name(first)} out of order, although its first "
+                        f"{PAGE_NAMES} keys are sorted. Copy the repository to another server"
+                    )
+                yield (end := first)
 
 
 def _starts_in(names: Iterable[str]) -> Iterator[int]:

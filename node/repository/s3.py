@@ -36,7 +36,9 @@ _MAX_DETAIL: Final = 400
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _TEXT_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 _REGION_VARIABLES: Final = ("AWS_REGION", "AWS_DEFAULT_REGION")
-_URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]*)?(/[\w.~%/-]*)?", re.ASCII)
+_URL: Final = re.compile(
+    r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]*)?(/[\w.~%:@+=,/-]*)?", re.ASCII
+)
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
 
 

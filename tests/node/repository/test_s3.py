@@ -4,11 +4,13 @@ import itertools
 import os
 import re
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from bitnexus.node.repository import repository as repository_module
 from bitnexus.node.repository import s3 as s3_module
+from bitnexus.node.repository.errors import RepositoryUnavailableError
 from bitnexus.node.repository.repository import Listing, open_repository, segment_name
 from tests.node.archive_stage import bytes_of
 from tests.node.cli_stage import run
@@ -154,6 +156,15 @@ def test_a_listing_continues_at_any_block(s3, tmp_path, monkeypatch, is_director
     assert 30_001 == listing.known_from
     for through in (*starts, 100_000, 50_000, 20_004, 15_000, 6):
         assert [first for first in starts if first <= through] == list(listing.starts(through))
+
+
+def test_disorder_after_a_sorted_first_page_is_an_error(monkeypatch):
+    monkeypatch.setattr(repository_module, "PAGE_NAMES", 2)
+    names = [segment_name(first) for first in (30, 20, 0, 10)]
+    objects = SimpleNamespace(names=lambda _, after="": iter(names))
+    assert [30, 20, 0] == list(itertools.islice(Listing(objects).starts(), 3))
+    with pytest.raises(RepositoryUnavailableError, match=r"block-10\.zst out of order"):
+        list(Listing(objects).starts())
 
 
 def test_line_breaks_and_empty_variables_are_ignored(s3, node_at, monkeypatch):
