@@ -16,8 +16,9 @@ import msgspec
 
 from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT, MAX_TRANSACTION_BYTES
-from bitnexus.node.client_keys import parse_key
+from bitnexus.node.client_keys import parse_client_key
 from bitnexus.node.files.text import TextFileError, read_text
+from bitnexus.node.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -37,7 +38,7 @@ _MAX_PORT: Final = 65_535
 _MIN_HEARTBEAT_MS: Final = 5
 _MAX_ELECTION_MS: Final = 600_000
 _NAME: Final = re.compile(r"[a-z0-9-]{1,63}")
-_PUBLIC_KEY: Final = re.compile(r"[0-9a-f]{64}")
+_HASH: Final = re.compile(r"[0-9a-f]{64}")
 _ORIGIN: Final = re.compile(
     r"(?!http://.*:80$|https://.*:443$)[a-z][a-z0-9+.-]*://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?"
 )
@@ -98,7 +99,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     client_bind: str | None = None
     """The `host:port` of the ZeroMQ client port. None disables it."""
     client_keys: tuple[str, ...] = ()
-    """The CURVE public keys allowed on the client port, in Z85 or hex. Empty allows any client."""
+    """The CURVE public keys allowed on the client port, in Z85, hex or PEM. Empty allows all."""
     insecure_clients: bool = False
     """Allows an empty `client_keys` on a non-loopback address."""
     heartbeat_ms: int = 50
@@ -358,10 +359,13 @@ def _check_backups(config: NodeConfig) -> None:
 def _check_chain(config: NodeConfig) -> None:
     if not 1 <= config.max_chain_format <= MAX_CHAIN_FORMAT:
         raise _refusal("max_chain_format", f"must be 1 to {MAX_CHAIN_FORMAT}")
-    key = config.initial_recovery_key
-    if key is not None and not _PUBLIC_KEY.fullmatch(key):
-        raise _refusal("initial_recovery_key", "must be a public key of 64 lower-case hex digits")
-    if not all(map(_PUBLIC_KEY.fullmatch, config.ignored_recoveries)):
+    if config.initial_recovery_key is not None:
+        try:
+            key = to_public_key(config.initial_recovery_key)
+        except ValueError as error:
+            raise _refusal("initial_recovery_key", str(error)) from error
+        msgspec.structs.force_setattr(config, "initial_recovery_key", key.hex())
+    if not all(map(_HASH.fullmatch, config.ignored_recoveries)):
         raise _refusal("ignored_recoveries", "must be a list of values of 64 lower-case hex digits")
 
 
@@ -417,9 +421,10 @@ def _check_addresses(config: NodeConfig) -> None:
 def _check_clients(config: NodeConfig) -> None:
     for text in config.client_keys:
         try:
-            parse_key(text)
+            parse_client_key(text)
         except ValueError as error:
-            raise _refusal("client_keys", f"{text!r} {error}") from error
+            shown = "a PEM value" if "-----" in text else repr(text)  # it may be a private key
+            raise _refusal("client_keys", f"{shown} {error}") from error
     if config.client_bind is None:
         return
     try:

@@ -404,7 +404,7 @@ class Backup(Shape, frozen=True, kw_only=True):
     index: Annotated[int, Meta(ge=-1, description="The newest backed-up block, or -1")]
     age_s: Annotated[int, Meta(ge=0, description="Seconds since that block was sealed")] | None
     lag_blocks: Annotated[int, Meta(ge=0, description="Applied blocks without a backup")]
-    lag_s: Annotated[int, Meta(ge=0, description="The age of the oldest block without a backup")]
+    lag_s: Annotated[int, Meta(ge=0, description="How long a block has waited for backup")]
     last_error: Annotated[str, Meta(description="The last error; null after a success")] | None
 
 

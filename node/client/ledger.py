@@ -116,6 +116,7 @@ from bitnexus.node.input.account_requests import check_batch_size
 from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
 from bitnexus.node.input.operations import UNCHANGED, Unchanged
 from bitnexus.node.input.signing import SignerLike, keyed_signers, listed_signatures
+from bitnexus.node.public_keys import KEY_BYTES, to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
@@ -775,7 +776,10 @@ class LedgerClient(ApprovalCalls, ProofCalls):
 
     async def _keys(self, keys: Collection[HashLike] | None) -> Collection[bytes]:
         if keys is not None:
-            return [as_hash("a public key", key) for key in keys]
+            try:
+                return [to_public_key(key) for key in keys]
+            except ValueError as error:
+                raise UsageError(f"each key {error}") from None
         listed = await self.members()
         return [bytes.fromhex(member.public_key) for member in listed.members]
 
@@ -803,7 +807,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
             UnavailableError: no leader was found in time. Nothing was changed.
             UnknownChangeFateError: the request timed out, and the change may have been applied.
         """
-        key = public_key.hex() if isinstance(public_key, bytes) else public_key
+        key = _key_text(public_key)
         new = NewMember(name=name, public_key=key, peer=peer, http=http)
         return await self._change("POST", _MEMBERS, MembersChanged, new, timeout_s)
 
@@ -848,7 +852,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         self, public_key: HashLike, *, timeout_s: float | None = None
     ) -> MembersChanged:
         """Register or replace the recovery key. This switches the chain to format 2."""
-        key = public_key.hex() if isinstance(public_key, bytes) else public_key
+        key = _key_text(public_key)
         path, new = f"{_CLUSTER}/recovery-key", NewRecoveryKey(public_key=key)
         return await self._change("POST", path, MembersChanged, new, timeout_s)
 
@@ -875,6 +879,17 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         return decode_response(
             await make_change(self._nodes, request, self._attempts(timeout_s)), shape
         )
+
+
+def _key_text(key: HashLike) -> str:
+    """Return a public key in hex. The node reports malformed hex, unless the value is too long."""
+    try:
+        return to_public_key(key).hex()
+    except ValueError as error:
+        text = key.hex() if isinstance(key, bytes) else key
+        if len(text) > 2 * KEY_BYTES:  # it may be a private key
+            raise UsageError(f"public_key {error}") from None
+        return text
 
 
 def as_hash(name: str, given: HashLike) -> bytes:

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from bitnexus.node.client_keys import parse_client_key
+from bitnexus.node.config import ConfigError, NodeConfig
 from bitnexus.node.input.operations import public_key
 from bitnexus.node.input.signing import keyed_signers
 from bitnexus.node.public_keys import to_public_key
@@ -75,6 +76,16 @@ def test_a_client_port_key_must_be_an_x25519_key():
         assert CURVE.public_key().public_bytes_raw() == parse_client_key(text.decode())
     with pytest.raises(ValueError, match="is an Ed25519 key"):
         parse_client_key(PEM.decode())
+
+
+def test_the_configuration_accepts_pem(tmp_path):
+    settings = {"data_dir": tmp_path, "name": "n", "http_port": 0}
+    config = NodeConfig(
+        **settings, initial_recovery_key=PEM.decode(), client_keys=(exported(CURVE).decode(),)
+    )
+    assert RAW.hex() == config.initial_recovery_key
+    with pytest.raises(ConfigError, match="a PEM value is a private key"):
+        NodeConfig(**settings, client_keys=(PRIVATE.decode(),))
 
 
 def test_an_option_reads_a_key_file(tmp_path):
