@@ -18,11 +18,13 @@ from bitnexus.node.client.ledger import (
     RejectedError,
     UnavailableError,
     UnknownChangeFateError,
+    UsageError,
 )
 from bitnexus.node.client.retrying import Request
 from tests.node.api_fixture import stage
 from tests.node.client.test_client_retries import problem
 from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
+from tests.node.test_public_keys import DER, PRIVATE, RAW
 
 __all__ = ["stage"]
 
@@ -36,6 +38,15 @@ NO_LEADER = problem(503, "no-leader")
 def sent_to(url, path=f"{MEMBERS}/node2?timeout_ms=1"):
     """The answer of a node that does not lead."""
     return Answer(307, problem(307, "not-leader").body, {"location": url + path})
+
+
+@pytest.mark.asyncio
+async def test_a_member_key_may_be_der_but_not_a_private_key(stage):
+    new = {"name": "node4", "peer": "h:1", "http": "h:2"}
+    async with LedgerClient([stage.server.url]) as ledger:
+        with pytest.raises(UsageError, match="is a private key"):
+            await ledger.add_member(public_key=PRIVATE, **new)
+        assert RAW.hex() == (await ledger.add_member(public_key=DER, **new)).members[1].public_key
 
 
 @pytest.mark.asyncio
