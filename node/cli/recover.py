@@ -72,6 +72,8 @@ class RecoveryResult:
     block: Block | None
     tail: PostgresTail | None
     """The newer blocks in PostgreSQL; None if no database was compared."""
+    repository: str | None
+    """The backup repository in which the recovered node will publish the recovery."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +136,7 @@ def run_recovery(data_dir: Path, request: RecoveryRequest, source: Source | None
             mark_used(config.identity_file)
             # Disk ids recorded in the old incarnation no longer apply.
             (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
-    return RecoveryResult(recovery, alive, block, tail)
+    return RecoveryResult(recovery, alive, block, tail, config.backup_repository)
 
 
 def load_recovery_key(file: Path) -> Identity:
@@ -385,6 +387,9 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
         f"  new incarnation starts at block {last + 1}; the old members cannot connect to it."
     )
     print_line("                  If a majority of them runs again, the result is split brain")
+    if result.repository is not None:
+        print_line(f"  old members that back up to {result.repository} will stop.")
+        print_line("                  For a drill, remove backup_repository from node.toml")
     if result.alive:
         print_line(f"  RESPONDING      {_names(result.alive)}")
     if request.until is not None:

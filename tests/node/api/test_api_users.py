@@ -46,6 +46,7 @@ MOVE_MONEY = {
 }
 """Open to scoped tokens that have the right `transfer`, which this token lacks."""
 OPEN = {
+    "readClusterHistory",
     "readLive",
     "readReady",
     "readOpenApi",
