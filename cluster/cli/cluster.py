@@ -188,9 +188,11 @@ def new_authority(
     Replaces authority.key and the node certificates in DIRECTORY. Afterwards ca.crt contains the
     new and the old CA, and ca.new.crt contains only the new CA.
     """
+    from bitnexus.cluster.new.commands import warn_of_missing_directories
     from bitnexus.cluster.new.directories import CA_FILE, NEW_CA_FILE, replace_authority
 
     names = replace_authority(directory, may_discard=replace)
+    warn_of_missing_directories(directory)
     print_result(
         {"renewed": names, "ca_file": str((directory / CA_FILE).absolute())},
         f"created a new CA and certificates for {', '.join(names)}; next:",

@@ -16,8 +16,10 @@ from bitnexus.cluster.new.directories import (
     TOKEN_FILE,
     add_node,
     copy_host,
+    known_addresses,
     load_authority,
     make_cluster,
+    member_files,
     renew_certificates,
     service_commands,
     start_commands,
@@ -181,6 +183,7 @@ def renew_all(
         CommandError: a file is invalid or could not be copied.
     """
     hosts, others = renew_certificates(directory, load_authority(directory, ca_key), shared_hosts)
+    warn_of_missing_directories(directory)
     if copy_to is not None:
         _copy_certificates(directory, hosts, copy_to)
     if as_json:
@@ -192,6 +195,17 @@ def renew_all(
         print_line(f"not renewed (signed by another CA): {', '.join(others)}")
     if copy_to is None:
         print_line(f"next: copy each node's {CERTIFICATE_FILE} to its machine, or pass --copy-to")
+
+
+def warn_of_missing_directories(directory: Path) -> None:
+    """Warn about the nodes in client.sh that get no certificate, because they have no directory."""
+    present = {member.http for member in member_files(directory).values()}
+    if missing := ", ".join(sorted(known_addresses(directory) - present)):
+        warn(
+            f"no certificate was issued for {missing}, because {directory} has no node directory "
+            f"with that address. Unless that member was removed or moved, copy its {MEMBER_FILE} "
+            f"and {CERTIFICATE_FILE} into {directory}/NAME and repeat the command"
+        )
 
 
 def _copy_certificates(directory: Path, hosts: Mapping[str, str], copy_to: str) -> None:

@@ -250,16 +250,16 @@ def postgres_of(directory: Path) -> str | None:
     Raises:
         ConfigError: a `node.toml` cannot be read.
     """
-    for place in member_files(directory):
-        if (dsn := read_toml(place / NODE_FILE).get("postgres_dsn")) is not None:
+    for file in sorted(directory.glob(f"*/{NODE_FILE}")):
+        if (dsn := read_toml(file).get("postgres_dsn")) is not None:
             return str(dsn)
     return None
 
 
 def backups_of(directory: Path) -> dict[str, object]:
     """Return the `backup_*` settings of the first existing node that has any."""
-    for place in member_files(directory):
-        settings = read_toml(place / NODE_FILE).items()
+    for file in sorted(directory.glob(f"*/{NODE_FILE}")):
+        settings = read_toml(file).items()
         if backups := {key: value for key, value in settings if key.startswith("backup_")}:
             return backups
     return {}

@@ -28,6 +28,7 @@ from bitnexus.node.cli.node_options import TOKEN_VARIABLE
 from bitnexus.node.cli.restore import refuse_other_cluster
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
 from bitnexus.node.outcomes import MemberState
+from bitnexus.node.runtime.shared_settings import without_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -104,21 +105,30 @@ def inherited_settings(
     members = sorted(status.members, key=lambda one: one.name == status.leader)
     reported = [one.settings for one in members if one.settings is not None]
     running = {key: value for settings in reported for key, value in settings.items()}
-    settings = backups_of(directory) | {key: running[key] for key in _COPIED if key in running}
-    running_dsn = str(running.get("postgres_dsn", ""))
+    settings: dict[str, object] = {key: running[key] for key in _COPIED if key in running}
+    if not reported:
+        settings = backups_of(directory)
+    running_dsn = running.get("postgres_dsn")
     if postgres_dsn is None:
-        is_indirect = running_dsn.startswith(INDIRECT_PREFIXES)
-        postgres_dsn = running_dsn if is_indirect else postgres_of(directory)
+        postgres_dsn = _matching_dsn(directory, running_dsn) if reported else postgres_of(directory)
     if postgres_dsn is not None:
         settings["postgres_dsn"] = postgres_dsn
     warnings = []
     if status.backup is not None and "backup_repository" not in settings:
         warnings.append("backup_repository, so backups stop while it is the leader")
-    if postgres_dsn is None and (running_dsn or status.checkpoint is not None):
+    if postgres_dsn is None and (running_dsn is not None or status.checkpoint is not None):
         warnings.append("postgres_dsn, which may contain a password")
     if "witness_key_file" in running:
         warnings.append("witness_key_file, which names a secret key")
     return settings, warnings
+
+
+def _matching_dsn(directory: Path, running: str | None) -> str | None:
+    """Return the complete form of the connection string that members report without a password."""
+    if running is None or running.startswith(INDIRECT_PREFIXES):
+        return running
+    local = postgres_of(directory)
+    return local if local is not None and without_secrets(local) == running else None
 
 
 def _addressed_member(requested: RequestedNode, members: Sequence[Member]) -> Member | None:

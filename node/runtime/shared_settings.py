@@ -16,7 +16,7 @@ def shared_settings(config: NodeConfig) -> Settings:
         settings["backup_repository"] = config.backup_repository
         settings["backup_interval_s"] = config.backup_interval_s
     if config.postgres_dsn is not None:
-        settings["postgres_dsn"] = _without_secrets(config.postgres_dsn)
+        settings["postgres_dsn"] = without_secrets(config.postgres_dsn)
     if config.witnesses:
         settings["witnesses"] = sorted(config.witnesses)
         settings["witness_interval_s"] = config.witness_interval_s
@@ -25,7 +25,8 @@ def shared_settings(config: NodeConfig) -> Settings:
     return settings
 
 
-def _without_secrets(dsn: str) -> str:
+def without_secrets(dsn: str) -> str:
+    """Return a connection string without its passwords, or a placeholder if it is invalid."""
     from bitnexus.storage.postgres import connection  # noqa: PLC0415 - psycopg is slow to import
 
     try:

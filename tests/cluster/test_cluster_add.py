@@ -123,9 +123,26 @@ def test_running_settings_override_the_local_copies(make, tmp_path):
 
 def test_local_copies_are_used_if_no_member_reports_settings(make, tmp_path):
     make("--backup-repository", "s3://acme/old", "--postgres", "file:/etc/dsn", backup=object())
+    (tmp_path / "node1/node.toml").unlink()
     assert "" == run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
     expected = {"backup_repository": "s3://acme/old", "postgres_dsn": "file:/etc/dsn"}
     assert expected.items() <= settings_of(tmp_path / "node4").items()
+
+
+@pytest.mark.parametrize(
+    ("running", "expected"),
+    [
+        ({}, None),
+        ({"postgres_dsn": "host=b"}, None),
+        ({"postgres_dsn": "host=a"}, "host=a password=x"),
+    ],
+)
+def test_outdated_local_settings_are_not_copied(make, tmp_path, running, expected):
+    local = ("--postgres", "host=a password=x", "--backup-repository", "s3://acme/old")
+    make(*local, settings={"node1": running})
+    run("cluster", "add", tmp_path, "--node", "10.0.0.4")
+    found = settings_of(tmp_path / "node4")
+    assert (expected, None) == (found.get("postgres_dsn"), found.get("backup_repository"))
 
 
 def test_each_setting_that_cannot_be_copied_causes_a_warning(make, tmp_path):

@@ -288,6 +288,14 @@ def test_only_a_cluster_folder_is_renewed_or_extended(tmp_path):
     assert [] == list(tmp_path.iterdir())
 
 
+@pytest.mark.parametrize("command", ["renew", "new-authority"])
+def test_node_without_a_directory_is_not_skipped_silently(tmp_path, command):
+    make(tmp_path, nodes="10.0.0.1,2001:db8::2,db.example")
+    assert "" == run("cluster", "renew", tmp_path).stderr
+    shutil.rmtree(tmp_path / "node2")
+    assert "issued for [2001:db8::2]:8001, because" in run("cluster", command, tmp_path).stderr
+
+
 def test_repeated_new_authority_keeps_the_unfinished_rotation(tmp_path):
     make(tmp_path)
     assert ExitCode.OK == run("cluster", "new-authority", tmp_path).code

@@ -43,8 +43,6 @@ class Clock:
         """The virtual time."""
         return self.now_us * 1_000
 
-    time_ns = monotonic_ns
-
 
 class Committing:
     """A replica that answers in bursts."""
