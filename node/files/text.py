@@ -52,10 +52,14 @@ _BINARY_FORMATS: Final = (
 class TextFileError(ValueError):
     """The input is not text, or is not in the detected or specified encoding."""
 
-    def __init__(self, detail: str, *, is_encoding: bool = False) -> None:
+    def __init__(
+        self, detail: str, *, is_encoding: bool = False, likely: tuple[str, ...] = ()
+    ) -> None:
         super().__init__(detail)
         self.is_encoding = is_encoding
         """True if specifying another encoding may help."""
+        self.likely = likely
+        """The encodings to try, the likeliest first."""
 
 
 def read_text(file: Path, encoding: str | None = None) -> str:
@@ -138,14 +142,19 @@ class _Decoder:
         if japanese := _japanese(data[data.rfind(b"\n", 0, start) + 1 :][:_SAMPLE_BYTES]):
             name, sample = japanese
             detail = f"{where} is not UTF-8 text. It appears to be Japanese: {sample!r} in {name}"
-            return TextFileError(detail, is_encoding=True)
+            return TextFileError(detail, is_encoding=True, likely=(name,))
         around = data[max(0, start - _SHOWN_CHARACTERS) : start + _SHOWN_CHARACTERS]
         around = max(around.splitlines(), key=lambda part: not part.isascii())
         readings = "; ".join(
             f"{text.strip()!r} in {'/'.join(names)}" for text, names in _readings(around).items()
         )
         detail = f"{where} is not UTF-8 text. The text around it reads {readings}"
-        return TextFileError(detail, is_encoding=True)
+        # Latin scripts have single accented letters, and other scripts have whole words.
+        likely = ("cp1252", "cp1250")
+        if re.search(rb"[\x80-\xff]{4}", around):
+            is_cyrillic = re.search(rb"[\xe0-\xff]{3}", around)
+            likely = ("cp1251", "gb18030") if is_cyrillic else ("gb18030", "cp1251")
+        return TextFileError(detail, is_encoding=True, likely=likely)
 
 
 def _japanese(data: bytes) -> tuple[str, str] | None:

@@ -86,7 +86,7 @@ def is_conversion(foreign: Numbers, rates: Numbers, amounts: Sequence[Decimal]) 
         for one, rate, own in zip(foreign, rates, amounts, strict=True)
     ]
     return any(rates) and all(
-        _is_near(one * rate, own) or _is_near(own * rate, one) if rate else one in {0, own}
+        _is_rate(rate, one, own) or _is_rate(rate, own, one) if rate else one in {0, own}
         for one, rate, own in rows
         if one or rate not in {None, 1}
     )
@@ -116,5 +116,7 @@ def _size(value: Decimal | None) -> Decimal:
     return Decimal(0) if value is None else value.copy_abs()
 
 
-def _is_near(one: Decimal, other: Decimal) -> bool:
-    return abs(one - other) <= _RATE_TOLERANCE * other
+def _is_rate(rate: Decimal, source: Decimal, target: Decimal) -> bool:
+    """Return whether a rate converts `source` to `target`, allowing for the rate's rounding."""
+    rounding = Decimal("0.5").scaleb(min(-2, int(rate.as_tuple().exponent)))
+    return abs(source * rate - target) <= _RATE_TOLERANCE * target + source * rounding

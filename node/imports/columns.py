@@ -15,7 +15,13 @@ from bitnexus.node.imports import arithmetic
 from bitnexus.node.imports.amounts import currency_code, split_amount
 from bitnexus.node.imports.dates import split_date
 from bitnexus.node.imports.errors import QuestionError, TableError
-from bitnexus.node.imports.header import is_money, split_unit, typed_name, usual_role
+from bitnexus.node.imports.header import (
+    is_money,
+    is_serial_number,
+    split_unit,
+    typed_name,
+    usual_role,
+)
 from bitnexus.node.imports.names import (
     CREDIT_WORDS,
     DEBIT_WORDS,
@@ -178,11 +184,15 @@ class Columns:
                 self.roles.update(found)
                 return
         test = split_amount if self._named("date") or options.moves_money else is_money
-        candidates = [*named, *(at for at in numeric if any(map(test, self._cells(at))))]
-        candidates.sort(key=lambda at: (at not in named, not any(map(is_money, self._cells(at)))))
+        numeric = [at for at in numeric if any(map(test, self._cells(at)))]
+        # Amounts are not all zero, dates or account numbers. The likeliest column comes first.
+        numeric = [at for at in numeric if any(map(_may_be_amount, self._cells(at)))] or numeric
+        numeric.sort(
+            key=lambda at: [not any(map(one, self._cells(at))) for one in (_is_negative, is_money)]
+        )
+        candidates = [*named, *numeric]
         self._ask("amount", candidates, " For two columns, pass `--debit COLUMN --credit COLUMN`.")
-        money = [at for at in numbers if at in candidates and any(map(is_money, self._cells(at)))]
-        for debit, credit in combinations(money, 2):
+        for debit, credit in combinations([at for at in candidates if at in numbers], 2):
             if arithmetic.are_exclusive(numbers[debit], numbers[credit]):
                 self._assumed = {"debit": self.names[debit], "credit": self.names[credit]}
                 return
@@ -243,6 +253,9 @@ class Columns:
             self.roles["currency"] = named[0]
         else:
             complete = [at for at in coded if 2 * len(self._cells(at)) > len(self._sample)]
+            is_single = len(coded) == 1 and len(set(self._cells(coded[0]))) == 1
+            if self._options.moves_money and is_single and complete and not (named or foreign):
+                self._assign("currency", complete)
             self._ask("currency", [*named, *(coded if named else complete)])
             self._assign("currency", self._named("currency"))  # Later rows may have values.
 
@@ -319,6 +332,11 @@ def _is_list(options: FileOptions) -> bool:
 def _is_date(cell: str) -> bool:
     """Return whether a cell is a date. Six digits alone are more likely a serial number."""
     return split_date(cell) is not None and not (cell.isdigit() and len(cell) == len("260304"))
+
+
+def _may_be_amount(cell: str) -> bool:
+    written = split_amount(cell)
+    return written is not None and not written.is_zero and not is_serial_number(cell)
 
 
 def _is_negative(cell: str) -> bool:

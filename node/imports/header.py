@@ -122,6 +122,11 @@ def is_money(cell: str) -> bool:
     return written is not None and bool(written.symbol or not written.digits.isdigit())
 
 
+def is_serial_number(cell: str) -> bool:
+    """Return whether a cell is a long run of digits, such as an account or an entry number."""
+    return cell.strip().isdigit() and len(cell.strip()) >= len("20260304")
+
+
 def resembles_transaction(cells: Sequence[str]) -> bool:
     """Return whether a row has a date, an amount and at least one more cell."""
     filled = [cell for cell in cells if cell.strip()]

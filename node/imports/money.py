@@ -33,6 +33,8 @@ class MoneyColumns:
         """The symbols in the amounts that do not determine a currency, such as `$`."""
         self.is_debt = False
         """Whether the balance column shows what is owed, as on a card statement."""
+        self.is_balance_before = False
+        """Whether the balance column shows the balance before each row."""
         self._fee_votes = 0
         self._columns = columns
         self._options = options
@@ -114,7 +116,8 @@ class MoneyColumns:
                 raise CellError(
                     f"{self._columns.name('sign')}: {self._columns.value('sign', cells)!r} is "
                     "neither debit nor credit. List the values that mean money out in "
-                    "`--debit-values A,B`, or pass `--sign-column none`"
+                    "`--debit-values A,B`, skip the row with `--skip-rows`, or pass "
+                    "`--sign-column none`"
                 )
             total = (EXACT.subtract if self._is_out(side, sign) else EXACT.add)(total, value)
             codes.add(symbol)
@@ -132,7 +135,10 @@ class MoneyColumns:
             return None
         value, sign, _ = self._parse("balance", cell)
         is_negative = sign == "DR" or (sign != "CR" and (sign == "-") != self.is_debt)
-        return value.copy_negate() if is_negative and value else value
+        value = value.copy_negate() if is_negative and value else value
+        if self.is_balance_before:
+            return EXACT.subtract(EXACT.add(value, self.read(cells).value), self.fee(cells))
+        return value
 
     def fee(self, cells: list[str]) -> Decimal:
         """Return the fee that a row charges in addition to its amount. A refund is negative."""

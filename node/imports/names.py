@@ -96,7 +96,7 @@ SETTLED_WORDS: Final = frozenset(
         "settled, completed, complete, paid, posted, booked, cleared, reconciled, executed, done,"
         "succeeded, success, successful, ok, gebucht, Umsatz gebucht, abgeschlossen, ausgeführt,"
         "terminé, effectué, completado, completato, eseguito, contabilizzato, concluído, voltooid,"
-        "выполнен, исполнен, 交易成功, 支付成功, 完了"
+        "выполнено, исполнено, 交易成功, 支付成功, 完了"
     )
 )
 UNSETTLED_WORDS: Final = frozenset(

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 _Options = TypeVar("_Options", bound=FileOptions)
 _SHOWN_ROWS: Final = 10
 _OFFERED: Final = re.compile(r"`(--[^`]+)`")
-_ENCODINGS: Final = ("cp1252", "cp1250", "cp1251", "cp932", "gb18030")
 
 
 @contextmanager
@@ -32,32 +31,32 @@ def one_round(open_with: Callable[[_Options], object], options: _Options) -> Ite
     try:
         yield
     except TextFileError as error:
-        if not error.is_encoding or options.encoding is not None:
+        if not error.likely:
             raise
-        # With the right encoding, the most column names are recognized.
-        tried = (_remaining(open_with, options, {"encoding": name}) for name in _ENCODINGS)
-        texts, _ = min(tried, key=lambda found: (not found[1], len(found[0])))
-        raise _joined([f"{error}. Pass `--encoding NAME`.", *texts]) from error
+        tried = (_remaining(open_with, options, {"encoding": name}) for name in error.likely)
+        raise _joined(
+            [f"{error}. Pass `--encoding NAME`.", *next(filter(None, tried), [])]
+        ) from error
     except QuestionError as error:
-        texts, _ = _remaining(open_with, options, error.assumed)
+        texts = _remaining(open_with, options, error.assumed)
         raise _joined([*str(error).split("\n"), *texts]) from error
 
 
 def _remaining(
     open_with: Callable[[_Options], object], options: _Options, answer: Mapping[str, object]
-) -> tuple[list[str], bool]:
-    """Return the questions that follow an answer, and whether the table could then be read."""
+) -> list[str]:
+    """Return the questions that follow an answer."""
     texts: list[str] = []
     while (assumed := msgspec.structs.replace(options, **answer)) != options:
         options = assumed
         try:
-            return texts + _row_questions(open_with(options)), True
+            return texts + _row_questions(open_with(options))
         except QuestionError as error:
             answer = error.assumed
             texts += str(error).split("\n")
         except (TableError, TextFileError):
             break  # The assumed answer may have caused this error.
-    return texts, False
+    return texts
 
 
 def _row_questions(opened: object) -> list[str]:

@@ -100,17 +100,25 @@ class Reconciliation:
     """The account of `--opening-from`."""
 
     def plan(self, periods: list[Period]) -> Plan:
-        """Return the plan for the first period that fits the account. Raises TableError."""
+        """Return the plan for the period that fits the account. Raises TableError."""
         new = exact_sum(row.amount for row, is_new in self.rows() if is_new)
         expected = EXACT.add(self.history.balance, new)
-        errors = []
-        for period in periods:
+        plans, errors = [], []
+        for period in dict.fromkeys(periods):
             try:
-                return self._plan(
-                    self._exact(period.opening), self._exact(period.closing), expected
-                )
+                opening, closing = map(self._exact, period)
+                plans.append(self._plan(opening, closing, expected))
             except TableError as error:
                 errors.append(error)
+        if len(plans) > 1 and all(plan.before for plan in plans):
+            openings = " or ".join(f"{plan.before[0].amount:f}" for plan in plans)
+            raise TableError(
+                f"the order of the rows is unclear, so the opening balance can be {openings}. "
+                f"Download a longer period, or record it with `bitnexus transfer --memo "
+                f"{OPENING_MEMO!r} --date DATE`"
+            )
+        if plans:
+            return min(plans, key=lambda plan: len(plan.before))
         if errors:
             raise errors[0]
         if day := self._later_opening():

@@ -17,16 +17,19 @@ from bitnexus.node.imports.amounts import currency_code, split_amount
 from bitnexus.node.imports.balances import BalanceCheck, rounded
 from bitnexus.node.imports.dates import DateColumn, split_date
 from bitnexus.node.imports.errors import CellError, QuestionError
-from bitnexus.node.imports.header import split_unit
+from bitnexus.node.imports.header import is_serial_number, split_unit
 from bitnexus.node.imports.money import fee_sign
 from bitnexus.node.imports.names import (
+    CREDIT_WORDS,
     SETTLED_WORDS,
     UNSETTLED_WORDS,
     VALUE_DATE_NAMES,
     fold,
     listed,
+    sign_word,
 )
 from bitnexus.node.imports.options import NO_COLUMN
+from bitnexus.node.imports.rows import CurrencyCell, NumberCell
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -42,6 +45,9 @@ if TYPE_CHECKING:
 _HEAD_ROWS: Final = 1_000
 _FEW_VALUES: Final = 20
 _SHOWN: Final = 8
+_MIN_SERIALS: Final = 3
+_CODE: Final = re.compile(r" *(?:0+[1-9]|.*[^\W\d])")
+"""Matches a number with leading zeros or with a letter."""
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
 
 
@@ -79,7 +85,9 @@ class Review:
         self.unconfirmed: str | None = None
         """The question about a single row's direction, which the account's balance can answer."""
         self._columns, self._money, self._options = columns, money, options
+        self._all_rows = evidence.rows
         self._rows: list[list[str]] = []
+        """The rows whose amounts can be read."""
         self._amounts: list[Amount] = []
         self._fees: list[Decimal] = []
         for row, cells in evidence.rows:
@@ -93,10 +101,11 @@ class Review:
             self._amounts.append(amount)
             self._fees.append(fee)
         self._values = [amount.value for amount in self._amounts]
+        self._net = list(map(EXACT.subtract, self._values, self._fees))
         self._numbers = {
             at: [arithmetic.number(cells[at], money.mark) for cells in self._rows]
             for at in columns.unassigned()
-            if self._is_mostly(at, split_amount)
+            if self._is_mostly(at, split_amount) and at != columns.roles.get("id_from")
         }
         dated = [
             at for at in columns.date_candidates() if 2 * len(self._cells(at)) >= len(self._rows)
@@ -108,11 +117,13 @@ class Review:
         """The indexes of the rows whose amounts the running balance confirms."""
         if self._rows:
             self._find_balance()
+            self._review_sign_values()
             self._review_direction()
             self._review_status()
             self._review_amounts()
             self._review_dates()
             self._review_currency()
+            self._review_edges()
 
     def _find_balance(self) -> None:
         """Find the balance column and the fee column under which the rows add up."""
@@ -124,19 +135,19 @@ class Review:
         for at in candidates[:limit]:
             balances = [arithmetic.number(cells[at], self._money.mark) for cells in self._rows]
             for fee in (None, *(one for one in fees[:limit] if one != at)):
-                check = self._run(balances, fee)
-                if self._is_confirmed(at, check):
-                    self._accept(at, fee, check, balances)
+                if self._accept(at, balances, fee):
                     return
-                if fee is None and 2 * check.related >= check.steps and self._is_related(at, check):
-                    related.append(at)
+            pairs = zip(balances, self._net, strict=True)
+            after = [None if one is None else EXACT.add(one, net) for one, net in pairs]
             debts = [None if one is None else one.copy_negate() for one in balances]
-            if options.balance != NO_COLUMN and self._is_confirmed(
-                at, check := self._run(debts, None)
-            ):
+            if options.balance != NO_COLUMN and self._accept(at, debts):
                 self._review_debt(at)
-                self._accept(at, None, check, debts)
                 return
+            if self._accept(at, after):
+                self._money.is_balance_before = True
+                return
+            check = self._run(balances, None)
+            related += [at] * (2 * check.related >= check.steps and self._is_related(at, check))
         if related:  # The second pass reports the row that does not add up.
             self._assign_balance(related[0])
 
@@ -155,7 +166,8 @@ class Review:
         """Return whether a column changes by the amounts too often for a serial number."""
         if at == self._columns.roles.get("balance") or self._is_amount(at):
             return check.related > 0
-        return check.related > 1 and len({one.copy_abs() for one in self._values}) > 1
+        sizes = {one.copy_abs() for one in self._values if one}
+        return check.related > (min(sizes, default=0) <= _FEW_VALUES) and sizes != {1}
 
     def _is_confirmed(self, at: int, check: BalanceCheck) -> bool:
         """Return whether the balances add up, and not only by running backwards in time."""
@@ -166,10 +178,13 @@ class Review:
         ends = (list(filter(None, self._days(one)))[:: check.direction] for one in self._dated)
         return any(days[:1] <= days[-1:] for days in ends)
 
-    def _accept(self, at: int, fee: int | None, check: BalanceCheck, balances: Numbers) -> None:
+    def _accept(self, at: int, balances: Numbers, fee: int | None = None) -> bool:
+        """Make a column the running balance if it confirms the amounts. Return whether it does."""
+        if not self._is_confirmed(at, check := self._run(balances, fee)):
+            return False
         self._assign_balance(at)
         if self._options.balance == NO_COLUMN:
-            return
+            return True
         if fee is not None:
             self.inferred["fee"] = self._columns.names[fee]
             del self._numbers[fee]
@@ -179,6 +194,7 @@ class Review:
             range(stated[0] + (check.direction >= 0), stated[-1] + (check.direction > 0))
         )
         self._check = check
+        return True
 
     def _assign_balance(self, at: int) -> None:
         self._numbers.pop(at, None)
@@ -196,16 +212,25 @@ class Review:
                 unsigned="debit",
             )
 
+    def _review_sign_values(self) -> None:
+        """Ask if `--debit-values` leaves values that may not mean money in."""
+        columns, options = self._columns, self._options
+        if "sign" not in columns.roles or not options.debit_values or options.unsigned:
+            return
+        words = {sign_word(one): one for one in self._distinct(columns.roles["sign"])}
+        others = words.keys() - listed(options.debit_values)
+        is_unused = len(others) == len(words) > 1
+        if is_unused or (others & CREDIT_WORDS and others - CREDIT_WORDS and not self._checked):
+            unclear = [words[word] for word in sorted(others - CREDIT_WORDS)]
+            self._ask(
+                f"Column {columns.name('sign')!r} has values that are not in `--debit-values` and "
+                f"are not known to mean money in: {_quoted(unclear)}. List them, skip their rows "
+                "with `--skip-rows`, or pass `--unsigned credit` if they are money in.",
+                unsigned="credit",
+            )
+
     def _review_direction(self) -> None:
         columns, options = self._columns, self._options
-        if "sign" in columns.roles and options.debit_values:
-            words = self._distinct(columns.roles["sign"])
-            if len(words) > 1 and listed(options.debit_values).isdisjoint(listed(",".join(words))):
-                self._ask(
-                    f"No row has one of the `--debit-values`. Column {columns.name('sign')!r} "
-                    f"contains {_quoted(words)}. If every row is money in, pass `--sign-column "
-                    "none --unsigned credit`."
-                )
         if not columns.is_statement or options.unsigned or self.questions:
             return
         if "sign" in columns.roles or "amount" not in columns.roles or self._money.marks_credits:
@@ -246,7 +271,8 @@ class Review:
         known = SETTLED_WORDS | given
         if at == columns.roles.get("status"):  # The second pass asks about these words.
             known |= UNSETTLED_WORDS
-        unknown = [one for one in self._distinct(at) if not listed(one) <= known]
+        statuses = dict.fromkeys(cells[at].strip(" -") for _, cells in self._all_rows)
+        unknown = [one for one in statuses if not listed(one) <= known]
         moved = {self._rows[row][at].strip() for row in self._checked if self._values[row]}
         if open_values := [one for one in unknown if one not in moved]:
             self._ask(
@@ -258,13 +284,14 @@ class Review:
 
     def _review_amounts(self) -> None:
         numbers, names = self._numbers, self._columns.names
-        net = list(map(EXACT.subtract, self._values, self._fees))
         unclear = [
             at
             for at, values in numbers.items()
             if self._is_amount(at)
             and not any(values[row] for row in self._checked)
-            and not (arithmetic.repeats(values, self._values) or arithmetic.repeats(values, net))
+            and not (
+                arithmetic.repeats(values, self._values) or arithmetic.repeats(values, self._net)
+            )
             and not self._is_foreign(at)
         ]
         for one, other in permutations(list(numbers)[: arithmetic.MAX_COMPARED_COLUMNS], 2):
@@ -294,13 +321,13 @@ class Review:
             return True
         if any(map(_is_decorated, cells)) or any(one and one < 0 for one in values):
             return True
-        # Whole numbers. Codes are never zero, and their length hardly varies.
-        is_whole = all(one == one.to_integral_value() for one in self._values)
+        # Whole numbers can be fees if they are small, and are not codes or row numbers.
         pairs = zip(values, self._values, strict=True)
         is_smaller = all(one < own.copy_abs() for one, own in pairs if one and own)
-        is_round = all(one % 5 == 0 for one in values if one)
-        is_code = any(cell.startswith("0") and cell.strip("0") for cell in cells)
-        return is_smaller and not is_code and (0 in values or (is_whole and is_round))
+        steps = {abs(b - a) for a, b in pairwise(filter(None, values))}
+        is_code = steps == {1} or any(map(_CODE.match, cells))
+        is_whole = all(one == one.to_integral_value() for one in self._values)
+        return is_smaller and not is_code and (is_whole or not all(values))
 
     def _is_foreign(self, at: int) -> bool:
         """Return whether each value that differs from the amount is in another currency."""
@@ -385,6 +412,27 @@ class Review:
                     f"or add the column to `--ignore-columns` if the amounts are in {code}."
                 )
 
+    def _review_edges(self) -> None:
+        """Ask about first and last rows that lack the serial number of the rows between them."""
+        rows = self._all_rows
+        if self._checked or self._options.keep_rows or not self._columns.is_statement:
+            return
+        for at in range(len(self._columns.names)):
+            filled = [place for place, (_, cells) in enumerate(rows) if cells[at].strip()]
+            serials = set(filter(is_serial_number, (rows[place][1][at] for place in filled)))
+            if not _MIN_SERIALS <= len(serials) == len(filled) == filled[-1] - filled[0] + 1:
+                continue
+            above, below = rows[: filled[0]], rows[filled[-1] + 1 :]
+            if above and below:
+                ranges = ",".join(f"{one[0][0]}-{one[-1][0]}" for one in (above, below))
+                self._ask(
+                    f"Only the first and the last rows have no {self._columns.names[at]!r}, so "
+                    f"they may be balances or totals. Pass `--skip-rows {ranges}`, or `--keep-rows "
+                    f"{ranges}` if they are transactions.",
+                    keep_rows=ranges,
+                )
+                return
+
     def _days(self, at: int) -> list[str]:
         """Return a column's dates as text that sorts, or an empty string for a row without one."""
         column = DateColumn(self._options.dates, None)
@@ -423,6 +471,8 @@ class Review:
 
 def _is_decorated(cell: str) -> bool:
     """Return whether a cell has decimals or a currency, unlike the codes `R1` and `12 345`."""
+    if isinstance(cell, NumberCell):
+        return "." in cell or isinstance(cell, CurrencyCell)
     written = split_amount(cell)
     if written is None or written.mark is not None:
         return written is not None
@@ -436,4 +486,6 @@ def _currency_in(cell: str, *, is_amount: bool) -> str | None:
 
 
 def _quoted(values: Sequence[str]) -> str:
-    return ", ".join(f"{one[:40]!r}" for one in values[:_SHOWN]) + ", ..." * (len(values) > _SHOWN)
+    return ", ".join(f"{one[:40]!r}" for one in values[:_FEW_VALUES]) + ", ..." * (
+        len(values) > _FEW_VALUES
+    )

@@ -9,6 +9,7 @@ from bitnexus.node.cli.errors import ExitCode
 from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
+from tests.node.workbook_file import write_workbook
 
 __all__ = ["command", "served"]
 
@@ -60,6 +61,9 @@ UNDERSTOOD = {
     "fee in the balance": (table("Amount,Maksu,Balance", "-8,0,92", "-1,0.50,90.50"), "-8 -1.50"),
     "foreign amount": (table("Amount (EUR),Orig,Cur", "-9.10,-10.00,USD", "-1,,"), "-9.10 -1"),
     "exchange rate": (table("Amount,Orig,Rate", "-9.10,10.00,0.91", "-1,,"), "-9.10 -1"),
+    "rounded exchange rate": (table("Amount,Orig,Rate", "-2.99,280.00,0.01"), "-2.99"),
+    "single currency": (table("Amount,Valuta", "-8,SEK", "-1,SEK"), "-8 -1"),
+    "balance before each row": (table("Amount,Old", "-8,100.00", "5,92.00", "-1,97.00"), "-8 5 -1"),
     "value date": (table("Value date,Amount", "2026-04-01,-8"), "-8"),
     "equal dates": (table("Posted,Amount", "13.03.2026,-8", "14.03.2026,-1"), "-8 -1"),
     "unknown language": (
@@ -122,6 +126,11 @@ QUESTIONS = {
         "--ignore-columns Balance",
         "-1 -1 -1 -1 -1 -1",
     ),
+    "balance rows in an unknown language": (
+        table("Amount,Nr", "9,", "-1,20260001", "-2,20260002", "-3,20260003", "-6,", "3,"),
+        "--skip-rows 2-2,6-7",
+        "-1 -2 -3",
+    ),
     "two dates": (table("Cleared,Amount", "2026-04-01,-8"), "--date Cleared", "-8"),
     "no date": ("Dag,Amount\n13 мая 2026,-8\n", "--date none", "-8"),
     "gross, fee and net": (
@@ -153,6 +162,13 @@ def test_all_questions_come_in_one_round(preview):
     assert "-1.750" == amounts(preview(text, answer))
 
 
+@pytest.mark.parametrize(
+    ("name", "encoding"), [("Списание", "cp1251"), ("お支払金額", "cp932"), ("Belopp på", "cp1252")]
+)
+def test_questions_after_the_encoding_show_readable_names(name, encoding, preview):
+    assert name in preview(table(name, "-1.50").encode(encoding)).error.partition("(2)")[2]
+
+
 @pytest.mark.parametrize("last", ["-1,0.50,Paid", "-1,0,Returned"])
 def test_fee_or_status_in_the_last_of_many_rows_is_found(last, preview):
     text = table("Amount,Extra,Status", *["-1,0,Paid"] * 1_500, last)
@@ -174,13 +190,25 @@ def test_balance_shows_the_booking_date(step, preview):
         (table("Amount (USD)", "-1"), "--currency =EUR", "is in USD"),
         ("Date,Text,Amount\nyesterday,Tea,two\n", "", "no row is a transaction"),
         (table("Amount,Status", "-1,Klar"), "--unsettled skip", "no row is a transaction"),
-        (table("Amount,T", "1,Ut", "2,In"), "--sign-column T --debit-values Out", "No row has one"),
+        (table("Amount,T", "1,Ut", "2,In"), "--sign-column T --debit-values Out", "money in: 'Ut'"),
+        (table("Amount,D/C", "1,D", "2,C", "3,/"), "--debit-values D", "to mean money in: '/'"),
         (table("Amount", "-1"), "--fee-account fees", "needs a column of fees"),
     ],
 )
 def test_contradiction_is_refused(text, options, words, preview):
     result = preview(text, options)
     assert (ExitCode.INPUT, True) == (result.code, words in result.error), result.stderr
+
+
+def test_whole_numbers_can_be_a_balance(preview):
+    error = preview(table("Amount,残高", "-300,900", "50,950", "-20,500")).error
+    assert "the amounts imply 930" in error
+
+
+def test_codes_in_a_workbook_are_not_amounts(preview, tmp_path):
+    rows = [["Date", "Amount", "MCC"], ["2026-03-01", -8.5, 5411], ["2026-03-02", -1, 5812]]
+    workbook = write_workbook(tmp_path / "a.xlsx", {"s": rows})
+    assert "-8.5 -1" == amounts(preview(workbook.read_bytes()))
 
 
 def test_list_of_transfers_has_statuses_but_no_direction(preview):

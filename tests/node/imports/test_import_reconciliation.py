@@ -131,6 +131,11 @@ def test_only_the_account_can_confirm_the_direction_of_a_single_row(load):
     load(FEBRUARY[:1])
 
 
+def test_opening_balance_is_not_guessed_if_both_row_orders_add_up(load):
+    rows = ["2026-01-05,Refund,10.00,60.00", "2026-01-05,Fee,-10.00,50.00"]
+    assert "can be 50.00 or 60.00" in load(rows, code=ExitCode.INPUT).stderr
+
+
 def test_opening_balance_is_never_rounded(load, served, bank):
     with served.ledger() as ledger:
         for name in (bank, f"{bank}-other", f"{bank}-equity"):
