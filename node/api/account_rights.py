@@ -6,7 +6,7 @@ account. A rejection is the same whether or not the other account, transfer or i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import (
     FollowUp,
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from bitnexus.node.api.operation_decoder import Requested
     from bitnexus.node.runtime.node import Node
 
+_LARGE_BYTES: Final = 1024
+"""An operation of this size can have so many postings that it needs a step of its own."""
+
 
 async def require_rights(
     api: ApiContext, request: ApiRequest, batch: Sequence[Requested], *, timeout_s: float
@@ -43,7 +46,7 @@ async def require_rights(
         return
     has_barrier = False
     for number, requested in enumerate(batch, 1):
-        if number % PIECE_ROWS == 0:
+        if number % PIECE_ROWS == 0 or len(requested.raw) > _LARGE_BYTES:
             await api.fair.take(request.source)
         operation = decode_operation(requested.raw)
         terms = operation.terms

@@ -1,5 +1,6 @@
 """The request object that handlers receive."""
 
+import time
 from collections.abc import Callable, Mapping
 
 import msgspec
@@ -9,7 +10,7 @@ from bitnexus.node.api.query import Query
 
 
 def _keep() -> None:
-    """Do nothing. This is the default `abort` callback for a request without a connection."""
+    """Do nothing. This is the default callback of a request without a connection."""
 
 
 class ApiRequest(msgspec.Struct, frozen=True):
@@ -29,3 +30,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
     scheme: str = "http"
     abort: Callable[[], None] = _keep
     """Closes the connection at once."""
+    began_s: float = msgspec.field(default_factory=time.monotonic)
+    on_submit: Callable[[], None] = _keep
+    """Ends the period in which a timeout can refuse the request."""
+
+    def begin_submit(self) -> float:
+        """Record that the node now accepts this write, and return the seconds left to commit it."""
+        self.on_submit()
+        return max(0.0, self.began_s + self.query.integer("timeout_ms") / 1000 - time.monotonic())

@@ -95,7 +95,7 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
             api, request, raws, submission.path_of, wait, is_ordered=submission.is_batch
         )
     else:
-        outcomes = await node.submit(raws, wait=wait, timeout_s=timeout_s)
+        outcomes = await node.submit(raws, wait=wait, timeout_s=request.begin_submit())
     if key is not None:
         check_reuse(submission.transactions, key, outcomes)
     await api.fair.take(request.source)
@@ -134,7 +134,9 @@ async def submit_operations(
         may_switch = Right.ADMINISTER in request.client.rights
         await node.require_format(ACCOUNTS_FORMAT, may_switch=may_switch, timeout_s=timeout_s)
     try:
-        return await node.submit(raws, wait=wait, timeout_s=timeout_s, is_ordered=is_ordered)
+        return await node.submit(
+            raws, wait=wait, timeout_s=request.begin_submit(), is_ordered=is_ordered
+        )
     except InvalidTransactionError:
         await _reject_invalid_signature(api, request, raws, path_of)
         raise

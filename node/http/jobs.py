@@ -20,6 +20,8 @@ from functools import lru_cache, partial
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
+import msgspec
+
 from bitnexus.node.aio.failure_guard import Guard
 from bitnexus.node.api.account_reads import account_reply, cached_account_reply
 from bitnexus.node.api.account_writes import read_plain_transfers, record_transfer, transfer_replies
@@ -64,8 +66,8 @@ TURN_S: Final = 0.005
 """The time per event-loop iteration for starting batches. The last batch may exceed it."""
 FIRST_STEP_S: Final = 0.0001
 """The estimated time that a new task runs before its first await."""
-READ_GRACE_S: Final = 0.2
-"""How long a read may exceed `timeout_ms`, so that a wait that times out reports its own cause."""
+GRACE_S: Final = 0.2
+"""How long a request may exceed `timeout_ms`, so that a wait that times out reports its cause."""
 _READ_METHODS: Final = ("GET", "HEAD")
 
 STOPPING: Final = make_problem(ProblemKind.UNAVAILABLE, "this node is stopping", retry_after_s=1)
@@ -242,7 +244,7 @@ class SubmitBatch(BatchJob):
                     self._service, connection, connection.source, stopping=self.stopping
                 )
                 request = ApiRequest({}, self._query, body, client, connection.source)
-                single.start(partial(self._run_alone, request))
+                single.begin(self._handler(), request)
             else:
                 stay.append(connection)
                 transactions += plain
@@ -267,8 +269,8 @@ class SubmitBatch(BatchJob):
     def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
         return single_replies(outcomes)
 
-    def _run_alone(self, request: ApiRequest) -> Awaitable[Reply]:
-        return record_transactions(self._service.api, request)
+    def _handler(self) -> Handler:
+        return record_transactions
 
 
 class TransferBatch(SubmitBatch):
@@ -283,8 +285,8 @@ class TransferBatch(SubmitBatch):
     def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
         return transfer_replies(self._service.api.node, outcomes)
 
-    def _run_alone(self, request: ApiRequest) -> Awaitable[Reply]:
-        return record_transfer(self._service.api, request)
+    def _handler(self) -> Handler:
+        return record_transfer
 
 
 class ReadBatch(BatchJob):
@@ -381,7 +383,9 @@ class SingleJob(Job):
     def begin(self, handler: Handler, request: ApiRequest) -> None:
         """Schedule a handler. A coroutine handler runs in a task."""
         make_reply = partial(handler, self._service.api, request)
-        if _waits(handler) and request.method in _READ_METHODS:
+        if self.stopping is STOPPING_SUBMIT:
+            self.start(partial(self._write, handler, request))
+        elif _waits(handler) and request.method in _READ_METHODS:
             began_s = asyncio.get_running_loop().time()
             self.start_read(cast("ReplyFactory", make_reply), request.query, began_s)
         elif _waits(handler):
@@ -416,7 +420,7 @@ class SingleJob(Job):
         self, make_reply: ReplyFactory, query: Query, began_s: float
     ) -> Reply | StreamReply:
         timeout_ms = query.integer("timeout_ms") if "timeout_ms" in query else None
-        ends_s = None if timeout_ms is None else began_s + timeout_ms / 1000 + READ_GRACE_S
+        ends_s = None if timeout_ms is None else began_s + timeout_ms / 1000 + GRACE_S
         deadline = asyncio.timeout_at(ends_s)
         try:
             async with deadline:
@@ -432,6 +436,26 @@ class SingleJob(Job):
             make_problem(
                 ProblemKind.UNAVAILABLE, detail, reason="timeout", retry_after_s=back_off_s()
             )
+        )
+
+    async def _write(self, handler: Handler, request: ApiRequest) -> Reply | StreamReply:
+        """Schedule every step fairly. Refuse the write if `timeout_ms` ends before it is queued."""
+        api, timeout_ms = self._service.api, request.query.integer("timeout_ms")
+        deadline = asyncio.timeout(request.began_s + timeout_ms / 1000 + GRACE_S - time.monotonic())
+        request = msgspec.structs.replace(request, on_submit=partial(deadline.reschedule, None))
+        try:
+            async with deadline:
+                make_reply = cast("ReplyFactory", partial(handler, api, request))
+                return await api.fair.pace(self._source, make_reply)
+        except TimeoutError:
+            if not deadline.expired():
+                raise
+        detail = (
+            f"the node could not read and check this request within timeout_ms ({timeout_ms}), so "
+            "it was not accepted; retry later, raise timeout_ms or send a smaller batch"
+        )
+        return problem_reply(
+            make_problem(ProblemKind.QUEUE_FULL, detail, retry_after_s=back_off_s())
         )
 
     def _respond_now(self, make_reply: Callable[[], Reply]) -> None:

@@ -1,4 +1,4 @@
-"""The leader's queue of accepted but unsealed transactions, bounded in count and bytes.
+"""The leader's queue of accepted but unsealed transactions, bounded in count, bytes and work.
 
 The caller validates the transactions and excludes ids that are in the chain or an unapplied block.
 """
@@ -8,7 +8,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import dataclass
 from itertools import accumulate, islice, repeat
-from typing import TYPE_CHECKING
+from math import inf
+from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import (
     MAX_BLOCK_BYTES,
@@ -18,6 +19,10 @@ from bitnexus.consensus.block import (
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
+
+MAX_QUEUED_BLOCKS: Final = 64
+"""With this many blocks of work queued, about a second, only small requests are accepted."""
+SMALL_BYTES: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +40,8 @@ class Mempool:
         self._limits = limits
         self._queue: dict[bytes, bytes] = {}
         self.size_bytes = 0
+        self.per_block = inf
+        """The number of transactions in the last block, if its work has limited it."""
 
     def __len__(self) -> int:
         """Return the number of queued transactions."""
@@ -68,7 +75,13 @@ class Mempool:
         self.size_bytes += size_bytes
 
     def has_room(self, size_bytes: int, count: int = 1) -> bool:
-        """Return True if `count` more transactions with a total of `size_bytes` fit."""
+        """Return True if `count` more transactions with a total of `size_bytes` fit.
+
+        The limits alone would admit twenty seconds of the slowest operations, and every other
+        client would wait for them.
+        """
+        if size_bytes > SMALL_BYTES and len(self._queue) > MAX_QUEUED_BLOCKS * self.per_block:
+            return False
         limits = self._limits
         is_long = len(self._queue) + count > limits.transactions
         return not is_long and self.size_bytes + size_bytes <= limits.size_bytes

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
@@ -598,6 +599,7 @@ class Replica:
                 self._mempool.remove(ids)
         if sealed.ids:
             self._mempool.remove(sealed.ids)
+            self._mempool.per_block = len(sealed.ids) if self.books.budget.is_spent else inf
             self._pace.sealed(self._now_us)
             self._dedup.unapplied.update(sealed.ids)
             self.blocks_sealed += 1

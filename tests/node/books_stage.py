@@ -30,8 +30,8 @@ _TOKENS = {
 class Books:
     """Sends requests with the tokens in `_TOKENS`. `node` is the follower that serves them."""
 
-    def __init__(self, node, http, tokens):
-        self.node, self.http, self.tokens = node, http, tokens
+    def __init__(self, node, http, tokens, api):
+        self.node, self.http, self.tokens, self.api = node, http, tokens, api
 
     async def send(self, method, path, body=None, *, token="admin", headers=None, **query):  # noqa: S107 - a name
         headers = bearer(self.tokens[token]) | (headers or {})
@@ -94,4 +94,4 @@ async def served_books(directory):
         http = await stack.enter_async_context(
             httpx.AsyncClient(base_url=url, trust_env=False, timeout=30)
         )
-        yield Books(node, http, tokens)
+        yield Books(node, http, tokens, server.service.api)

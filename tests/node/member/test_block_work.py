@@ -17,7 +17,8 @@ from bitnexus.node.input.operations import (
     postings_of,
     transfer_operation,
 )
-from bitnexus.node.member import books
+from bitnexus.node.member import books, mempool
+from bitnexus.node.outcomes import RefusalReason
 from bitnexus.storage.index import recent
 from tests.consensus.accounts.signers import signed
 from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts
@@ -177,6 +178,19 @@ def test_a_spent_budget_of_reads_seals_the_decided_operations(wide_bank, monkeyp
     assert block.index == before + 1
     assert 100 < len(block.transactions) < len(NAMES)
     assert outcomes == []
+
+
+def test_a_queue_with_a_second_of_work_accepts_only_small_requests(wide_bank, monkeypatch):
+    bank, leader = wide_bank, wide_bank.leader
+    monkeypatch.setattr(mempool, "MAX_QUEUED_BLOCKS", 1)
+    bank.submit(leader, *(transfer_operation(WIDE) for _ in range(15)))
+    bank._pump_all()
+    (refusal,) = bank.submit(leader, transfer_operation(WIDE))
+    assert refusal.reason is RefusalReason.QUEUE_FULL
+    small = bank.submit(leader, pay("bank", "ada", "1"))
+    bank.run_for(SECOND_US)
+    assert verdicts(small) == ["ok"]
+    assert bank.decide(transfer_operation(WIDE)) == ["ok"]
 
 
 def test_large_metadata_ends_a_block(bank):
