@@ -34,6 +34,7 @@ from bitnexus.node.api.problems import (
     make_problem,
     problem_reply,
 )
+from bitnexus.node.api.read_deadline import GRACE_S, run_read
 from bitnexus.node.api.reads import barrier, fetch_receipt_reply, receipt_reply
 from bitnexus.node.api.reply import Reply, StreamReply
 from bitnexus.node.api.submit import (
@@ -66,8 +67,6 @@ TURN_S: Final = 0.005
 """The time per event-loop iteration for starting batches. The last batch may exceed it."""
 FIRST_STEP_S: Final = 0.0001
 """The estimated time that a new task runs before its first await."""
-GRACE_S: Final = 0.2
-"""How long a request may exceed `timeout_ms`, so that a wait that times out reports its cause."""
 _READ_METHODS: Final = ("GET", "HEAD")
 
 STOPPING: Final = make_problem(ProblemKind.UNAVAILABLE, "this node is stopping", retry_after_s=1)
@@ -406,7 +405,9 @@ class SingleJob(Job):
 
     def start_read(self, make_reply: ReplyFactory, query: Query, began_s: float) -> None:
         """Like `start`, but schedule every step fairly, and stop after the query's `timeout_ms`."""
-        self.start(partial(self._read, make_reply, query, began_s))
+        timeout_ms = query.integer("timeout_ms") if "timeout_ms" in query else None
+        read = partial(run_read, self._service.api.fair, self._source, make_reply)
+        self.start(partial(read, timeout_ms=timeout_ms, began_s=began_s))
 
     def leave(self, connection: Requester) -> None:
         """Cancel the request, unless it is a cluster change, which may be partly done."""
@@ -415,28 +416,6 @@ class SingleJob(Job):
             # Schedule the cancellation too, because thousands of clients may disconnect at once.
             self._service.api.fair.run(self._source, self._task.cancel, more_s=FIRST_STEP_S)
         self._task = None  # Break the reference cycle through the task's traceback.
-
-    async def _read(
-        self, make_reply: ReplyFactory, query: Query, began_s: float
-    ) -> Reply | StreamReply:
-        timeout_ms = query.integer("timeout_ms") if "timeout_ms" in query else None
-        ends_s = None if timeout_ms is None else began_s + timeout_ms / 1000 + GRACE_S
-        deadline = asyncio.timeout_at(ends_s)
-        try:
-            async with deadline:
-                return await self._service.api.fair.pace(self._source, make_reply)
-        except TimeoutError:
-            if not deadline.expired():
-                raise
-        detail = (
-            f"the read did not finish within timeout_ms ({timeout_ms}); "
-            "retry, raise timeout_ms or lower limit"
-        )
-        return problem_reply(
-            make_problem(
-                ProblemKind.UNAVAILABLE, detail, reason="timeout", retry_after_s=back_off_s()
-            )
-        )
 
     async def _write(self, handler: Handler, request: ApiRequest) -> Reply | StreamReply:
         """Schedule every step fairly. Refuse the write if `timeout_ms` ends before it is queued."""

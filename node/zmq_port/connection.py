@@ -16,14 +16,18 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+from msgspec.structs import replace
+
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.api.problems import (
+    ProblemError,
     ProblemKind,
     error_problem,
     fault_error,
     full_problem,
     make_problem,
 )
+from bitnexus.node.api.read_deadline import run_read
 from bitnexus.node.limits.buffer_limits import is_too_slow
 from bitnexus.node.outcomes import LedgerError
 from bitnexus.node.zmq_port.limits import DropReason
@@ -97,7 +101,8 @@ class PortConnection(asyncio.Protocol):
         self._inbox_bytes = self._open_bytes = 0
         self._requests: deque[Submit | LookUp] = deque()
         self._validator: BatchValidator | None = None
-        self._look_ups: deque[LookUp | DeferredRequest] = deque()
+        self._look_ups: deque[tuple[LookUp | DeferredRequest, float]] = deque()
+        """The waiting look-ups, each with its time of arrival."""
         self._look_up_task: asyncio.Task[None] | None = None
         self._calls: dict[int, Submission] = {}
         self._last_call = 0
@@ -473,19 +478,31 @@ class PortConnection(asyncio.Protocol):
     # Look-ups run sequentially, because they are not on the hot path.
 
     def _queue_look_up(self, request: LookUp | DeferredRequest) -> None:
-        self._look_ups.append(request)
+        self._look_ups.append((request, self._port.now))
         if self._look_up_task is None:
             self._look_up_task = asyncio.get_running_loop().create_task(self._look_up_all())
 
     async def _look_up_all(self) -> None:
         with self._port.guard(self):
             while self._look_ups:
-                request = self._look_ups.popleft()
+                request, began_s = self._look_ups.popleft()
                 if isinstance(request, DeferredRequest):
                     await self._settle(request)
                     continue
-                self._respond(request.number, await look_up(self._port.node, request))
+                self._respond(request.number, await self._look_up(request, began_s))
             self._look_up_task = None
+
+    async def _look_up(self, request: LookUp, began_s: float) -> list[Fields]:
+        """Run a look-up. Its time in the connection's queue counts towards its timeout."""
+        port, timeout_ms = self._port, request.timeout_ms
+        left_ms = max(1, timeout_ms - int((port.now - began_s) * 1000))
+        read = partial(look_up, port.node, replace(request, timeout_ms=left_ms))
+        try:
+            return await run_read(
+                port.look_ups, port.source(self), read, timeout_ms=timeout_ms, began_s=began_s
+            )
+        except ProblemError as error:
+            return [problem_fields(error.problem)]
 
     async def _settle(self, deferred: DeferredRequest) -> None:
         """Submit a request if all its invalid transactions are retries. Otherwise reject it."""

@@ -25,6 +25,7 @@ from bitnexus.node.client_keys import parse_key
 from bitnexus.node.config import join_address
 from bitnexus.node.http.listener import Acceptor, listen
 from bitnexus.node.limits.buffer_limits import ByteBudget, source_of, unread_beyond
+from bitnexus.node.limits.fair_scheduling import FairScheduler
 from bitnexus.node.zmq_port.connection import PortConnection
 from bitnexus.node.zmq_port.curve import KeyPair
 from bitnexus.node.zmq_port.limits import DropReason, PortLimits
@@ -67,6 +68,7 @@ class ClientPort:
         self.budget = ByteBudget(
             self.limits.large_total_bytes, share_bytes=self.limits.large_source_bytes
         )
+        self.look_ups = FairScheduler(turn_s=self.limits.turn_s)
         self.dropped: Counter[str] = Counter()
         self.requests = self.transactions = 0
         self._client_keys = frozenset(client_keys)
@@ -138,6 +140,10 @@ class ClientPort:
         """Return whether a client with this public key may connect."""
         return not self._client_keys or client_key in self._client_keys
 
+    def source(self, connection: PortConnection) -> str:
+        """Return the address or the network of a connection's client."""
+        return self._connections.get(connection, "")
+
     def admit(self, connection: PortConnection, host: str) -> bool:
         """Admit a connection. Return False if the total or per-source limit is reached.
 
@@ -172,8 +178,7 @@ class ClientPort:
 
         While it waits, the connection retains at most `kept_bytes` of its reservation.
         """
-        source = self._connections.get(connection, "")
-        on_granted = connection.on_granted
+        source, on_granted = self.source(connection), connection.on_granted
         return self.budget.hold(connection, source, size_bytes, on_granted, kept_bytes=kept_bytes)
 
     def forget(self, connection: PortConnection) -> None:

@@ -119,6 +119,15 @@ async def test_a_linearizable_look_up_without_a_leader_is_refused(stage):
     assert (NotFoundResult(),) == await outcomes_of(stage, local)
 
 
+async def test_the_timeout_of_a_look_up_includes_its_wait_in_the_queue(stage, monkeypatch):
+    monkeypatch.setattr(stage.node, "receipt_status", lambda _: asyncio.Event().wait())
+    async with RawClient(stage) as client:
+        await client.shake_hands()
+        client.request(*(LookUp(number, bytes(16), False, 100) for number in range(1_000)))
+        responses = await client.answers_to(1_000)
+    assert {"unavailable"} == {one.outcomes[0].problem for one in responses.values()}
+
+
 async def test_a_full_node_examines_nothing(stage):
     """Neither one transaction nor a batch: each request hears that it may come again."""
     stage.node.is_full = True
