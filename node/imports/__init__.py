@@ -3,5 +3,6 @@
 `formats` opens a file. JSON becomes transactions in `entries`, with ids from `series`, and
 `recorded` looks those ids up. A table becomes typed records in `tables`. `staging` derives their
 ids, `matching` compares them with the ledger, and `legacy` recognizes the imports of version 0.2.
-`preview` summarizes both kinds of file.
+`preview` summarizes both kinds of file. `statements` reads the formats of banks as tables, and
+`undo` finds the transfers of an import.
 """

@@ -98,11 +98,11 @@ class Imported:
                 elif entry.status == "posted" and entry.kind == "transfer":
                     others[entry.date].append(one)
         rows = {one.transfer.id for one in self.targets}
-        has_earlier = any(day < (first_day or day) for day in others)
+        has_earlier = any(day <= (first_day or day) for day in others)
         for one in (one for one in own if one.transfer.id not in rows):
             if one.transfer.memo == OPENING_MEMO:
                 self._add(one)
-                self.targets += _cancellation(others[one.transfer.date], account)
+                self.targets += _cancellation(one, others[one.transfer.date], account)
             elif not has_earlier:  # otherwise the cancelled balance would count twice
                 self._add(one)
 
@@ -150,11 +150,10 @@ def schedule(
     return groups, pending
 
 
-def _cancellation(openings: list[Target], account: str) -> list[Target]:
-    """Return the transfer with which an earlier statement cancelled the day's opening balance."""
-    total = exact_sum(one.change(account) for one in openings)
-    return [
-        one
-        for one in openings
-        if one.transfer.memo != OPENING_MEMO and one.change(account) == total
-    ][:1]
+def _cancellation(opening: Target, others: list[Target], account: str) -> list[Target]:
+    """Return the transfer with which an earlier statement cancelled an opening balance."""
+    amount = opening.change(account)
+    if any(one.change(account) == amount for one in others):
+        return []  # a later import recorded the same balance, and the cancellation belongs to it
+    cancellations = (one for one in others if one.transfer.memo != OPENING_MEMO)
+    return [one for one in cancellations if one.change(account) == amount.copy_negate()][:1]

@@ -76,6 +76,17 @@ def test_an_entry_id_with_another_date_or_amount_needs_a_decision(books, entry):
     assert "nearly matches" in books.load(ofx([(*entry, "A1", "Text")]), code=21).stderr
 
 
+@pytest.mark.parametrize("text", ["12.50", "2026-04-01", "USD", "DR", "Pending", "Closing balance"])
+def test_the_text_of_a_bank_entry_never_causes_a_question(books, text):
+    entries = [("2026-03-02", "5.00", f"{number}.5", text) for number in range(1, 8)]
+    content = ofx(entries, "0").replace("<NAME>", f"<CHECKNUM>{text}<NAME>")
+    result = books.load(content, "--dry-run")
+    assert ("", True) == (result.stderr, "sum: 35.00 KWD" in result.stdout)
+    options = f"--account {books.prefix}a --counter-account {books.prefix}b --open-accounts"
+    result = books.command(f"import {books.file} {options} --balance none --dry-run")
+    assert ("", True) == (result.stderr, "sum: 35.00 KWD" in result.stdout)
+
+
 def test_undo_needs_a_confirmation_after_the_preview(books, served):
     books.load(ROWS)
     preview = books.load(ROWS, "--undo --dry-run").stdout
@@ -116,7 +127,13 @@ def test_undo_keeps_the_rows_of_an_overlapping_file(books):
     assert {"bank": 440, "other": -390, "corrected": 50, "equity": -100} == books.balances()
 
 
-@pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
+@pytest.mark.parametrize(
+    "order",
+    [
+        pytest.param(order, marks=[pytest.mark.thorough] * (order[0] != 1))
+        for order in itertools.permutations(range(3))
+    ],
+)
 def test_months_that_moved_the_opening_balance_are_undone_in_any_order(books, order):
     months = ROWS[:3], ROWS[3:4], ROWS[4:]
     for month in reversed(months):
@@ -128,6 +145,13 @@ def test_months_that_moved_the_opening_balance_are_undone_in_any_order(books, or
     assert {} == books.balances()
     books.load(ROWS)
     assert 440 == books.balances()["bank"]
+
+
+def test_an_opening_balance_that_was_moved_within_its_day_is_undone(books):
+    books.load(ROWS[2:])
+    books.load(ROWS[1:3])
+    books.load(ROWS[2:], UNDO)
+    assert {"bank": 50, "other": 550, "equity": -600} == books.balances()
 
 
 def test_undo_respects_floors_and_changes_nothing_if_one_would_be_crossed(books, command):
