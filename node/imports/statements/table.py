@@ -83,6 +83,7 @@ class StatementTable(Table):
             **dict.fromkeys(("sign", "status"), NO_COLUMN),
             balance=NO_COLUMN if self._opening is None else "balance",
             currency=currency or options.currency or NO_COLUMN,
+            ignore_columns=",".join(_DETAILS[2:]),
             decimal="point",
             unsigned="credit",
             keep_rows=f"1-{len(entries) + 1}",  # a payee can be named like a total
