@@ -1,14 +1,42 @@
-"""The compatibility page lists exactly the names that the package exports."""
+"""Every released entry of the public API still works."""
 
-import re
-from pathlib import Path
+import pytest
 
-import bitnexus
+from tools.public_api import LIST, broken_entries, current_entries
 
-PAGE = Path(__file__).parents[2] / "docs/compatibility.md"
+RELEASED = LIST.read_text(encoding="utf-8").splitlines()
 
 
-def test_the_listed_names_are_the_exported_names():
-    """A name cannot be exported or removed without a change to the stated public API."""
-    section = PAGE.read_text().split("### Exported names")[1].split("\n## ")[0]
-    assert sorted(bitnexus.__all__) == sorted(re.findall(r"`(\w+)`", section))
+def test_no_released_entry_is_broken():
+    assert [] == broken_entries(RELEASED, current_entries())
+
+
+def test_the_list_has_every_kind_of_entry():
+    kinds = (
+        "alarm command environment exit-code json metric problem pytest python right route setting"
+    )
+    assert set(kinds.split()) == {entry.split()[0] for entry in RELEASED}
+
+
+@pytest.mark.parametrize(
+    ("new", "is_compatible"),
+    [
+        ("f(a, b=1, c=None, *, d, e=2, g=3)", True),
+        ("f(a=None, b=1, d=None, *, e=2)", True),
+        ("f(b, a=1, *, d, e=2)", False),
+        ("f(a, *, b=1, d, e=2)", False),
+        ("f(a, b=1, *, d)", False),
+        ("f(a, b=1, *, d, e=3)", False),
+        ("f(a, b, *, d, e=2)", False),
+        ("f(a, b=1, *, d, e=2, g)", False),
+        ("f", False),
+        ("other(a, b=1, *, d, e=2)", False),
+    ],
+)
+def test_a_signature_may_only_accept_more_calls(new, is_compatible):
+    broken = broken_entries(["python f(a, b=1, *, d, e=2)"], {f"python {new}"})
+    assert is_compatible == (not broken)
+
+
+def test_a_missing_option_is_reported():
+    assert ["command up --demo"] == broken_entries(["command up --demo"], {"command up"})
