@@ -313,7 +313,7 @@ def check_two_packages(sources: Sources, directory: Path) -> None:
 
 
 def check_upgrade(installer: str, sources: Sources, directory: Path) -> None:
-    """Upgrades from 0.2.0 keep all files and data in any order. The old client can be removed."""
+    """Upgrades from 0.2.0 keep all files and data in any order, and the documented repair works."""
     programs = environment(directory / "environment")
     pip: list[str | Path] = [programs / "pip"]
     remove = ["uninstall", "-q", "--yes"]
@@ -331,6 +331,7 @@ def check_upgrade(installer: str, sources: Sources, directory: Path) -> None:
         assert "0.2.0" not in run(programs / "bitnexus", "--version", directory=directory)
         run(programs / "python", "-c", ALL_FILES_INTACT, directory=directory)
         run(*pip, *remove, "bitnexus-ledger-client", directory=directory)
+        run(*pip, "install", "-q", "--force-reinstall", "--no-deps", ledger, directory=directory)
         assert smoke_test(programs, directory) > 1, "the transaction of 0.2.0 is still there"
 
 

@@ -10,6 +10,7 @@ import sys
 import sysconfig
 import venv
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 
@@ -84,6 +85,13 @@ def test_unrelated_pytest_suite_passes_with_warnings_as_errors(programs, tmp_pat
         assert "1 passed" in run(programs / "python", *command, directory=tmp_path)
 
 
+def test_wheel_holds_one_copy_of_the_client(programs):
+    (wheel,) = programs.parents[1].glob("wheel/*.whl")
+    with ZipFile(wheel) as archive:
+        copies = [name for name in archive.namelist() if name.endswith("client/blocking.py")]
+    assert ["bitnexus/node/client/blocking.py"] == copies
+
+
 def test_light_client_supports_help_and_star_import(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     programs = new_environment(tmp_path)
@@ -95,8 +103,10 @@ def test_light_client_supports_help_and_star_import(tmp_path, monkeypatch):
 
 
 @pytest.mark.cluster
-def test_ledger_works_alone_and_after_the_client_is_uninstalled(programs, tmp_path):
+def test_ledger_works_alone_and_is_repaired_after_the_client_is_uninstalled(programs, tmp_path):
     assert 1 == smoke_test(programs, tmp_path)
     build_and_install(programs, ROOT / CLIENT, tmp_path / "wheel")
     pip(programs, "uninstall", "--yes", "bitnexus-ledger-client")
+    (wheel,) = programs.parents[1].glob("wheel/*.whl")
+    pip(programs, "install", "--force-reinstall", "--no-deps", "--no-compile", wheel)
     assert 2 == smoke_test(programs, tmp_path)

@@ -39,8 +39,6 @@ PACKAGE = "bitnexus"
 LAYERS = ("consensus", "storage", "node", "cluster")
 ENTRIES = ("bitnexus", "bitnexus.old_names", "bitnexus.node.client.blocking")
 """The client distribution contains these modules and everything they import."""
-SPARE = Path(PACKAGE, "_spare")
-"""The directory in which fallback.py expects a copy of the client's files."""
 LEFT_OUT = shutil.ignore_patterns("__pycache__", "*.md", "results", "*.so")
 
 
@@ -103,8 +101,6 @@ def laid_out(output: str) -> Iterator[str]:
         copy_package(source)
         if is_client:
             keep_only_client(source)
-        else:
-            add_fallback(source)
         for each in (project / "README.md", ROOT / "LICENSE"):
             shutil.copy(each, directory)
         settings = (project / "pyproject.toml").read_text(encoding="utf-8")
@@ -125,16 +121,6 @@ def copy_package(target: Path) -> None:
     shutil.rmtree(target / PACKAGE / "__pycache__", ignore_errors=True)
     for layer in LAYERS:
         shutil.copytree(ROOT / layer, target / PACKAGE / layer, ignore=LEFT_OUT)
-
-
-def add_fallback(source: Path) -> None:
-    """Add fallback.py and the spare copy of the client's files that it loads."""
-    for path in client_files(source):
-        if path.is_relative_to(source / PACKAGE):
-            spare = source / SPARE / path.relative_to(source)
-            spare.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(path, spare)
-    shutil.copy(CLIENT / "fallback.py", source / f"{PACKAGE}.py")
 
 
 def keep_only_client(source: Path) -> None:
