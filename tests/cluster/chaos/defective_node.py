@@ -1,11 +1,10 @@
-"""One node with a defect planted: patches, and then runs the node as the harness runs every node.
+"""Plants a defect, and then runs a node in the same way as the harness.
 
-    python defective_node.py DEFECT --world FILE --data-dir DIR
+Usage: python defective_node.py DEFECT --world FILE --data-dir DIR
 
-A program of its own under tests/, so that nothing of it can be reached where the ledger is
-installed. Relies on the names that it patches: where one is gone it ends at once, and so does the
-test. The disk of `sync-off` and of `power-cut`, its healthy twin, loses at a SIGKILL what was not
-synced, as power cuts do: a kernel that lives on would keep it.
+This program is under tests/ so that no defect is installed with the ledger. It exits at once if a
+name that it patches no longer exists. With `sync-off` and its healthy counterpart `power-cut`, a
+SIGKILL discards unsynced data as a power failure would. The kernel would otherwise keep it.
 """
 
 import shutil
@@ -21,14 +20,14 @@ from bitnexus.cluster.chaos import world
 from bitnexus.consensus.ready import Save
 
 LATE_SAVES = 20
-"""Counted and not timed: so a power cut always comes before them, on any machine."""
+"""A count instead of a delay, so that a power cut loses these saves on a machine of any speed."""
 FATAL_BLOCK = 20
 _SHADOW = "chain.synced"
 _UNSYNCED = "chain.unsynced"
 
 
 def stale_reads():
-    """A linearizable read asks nobody whether this node still leads."""
+    """A linearizable read does not confirm that this node is still the leader."""
     from bitnexus.node.runtime import node as server  # noqa: PLC0415 - a node's own modules load under its own clock
 
     async def read_barrier(self, *, timeout_s):
@@ -38,7 +37,7 @@ def stale_reads():
 
 
 def early_acknowledgement():
-    """What is to be saved counts as saved before it is: the latest saves are never on the disk."""
+    """Saves are reported as durable too early, so the latest saves are never on disk."""
     from bitnexus.node.index import process_handle as indexer  # noqa: PLC0415 - a node's own modules load under its own clock
     from bitnexus.node.runtime import writer as saving  # noqa: PLC0415 - a node's own modules load under its own clock
 
@@ -65,12 +64,12 @@ def early_acknowledgement():
         request(self, min([index, *(chain.last_index for chain in chains)]))
 
     _replace(saving.WriterThread, "_work", work)
-    # It would not find what is not saved yet, and stop the node: an own defence, switched off here.
+    # Disable a safeguard: the indexer would stop the node when it misses an unsaved block.
     _replace(indexer.Indexer, "request", request_saved)
 
 
 def no_dedup():
-    """Nobody looks whether an id is in the chain already."""
+    """Ids are not checked against the chain."""
     from bitnexus.node.member import replica  # noqa: PLC0415 - a node's own modules load under its own clock
 
     class Blind:
@@ -86,7 +85,7 @@ def no_dedup():
 
 
 def crash():
-    """The loop meets what it did not foresee, once; the supervisor starts the node again."""
+    """The event loop raises an unexpected exception once, and the supervisor restarts the node."""
     from bitnexus.node.member import replica  # noqa: PLC0415 - a node's own modules load under its own clock
 
     crashed = _data_dir() / "crashed"
@@ -102,12 +101,12 @@ def crash():
 
 
 def power_cut():
-    """No defect: the disk alone is another one."""
+    """Plants no defect, and only uses the disk that loses unsynced data."""
     _use_disk(sync=True)
 
 
 def sync_off():
-    """LMDB is told not to sync."""
+    """LMDB is opened without sync."""
     _use_disk(sync=False)
 
 
@@ -131,7 +130,7 @@ DEFECTS = {
 
 
 def _use_disk(*, sync):
-    """Have every LMDB opened so, and lose at the next start what this run did not sync."""
+    """Opens every LMDB environment with `sync`, and discards unsynced data at the next start."""
     data_dir = _data_dir()
     _lose_unsynced(data_dir)
     true_open = lmdb.open
@@ -154,7 +153,7 @@ def _data_dir():
 
 
 def _lose_unsynced(data_dir):
-    """The chain is what was synced last; look-ups are made anew from it."""
+    """Restores the last synced chain, and deletes the index so that it is rebuilt."""
     if not (data_dir / _UNSYNCED).exists():
         return
     shutil.rmtree(data_dir / "chain")

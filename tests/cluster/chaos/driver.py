@@ -1,7 +1,4 @@
-"""A client that drives a test: it injects faults and waits for their effects, never for a time.
-
-Relies on the harness's own caller and nemesis.
-"""
+"""A test client that injects faults and waits for their effects instead of sleeping."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -14,15 +11,15 @@ from bitnexus.cluster.chaos.scenario import FaultSpec, injection
 from bitnexus.cluster.chaos.workloads import ClientGroup
 
 DRIVER = 700_000
-"""Its number among the clients."""
+"""The driver's client number."""
 TIMEOUT_S = 60.0
 LONG_S = 600.0
-"""How long a fault lasts that is ended by hand."""
+"""The duration of a fault that the test ends explicitly."""
 PAUSE_S = 0.05
 
 
 class Driver:
-    """A client that sees to it that something happens, and a nemesis at its side."""
+    """A client with its own nemesis."""
 
     def __init__(self, context):
         self.context = context
@@ -31,12 +28,12 @@ class Driver:
         self._ids = self._faults = 0
 
     def offer(self):
-        """A new transaction of the driver."""
+        """Returns a new transaction."""
         self._ids += 1
         return Offer(id=UUID(int=self._ids), user="driver", kind="chaos", payload=self._ids)
 
     async def record(self, offer, *nodes):
-        """Offer it to one of these nodes after the other, until one has recorded it."""
+        """Sends the transaction to each of `nodes` in turn until it is recorded."""
         async with asyncio.timeout(TIMEOUT_S):
             while True:
                 for node in nodes:
@@ -45,7 +42,7 @@ class Driver:
                 await asyncio.sleep(PAUSE_S)
 
     async def strike(self, kind, target=None, *, for_s=LONG_S):
-        """Begin a fault, and return when it is at work: with the task that ends when it does."""
+        """Starts a fault and waits until it is active. Returns the task that runs the fault."""
         self._faults += 1
         fault = FaultSpec(kind=kind, at_s=0.0, for_s=for_s, target=target)
         begun = asyncio.get_running_loop().create_future()
@@ -57,7 +54,7 @@ class Driver:
 
 @asynccontextmanager
 async def among_clients(scenario, context):
-    """A driver, while clients work as the scenario says; its faults are healed in the end."""
+    """Yields a driver while the scenario's clients run, and heals its faults afterwards."""
     clients, driver = ClientGroup(scenario, context.site, context.journal), Driver(context)
     clients.start()
     try:

@@ -1,7 +1,8 @@
 """Fault tests of an example application: the tutorial's example, in full.
 
-Run by `test_pytest_plugin.py`, and by hand with `pytest -p cluster.chaos.pytest_plugin FILE`; where
-the ledger is installed, `-p` is not needed. Relies on pytest-asyncio for the tests that are async.
+`test_pytest_plugin.py` runs this file. To run it yourself, use `pytest -p
+cluster.chaos.pytest_plugin FILE`, or omit `-p` if the ledger is installed. The async tests need
+pytest-asyncio.
 """
 
 import asyncio
@@ -10,18 +11,18 @@ import pytest
 
 
 async def place_order(ledger, user, item):
-    """The application: in truth somewhere else."""
+    """Stands in for the application's write path."""
     await ledger.record_transaction(user_id=user, kind="order", payload={"item": item})
 
 
 async def orders(ledger, user):
-    """Another part of it."""
+    """Stands in for the application's read path."""
     return [row.payload async for row in ledger.transactions(user)]
 
 
 @pytest.mark.asyncio
 async def test_orders_survive_the_leader(ledger_cluster, nemesis):
-    """The leader is killed between two orders, and the next one is cut off: both are there."""
+    """No order is lost when the leader is killed, or when that node is later isolated."""
     async with ledger_cluster.client() as ledger:
         await place_order(ledger, "ada", "tea")
         (killed,) = await nemesis.kill("leader")
@@ -34,7 +35,7 @@ async def test_orders_survive_the_leader(ledger_cluster, nemesis):
 
 @pytest.mark.ledger(nodes=1)
 def test_a_pause_is_waited_out(ledger_cluster, nemesis, history):
-    """Tests need not be async: the cluster has a thread of its own."""
+    """Tests need not be async, because the cluster runs in its own thread."""
 
     async def order():
         async with ledger_cluster.client() as ledger:

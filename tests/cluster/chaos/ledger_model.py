@@ -1,7 +1,7 @@
-"""Histories that are true by construction: a sequential ledger, asked by clients that overlap.
+"""Generates valid histories from a sequential ledger with concurrent clients.
 
-Each operation takes effect at one moment between its start and its end, so whatever is answered can
-be true. Relies on one seeded stream of randomness.
+Each operation takes effect at one instant between its start and its end, so every history is
+linearizable. All randomness comes from one seeded generator.
 """
 
 from __future__ import annotations
@@ -50,13 +50,12 @@ STEP_US = 2_000
 
 
 def text_hash(words):
-    """A hash that stands for something."""
     return sha256(repr(words).encode()).hexdigest()
 
 
 @dataclass
 class Plan:
-    """An operation before it is answered: what is asked, and when it takes effect."""
+    """A request that has no response yet, and the time at which it takes effect."""
 
     line: AnyOperation
     point_us: int
@@ -64,13 +63,13 @@ class Plan:
 
 
 def end_of(plan):
-    """When somebody stops to wait for it."""
+    """Returns the time at which the client stops waiting."""
     return plan.point_us if plan.line.end_us is None else plan.line.end_us
 
 
 @dataclass
 class Model:
-    """The ledger as it grows, and the lines of its history."""
+    """The sequential ledger and the lines of its history."""
 
     random: Random
     clients: int = 4
@@ -84,18 +83,17 @@ class Model:
     applied: dict[str, int] = field(default_factory=lambda: dict.fromkeys(NODES, 0))
     heads: int = 0
     seen: dict[int, int] = field(default_factory=dict)
-    """How far each client's stream of events came, and what its session knows of the chain."""
+    """The index of the last block in each client's event stream."""
     known: dict[int, int] = field(default_factory=dict)
     term: int = 1
     opened: set[str] = field(default_factory=set)
 
     @property
     def last_index(self):
-        """The last block."""
         return len(self.blocks) - 1
 
     def seal(self, writes):
-        """Make a block of these writes, maybe of none."""
+        """Appends a block with these writes, which may be empty."""
         index = len(self.blocks)
         transactions = []
         for position, write in enumerate(writes):
@@ -117,15 +115,14 @@ class Model:
         self.tree = self.tree.append(leaf_hash(bytes.fromhex(block.hash)))
 
     def move(self, transfer):
-        """Move money between the accounts."""
         if transfer.source:
             self.accounts[transfer.source] = self.accounts.get(transfer.source, 0) - transfer.amount
         self.accounts[transfer.target] = self.accounts.get(transfer.target, 0) + transfer.amount
 
-    # Asking
+    # Requests
 
     def plan(self, client, start_us):
-        """What a client does next."""
+        """Draws a client's next operation."""
         draw = self.random
         end_us = start_us + draw.randrange(2, 4 * STEP_US)
         point_us = draw.randrange(start_us, end_us)
@@ -156,7 +153,7 @@ class Model:
         return Plan(line, point_us)
 
     def plan_write(self, asked, point_us):
-        """A new transaction, a retry of one, or an id that is used for something else."""
+        """Draws a new transaction, a retry, or a reused id with other content."""
         draw = self.random
         kind = draw.random()
         if self.sent and kind < 0.1:
@@ -184,7 +181,6 @@ class Model:
         return Plan(line, point_us)
 
     def draw_transfer(self):
-        """Money for a new account, or from one to another."""
         left = [name for name in ACCOUNTS if name not in self.opened]
         if left:
             self.opened.add(left[0])
@@ -193,7 +189,6 @@ class Model:
         return Transfer(source, target, self.random.randrange(1, 9))
 
     def plan_read(self, asked):
-        """A read of a user, or of the bank as a whole."""
         draw = self.random
         consistency = Consistency.LOCAL if draw.random() < 0.4 else Consistency.LINEARIZABLE
         is_bank = draw.random() < 0.25
@@ -201,10 +196,10 @@ class Model:
         user = BANK if is_bank else draw.choice(USERS)
         return Read(user=user, limit=limit, consistency=consistency, **asked)
 
-    # Answering
+    # Responses
 
     def answer(self, line):
-        """What is true at this moment."""
+        """Fills in the response from the current state."""
         replace = msgspec.structs.replace
         match line:
             case Read():
@@ -226,7 +221,7 @@ class Model:
                 return line
 
     def answer_read(self, line):
-        """The rows through what is committed, or through what the node has applied."""
+        """Responds with the committed rows or, for a local read, the rows that the node applied."""
         index, min_index = self.last_index, None
         if line.consistency is Consistency.LOCAL:
             if self.random.random() < 0.6:
@@ -243,7 +238,7 @@ class Model:
         )
 
     def fold(self, rows):
-        """The accounts after these transfers."""
+        """Returns the balances after these transfers."""
         accounts = {}
         for row in rows:
             transfer = self.blocks[row.index].transactions[row.position].transfer
@@ -254,7 +249,7 @@ class Model:
         return accounts
 
     def answer_events(self, line):
-        """The next blocks of this client's stream."""
+        """Responds with the next blocks of the client's stream."""
         after = self.seen.get(line.client)
         first = 0 if after is None else after + 1
         end = self.random.randrange(first, self.last_index + 2)
@@ -265,7 +260,7 @@ class Model:
         return msgspec.structs.replace(line, after=after, blocks=blocks, through=through)
 
     def answer_head(self, line):
-        """The head over all blocks, and the proof of one of them."""
+        """Responds with the current head and the inclusion proof of a random block."""
         leaves = [leaf_hash(bytes.fromhex(block.hash)) for block in self.blocks]
         position = self.random.randrange(len(leaves))
         root = self.tree.root().hex()
@@ -287,7 +282,7 @@ class Model:
     # The run
 
     def commit(self, plans):
-        """Take writes into one block, and answer them."""
+        """Seals the writes into one block, and records their responses."""
         fresh = []
         for plan in plans:
             write = plan.line
@@ -304,7 +299,7 @@ class Model:
             self.lines.append(self.answer_write(plan.line))
 
     def answer_write(self, write):
-        """A receipt, or a conflict; what is unknown or refused stays so."""
+        """Responds with a receipt or a conflict. Unknown and refused outcomes are kept."""
         place = self.places.get(write.id)
         if write.outcome is not Outcome.OK:
             return write
@@ -315,7 +310,7 @@ class Model:
         return msgspec.structs.replace(write, place=place, block_hash=self.blocks[index].hash)
 
     def run(self, operations):
-        """Play so many operations, and tell everything."""
+        """Runs this many operations, and returns the complete history."""
         self.seal([])
         self.lines.append(
             Header(
@@ -340,7 +335,7 @@ class Model:
         return self.lines
 
     def take(self, waiting):
-        """What takes effect next: one operation, or writes that can be in one block."""
+        """Removes and returns the next operation, or the next writes that can share a block."""
         waiting.sort(key=lambda each: each.point_us)
         group = [waiting.pop(0)]
         while waiting and isinstance(group[0].line, Write) and self.random.random() < 0.6:
@@ -351,13 +346,13 @@ class Model:
         return group
 
     def begin(self, client, clocks):
-        """The next operation of a client, after its last one."""
+        """Plans a client's next operation, which starts after its previous operation."""
         plan = self.plan(client, clocks[client] + self.random.randrange(1, STEP_US))
         clocks[client] = plan.line.end_us or plan.line.start_us + 4 * STEP_US
         return plan
 
     def finish(self, end_us, operations):
-        """The faults, the observations and the chain."""
+        """Appends the faults, the observations and the chain to the history."""
         self.lines += [
             FaultRecord(
                 kind="kill",

@@ -1,9 +1,8 @@
-"""Ways to make a true history false, one lie each, and the rules of which one must then be broken.
+"""Mutations that each falsify one fact of a valid history, and the rules that must detect them.
 
-They are about what clients saw of the ledger; lies about nodes, streams, money and time are in
-`test_judge.py`. Most change a field of one line, and stand in a table. The others take the lines
-and a source of chance, and give lines of which one fact is wrong, or None where the history has
-nothing to lie about. Relies on `ledger_model` for what the lines look like.
+These mutations affect what clients observed. Mutations of nodes, streams, balances and timing are
+in `test_judge.py`. Most change one field of one line and are listed in a table. The others are
+functions that return the mutated lines, or None if the history has no suitable line.
 """
 
 from functools import partial
@@ -26,12 +25,12 @@ from bitnexus.cluster.checker.check import Rule
 from tests.cluster.chaos.ledger_model import Model
 
 MUTATIONS = {}
-"""By name: how to lie, and the rules that may see it."""
+"""Maps each name to the mutation and the rules that may detect it."""
 NOTHING = "0" * 32
 
 
-def lie(*rules):
-    """Add a mutation, and the rules of which at least one must see it."""
+def detected_by(*rules):
+    """Registers a mutation that at least one of `rules` must detect."""
 
     def add(mutation):
         MUTATIONS[mutation.__name__] = mutation, frozenset(rules)
@@ -41,13 +40,13 @@ def lie(*rules):
 
 
 def pick(lines, random, kind, suits):
-    """Any line of a kind that suits."""
+    """Returns a random line of `kind` that satisfies `suits`, with its number."""
     found = [(n, line) for n, line in enumerate(lines) if isinstance(line, kind) and suits(line)]
     return random.choice(found) if found else None
 
 
 def change(lines, random, kind, suits, **fields):
-    """Change a line; a callable field is given the line."""
+    """Replaces fields of a random line. A callable value is called with the line."""
     picked = pick(lines, random, kind, suits)
     if picked is None:
         return None
@@ -57,17 +56,15 @@ def change(lines, random, kind, suits, **fields):
 
 
 def any_line(_line):
-    """It suits, whatever it is."""
     return True
 
 
 def is_acknowledged(line):
-    """A write with a receipt."""
     return line.outcome is Outcome.OK
 
 
 def only_offers(lines):
-    """The acknowledged writes whose id was offered once."""
+    """Returns the acknowledged writes whose id was sent only once."""
     offers = {}
     for line in lines:
         if isinstance(line, Write):
@@ -80,15 +77,14 @@ def only_offers(lines):
 
 
 def next_place(line):
-    """One position further."""
     return line.place[0], line.place[1] + 1
 
 
 UNPLACED = {"place": None, "block_hash": None}
 
 
-def lied(name, random, operations=120):
-    """A history of the model with that lie in it."""
+def mutated_history(name, random, operations=120):
+    """Returns a history of the model with the named mutation applied."""
     lines = None
     while lines is None:
         lines = MUTATIONS[name][0](Model(random).run(operations), random)
@@ -96,7 +92,7 @@ def lied(name, random, operations=120):
 
 
 def check_excerpts(lines):
-    """Of all operations only those of an excerpt are kept, and its rule is broken all the same."""
+    """Asserts that the operations of each excerpt alone still violate its rule."""
     for rule in judge(lines).broken:
         shown = {each.number for each in rule.excerpt.lines}
         if not any(isinstance(each.line, Operation) for each in rule.excerpt.lines):
@@ -191,16 +187,15 @@ FIELDS = (
         {"place": next_place},
     ),
 )
-"""Name, rule, kind of line, which of them, and the fields that change."""
+"""Rows of name, rule, kind of line, predicate, and the fields to change."""
 MUTATIONS |= {
     name: (partial(change, kind=kind, suits=suits, **fields), frozenset({rule}))
     for name, rule, kind, suits, fields in FIELDS
 }
 
 
-@lie(Rule.ACKNOWLEDGED)
+@detected_by(Rule.ACKNOWLEDGED)
 def an_acknowledged_write_is_lost(lines, random):
-    """It is missing from the chain."""
     wanted = {line.id for line in lines if isinstance(line, Write) and is_acknowledged(line)}
     return change(
         lines,
@@ -211,9 +206,8 @@ def an_acknowledged_write_is_lost(lines, random):
     )
 
 
-@lie(Rule.UNIQUE)
+@detected_by(Rule.UNIQUE)
 def a_write_is_recorded_twice(lines, random):
-    """It stands in a later block as well."""
     blocks = [each for each in lines if isinstance(each, ChainBlock) and each.transactions]
     if len(blocks) < 2:
         return None
@@ -227,9 +221,9 @@ def a_write_is_recorded_twice(lines, random):
     )
 
 
-@lie(Rule.OFFERED)
+@detected_by(Rule.OFFERED)
 def a_refused_write_is_recorded(lines, random):
-    """The only offer of it was refused."""
+    """The only attempt to write a recorded transaction is marked as refused."""
     once = only_offers(lines)
     return change(
         lines,
@@ -242,9 +236,9 @@ def a_refused_write_is_recorded(lines, random):
     )
 
 
-@lie(Rule.ORDER, Rule.FUTURE, Rule.LOOKUP, Rule.CONFLICT_FUTURE)
+@detected_by(Rule.ORDER, Rule.FUTURE, Rule.LOOKUP, Rule.CONFLICT_FUTURE)
 def a_write_was_offered_long_after(lines, random):
-    """It stands before what was acknowledged when it was offered."""
+    """A write precedes, in the chain, writes that were acknowledged before it was sent."""
     once = only_offers(lines)
     picked = pick(lines, random, Write, lambda line: line.id in once)
     if picked is None:
@@ -262,9 +256,9 @@ def a_write_was_offered_long_after(lines, random):
     return [*lines[:number], late, *lines[number + 1 :]]
 
 
-@lie(Rule.FUTURE)
+@detected_by(Rule.FUTURE)
 def a_read_shows_the_future(lines, random):
-    """It was answered before its newest row was offered."""
+    """A read ends before its newest row was sent."""
     offers = {}
     for line in lines:
         if isinstance(line, Write) and line.outcome in {Outcome.OK, Outcome.UNKNOWN}:
@@ -283,9 +277,9 @@ def a_read_shows_the_future(lines, random):
     )
 
 
-@lie(Rule.STALE, Rule.READ_INDEX_STALE)
+@detected_by(Rule.STALE, Rule.READ_INDEX_STALE)
 def a_read_is_of_long_ago(lines, random):
-    """A linearizable read answers as an empty ledger would, though it was known not to be."""
+    """A linearizable read returns nothing although a write was already acknowledged."""
     known = [line.end_us for line in lines if isinstance(line, Write) and is_acknowledged(line)]
     first = min((end for end in known if end is not None), default=None)
     return change(
@@ -303,9 +297,9 @@ def a_read_is_of_long_ago(lines, random):
     )
 
 
-@lie(Rule.LOOKUP_STALE)
+@detected_by(Rule.LOOKUP_STALE)
 def an_id_is_forgotten(lines, random):
-    """It is said not to be committed, and was known to be."""
+    """A lookup reports an acknowledged id as unknown."""
     known = {
         line.id: line.end_us
         for line in reversed(lines)

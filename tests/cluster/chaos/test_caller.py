@@ -1,7 +1,4 @@
-"""How long a client waits for a node, and what can be told of a node that never answers.
-
-Relies on stand-ins for what sends, which let the clock run instead of waiting.
-"""
+"""Client timeouts, and the detection of a node that never responds, on a fake clock."""
 
 from __future__ import annotations
 
@@ -30,24 +27,22 @@ OFFER = Offer(id=UUID(int=1), user="ada", kind="note", payload=1)
 
 @dataclass(slots=True)
 class Clock:
-    """A journal whose time goes on when somebody waits in vain."""
+    """A journal whose clock advances only when a request times out."""
 
     now_us: int = 0
     lines: list[AnyLine] = field(default_factory=list)
 
     def add(self, line):
-        """Keep a line."""
         self.lines.append(line)
 
     def wait(self, seconds):
-        """Nothing comes for so long."""
         self.now_us += round(seconds * S)
 
 
 @pytest.mark.parametrize("by_port", [False, True])
 @pytest.mark.asyncio
 async def test_a_node_that_never_answers_is_found_on_a_busy_machine(monkeypatch, *, by_port):
-    """Whoever hung up the moment that the node is late would leave it to a millisecond."""
+    """The client waits past the limit, or detection would depend on a single millisecond."""
     clock = Clock()
 
     async def send(_, request):
@@ -71,8 +66,8 @@ async def test_a_node_that_never_answers_is_found_on_a_busy_machine(monkeypatch,
 
 
 @pytest.mark.asyncio
-async def test_each_session_has_connections_of_its_own_and_ends_with_its_client():
-    """Sixty-four that shared a pool had their answers seconds after the node had given them."""
+async def test_sessions_have_separate_connections_and_close_with_their_client():
+    """With one shared pool, 64 sessions received responses seconds after they were sent."""
     caller = Caller(1, SimpleNamespace(), Clock())
     session = caller.session(2)
     assert session.http is not caller.http

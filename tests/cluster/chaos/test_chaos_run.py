@@ -1,7 +1,4 @@
-"""Whole runs against real processes: every kind of fault, a mix, and an end by Ctrl-C.
-
-Relies on a real PostgreSQL for one of them, and on the command line as a person uses it.
-"""
+"""Whole runs against real processes: every kind of fault, a random mix, and Ctrl-C."""
 
 import asyncio
 import json
@@ -35,7 +32,7 @@ LOAD = [
     Workload(kind="large", clients=1, rate_per_s=2),
     Workload(kind="bursts", clients=1, rate_per_s=1),
 ]
-SELDOM = [
+RARE_FAULTS = [
     FaultSpec(kind=FaultKind.CLOCK_STEP, at_s=0.3, for_s=3.0),
     FaultSpec(kind=FaultKind.RING, at_s=0.3, for_s=1.5),
     FaultSpec(kind=FaultKind.ONE_WAY, at_s=2.0, for_s=1.0),
@@ -50,11 +47,11 @@ SELDOM = [
     FaultSpec(kind=FaultKind.POSTGRES_LOCK, at_s=6.0, for_s=1.5),
     FaultSpec(kind=FaultKind.DISK_FULL, at_s=6.3, for_s=2.2, target="all"),
 ]
-"""What no other run here is sure to have; faults of different things overlap."""
+"""Faults that the other runs may not include. Faults of different components overlap."""
 
 
 def run_soundly(options):
-    """Run it; neither the harness itself nor the history may tell of a broken rule."""
+    """Runs a scenario, and asserts that neither the harness nor the checker finds a violation."""
     assert () == asyncio.run(Run(options).execute())
     verdict = judge(HistoryReader(options.out / "history.jsonl"))
     assert () == verdict.broken, verdict.sentence
@@ -63,12 +60,11 @@ def run_soundly(options):
 
 @pytest.mark.postgres
 def test_short_mixed_run_breaks_no_rule(tmp_path):
-    """Three nodes under everything at once, all kinds of work, and nothing that cannot be."""
     scenario = Scenario(
         name="mixed",
         story="Fifteen kinds of faults, each once.",
         duration_s=9,
-        seed=2276,  # few others draw so many kinds in so short a time
+        seed=2276,  # few other seeds draw so many kinds so quickly
         workload=LOAD,
         mix=Mix(gap_s=0.65, longest_s=2.5),
     )
@@ -88,9 +84,9 @@ def test_short_mixed_run_breaks_no_rule(tmp_path):
 @pytest.mark.postgres
 @pytest.mark.thorough
 def test_faults_a_short_mix_may_skip_hit_real_processes(tmp_path):
-    """Links, clients, PostgreSQL, clocks and disks, of four nodes: fewer make no ring.
+    """Covers links, clients, PostgreSQL, clocks and disks, on the four nodes that a ring needs.
 
-    Whoever asks a node that does not answer asks no other meanwhile, so there are many clients.
+    There are many clients, because each is blocked while it waits for an unresponsive node.
     """
     scenario = Scenario(
         name="seldom",
@@ -102,12 +98,12 @@ def test_faults_a_short_mix_may_skip_hit_real_processes(tmp_path):
             Workload(kind="registers", clients=24, rate_per_s=4, via="both"),
             Workload(kind="retries", clients=2, via="both"),
         ],
-        fault=SELDOM,
+        fault=RARE_FAULTS,
     )
     out = tmp_path / "out"
     verdict = run_soundly(RunOptions(scenario=scenario, out=out))
 
-    assert {str(fault.kind): 1 for fault in SELDOM} == verdict.faults
+    assert {str(fault.kind): 1 for fault in RARE_FAULTS} == verdict.faults
     assert problems_of(out, "no-space"), "nodes without room take nothing"
     logs = "".join(log.read_text() for log in (out / "data").glob("node*.log"))
     assert "checkpoints_resumed" in logs, "they stood still while PostgreSQL was away"
@@ -116,8 +112,8 @@ def test_faults_a_short_mix_may_skip_hit_real_processes(tmp_path):
         assert (True, 0) == (asked > 0, answered), f"no client is answered during {kind}"
 
 
-def test_members_are_wiped_and_replaced_and_strangers_are_kept_out(tmp_path):
-    """A node joins and leaves beside two strangers, and then another one loses its disk."""
+def test_members_are_wiped_and_replaced_and_foreign_nodes_are_rejected(tmp_path):
+    """A node joins and leaves while two foreign nodes run, and then a member loses its disk."""
     scenario = Scenario(
         name="members",
         story="Everything that may happen to who is a member.",
@@ -149,7 +145,6 @@ def test_members_are_wiped_and_replaced_and_strangers_are_kept_out(tmp_path):
 
 
 def test_ctrl_c_ends_a_run_and_leaves_no_process(tmp_path):
-    """A scenario of the library: its history has an end, and nobody runs any more."""
     out = tmp_path / "out"
     command = [sys.executable, "-m", "bitnexus.cluster.cli.app", "chaos", "run", "gitlab-2017"]
     with subprocess.Popen(
@@ -172,8 +167,7 @@ def test_ctrl_c_ends_a_run_and_leaves_no_process(tmp_path):
     assert [] == processes_of(out)
 
 
-def test_a_full_folder_and_a_wrong_scenario_are_refused(tmp_path):
-    """Nothing is overwritten, and a wrong file is named; the exit codes say which it was."""
+def test_nonempty_directory_and_invalid_scenario_are_refused(tmp_path):
     wrong = tmp_path / "wrong.toml"
     wrong.write_text('name = "x"\n')
     for arguments, code, words in (
@@ -191,7 +185,7 @@ def test_a_full_folder_and_a_wrong_scenario_are_refused(tmp_path):
 
 
 def writes_during(out, kind):
-    """How many were offered to a fault's target while it lasted, and how many recorded by then."""
+    """Counts the writes sent to a fault's target during the fault, and those that succeeded."""
     lines = list(HistoryReader(out / "history.jsonl"))
     (fault,) = (line for line in lines if isinstance(line, FaultRecord) and line.kind == kind)
     assert fault.end_us is not None, "it was healed"
@@ -210,7 +204,7 @@ def writes_during(out, kind):
 
 
 def problems_of(out, problem):
-    """The writes that were refused for one reason."""
+    """Returns the writes that failed with this problem."""
     return [
         line
         for line in HistoryReader(out / "history.jsonl")
@@ -219,14 +213,14 @@ def problems_of(out, problem):
 
 
 def processes_of(folder):
-    """The command lines of processes that name a folder."""
+    """Returns the command lines of the processes that mention the directory."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal() and int(entry.name) != os.getpid():
             try:
                 words = (entry / "cmdline").read_bytes().decode().split("\0")
             except OSError:
-                continue  # it ended just now
+                continue  # the process has just exited
             if any(str(folder) in word for word in words):
                 found.append(json.dumps(words))
     return found

@@ -15,14 +15,13 @@ from bitnexus.cluster.chaos.scenario import Scenario
 from bitnexus.cluster.cli.chaos_run import render_progress
 from bitnexus.node.cli.errors import ExitCode
 from tests.cluster.chaos.ledger_model import Model
-from tests.cluster.chaos.mutations import lied
+from tests.cluster.chaos.mutations import mutated_history
 from tests.node.cli_stage import run
 
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))
 
 
 def written(path, lines):
-    """A history in a file."""
     header = lines[0]
     with HistoryWriter(path, header) as writer:
         for line in lines[1:]:
@@ -32,18 +31,16 @@ def written(path, lines):
 
 @pytest.fixture
 def good(tmp_path):
-    """A history that is true."""
     return written(tmp_path / "good", Model(Random(1)).run(100))
 
 
 @pytest.fixture
 def bad(tmp_path):
-    """A history with a receipt that is wrong."""
-    return written(tmp_path / "bad", lied("a_receipt_names_another_place", Random(1)))
+    return written(tmp_path / "bad", mutated_history("a_receipt_names_another_place", Random(1)))
 
 
-def test_a_true_history_ends_with_0(good):
-    """The rules that looked at something are listed, and the sentence is last."""
+def test_valid_history_exits_with_0(good):
+    """The output lists the rules that checked something, and ends with the verdict."""
     result = run("chaos", "check", str(good))
 
     assert (0, "") == (result.code, result.stderr)
@@ -52,7 +49,7 @@ def test_a_true_history_ends_with_0(good):
     assert last.startswith("Check passed: 100 operations and 2 faults, ")
 
 
-def test_a_broken_rule_ends_with_1(bad):
+def test_violation_exits_with_1(bad):
     result = run("chaos", "check", str(bad))
 
     assert (1, "") == (result.code, result.stderr)
@@ -60,8 +57,8 @@ def test_a_broken_rule_ends_with_1(bad):
     assert "\n  line " in result.stdout
 
 
-def test_a_history_that_is_cut_off_ends_with_22(good):
-    """It proves less than it should."""
+def test_truncated_history_exits_with_22(good):
+    """A truncated history cannot be checked completely."""
     good.write_bytes(good.read_bytes()[:-5])
     result = run("chaos", "check", str(good))
 
@@ -78,8 +75,8 @@ def test_invalid_history_is_reported_with_file_and_line(tmp_path):
     assert result.stderr.startswith(f"error: {path}, line 1: ")
 
 
-def test_the_verdict_for_machines(bad):
-    """Every rule with its counts; a broken one with the lines as they stand in the file."""
+def test_verdict_as_json(bad):
+    """The JSON has every rule with its counts, and the original lines of each violation."""
     result = run("chaos", "check", str(bad), "--json")
     document = json.loads(result.stdout)
     broken = [rule for rule in document["rules"] if rule["breaches"]]
@@ -93,7 +90,7 @@ def test_the_verdict_for_machines(bad):
 
 @pytest.mark.parametrize(("name", "code"), [("good", 0), ("bad", 1)])
 def test_a_report_is_written(request, tmp_path, name, code):
-    """Over an older one, with the exit code of the verdict."""
+    """The report replaces an older file, and the exit code is that of the verdict."""
     history = request.getfixturevalue(name)
     output = tmp_path / "report.html"
     output.write_text("old")
@@ -111,8 +108,8 @@ def test_a_report_that_cannot_be_written_is_named(good, tmp_path):
     assert "cannot write" in result.stderr
 
 
-def test_a_run_that_is_repeated_takes_the_next_free_folder(tmp_path, monkeypatch):
-    """The report's own command is typed where its report is; what was there stays as it was."""
+def test_repeated_run_uses_the_next_free_directory(tmp_path, monkeypatch):
+    """Repeating a report's command in the same directory must not overwrite the earlier run."""
     monkeypatch.chdir(tmp_path)
     for _ in range(3):
         assert "error: nowhere contains no nodes" in run("chaos", "run", "--join", "nowhere").stderr
@@ -135,15 +132,15 @@ def test_an_impossible_workload_is_rejected(words, cause):
     assert cause in result.error
 
 
-def test_a_folder_that_cannot_be_made_is_named(good):
+def test_error_names_a_directory_that_cannot_be_created(good):
     result = run("chaos", "run", "--out", str(good / "out"))
 
     expected = f"cannot use the output directory {good / 'out'}: Not a directory"
     assert (6, expected) == (result.code, result.error)
 
 
-def test_more_clients_than_files_may_be_open_are_refused(tmp_path, monkeypatch):
-    """Before anything starts: a harness without descriptors would accuse a sound cluster."""
+def test_clients_beyond_the_open_file_limit_are_refused(tmp_path, monkeypatch):
+    """The check comes first, because a harness without descriptors would blame the cluster."""
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 4_096))
     scenario = tmp_path / "overload.toml"
     scenario.write_text(
@@ -156,7 +153,6 @@ def test_more_clients_than_files_may_be_open_are_refused(tmp_path, monkeypatch):
 
 
 def test_the_table_of_nodes_begins_below_the_bar(tmp_path):
-    """Each column stands under its heading."""
     at_once = Scenario(name="x", story="x", postgres=False, duration_s=1e-6, quiet_s=0)
     run = Run(RunOptions(scenario=at_once, out=tmp_path))
     run.site.nodes["node1"] = SimpleNamespace()

@@ -1,7 +1,6 @@
-"""The end of a run when something no longer answers: it is reported, and no wait is endless.
+"""The end of a run with unresponsive nodes: the failure is reported, and no wait is endless.
 
-And what journal and observer keep of what passes, by which that is told. Relies on stand-ins for
-nodes; the endings of healthy runs are seen in `test_chaos_run.py`.
+The nodes are fakes. `test_chaos_run.py` covers the end of healthy runs.
 """
 
 import asyncio
@@ -39,7 +38,7 @@ from tests.storage.chain_folder import append, edit, flip, key_of, open_store
 
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))
 LONG_S = 20.0
-"""Only a test that fails waits for so long."""
+"""A timeout that only a failing test reaches."""
 COMMON = {
     "client": 1,
     "node": "node1",
@@ -50,12 +49,12 @@ COMMON = {
 
 
 async def nothing(_):
-    """No load, no faults."""
+    """Runs no load and no faults."""
 
 
 @pytest.mark.asyncio
 async def test_a_history_that_cannot_be_written_ends_the_run(tmp_path, monkeypatch):
-    """Also once the clients have stopped, when only who looks at the nodes still writes."""
+    """The run also ends if the clients have stopped and only the observer still writes."""
     look, watcher = Observer.look, "poll the nodes"
     looks = 0
 
@@ -82,7 +81,7 @@ async def test_a_history_that_cannot_be_written_ends_the_run(tmp_path, monkeypat
 
 @pytest.mark.asyncio
 async def test_interrupted_run_does_not_wait_for_a_leader(tmp_path):
-    """There may be none any more; and nodes that have no chain yet have broken no word."""
+    """There may be no leader, and a node without a chain violates no rule."""
     scenario = Scenario(name="x", story="Somebody is in a hurry.", nodes=1, postgres=False)
     idle = (sys.executable, "-c", "import signal; signal.pause()")
     run = Run(RunOptions(scenario=scenario, out=tmp_path, command=lambda *_: idle))
@@ -94,33 +93,32 @@ async def test_interrupted_run_does_not_wait_for_a_leader(tmp_path):
     assert (True, False) == (verdict.is_sound, verdict.is_complete)
 
 
-class Silent:
-    """A client whose nodes tell the headers of two blocks, and then nothing."""
+class HangingClient:
+    """A client whose nodes send two block headers and then hang."""
 
     def __init__(self, _):
-        """Of whatever nodes."""
+        """Ignores the URLs."""
 
     async def __aenter__(self):
         return self
 
     async def __aexit__(self, *_):
-        """Nothing is open."""
+        """Has nothing to close."""
 
     async def block_headers(self, first):
-        """Two blocks."""
         for index in range(first, 2):
             yield SimpleNamespace(index=index, hash="ab", term=1)
 
     async def events(self, first):
-        """One block, and the next one never comes."""
+        """Yields one block and then hangs."""
         yield SimpleNamespace(index=first, hash="ab", term=1, transactions=())
         await asyncio.Event().wait()
 
 
 @pytest.mark.asyncio
 async def test_no_verdict_if_no_node_serves_the_blocks(tmp_path, monkeypatch):
-    """By half a chain honest nodes would be liars."""
-    monkeypatch.setattr(ending, "LedgerClient", Silent)
+    """Checking against a partial chain would blame correct nodes."""
+    monkeypatch.setattr(ending, "LedgerClient", HangingClient)
     site = Site(SiteOptions(data_dir=tmp_path), report=lambda _: None)
     site.nodes["node1"] = SimpleNamespace(url="http://one:8001")
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
@@ -132,18 +130,16 @@ async def test_no_verdict_if_no_node_serves_the_blocks(tmp_path, monkeypatch):
     assert [] == journal.breaches
 
 
-class Ticking:
-    """Who looks at the nodes: all have block 3, and each look at the clock takes a second."""
+class TickingObserver:
+    """An observer whose nodes all have block 3, and whose clock advances 1 s on each read."""
 
     highest_commit = 3
 
     def __init__(self):
-        """No time has passed."""
         self._times = count()
 
     @property
     def effective_s(self):
-        """The time."""
         return next(self._times)
 
 
@@ -152,10 +148,8 @@ class Ticking:
     [(b"200 OK", Outcome.OK, 3), (b"503 Service Unavailable", Outcome.REFUSED, None)],
 )
 @pytest.mark.asyncio
-async def test_a_stream_of_events_that_is_silent_is_written_down(
-    tmp_path, monkeypatch, head, outcome, through
-):
-    """Who follows it under load hears nothing, and nothing was what the history said."""
+async def test_silent_event_stream_is_recorded(tmp_path, monkeypatch, head, outcome, through):
+    """Otherwise a stream that sends no events would leave no trace in the history."""
 
     async def serve(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
@@ -165,21 +159,21 @@ async def test_a_stream_of_events_that_is_silent_is_written_down(
 
     monkeypatch.setattr(ending, "_PIECE_S", 0.1)
     run = Run(RunOptions(scenario=Scenario(name="x", story="x", postgres=False), out=tmp_path))
-    run.site.is_shared = True  # nobody waits for one height
+    run.site.is_shared = True  # do not wait for equal heights
     path = tmp_path / "history.jsonl"
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         run.site.nodes["node1"] = SimpleNamespace(client_url=url)
         with HistoryWriter(path, HEADER) as writer:
-            context = FaultContext(run.site, Ticking(), Journal(writer))
+            context = FaultContext(run.site, TickingObserver(), Journal(writer))
             async with asyncio.timeout(LONG_S):
                 await run._settle(context)
     lines = [line for line in HistoryReader(path) if isinstance(line, Events)]
     assert [(outcome, (), through)] == [(one.outcome, one.blocks, one.through) for one in lines]
 
 
-def test_a_node_with_damaged_transactions_has_not_the_same_chain(tmp_path):
-    """The header of such a block is as everywhere; only who reads it whole sees it."""
+def test_damaged_transactions_are_reported_as_a_different_chain(tmp_path):
+    """The block's header is intact, so only reading the whole block reveals the damage."""
     run = Run(RunOptions(scenario=Scenario(name="x", story="x", postgres=False), out=tmp_path))
     author = Author()
     blocks = author.blocks(3)
@@ -191,7 +185,7 @@ def test_a_node_with_damaged_transactions_has_not_the_same_chain(tmp_path):
     edit(tmp_path / "node2" / CHAIN_DIRECTORY, "bodies", key_of(2), flip(-1))
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)
-        context = FaultContext(run.site, Ticking(), journal)
+        context = FaultContext(run.site, TickingObserver(), journal)
         unreadable = ending.dump_chains(context, 3, is_interrupted=False)
 
     assert ["node2"] == list(unreadable)
@@ -211,7 +205,7 @@ def test_a_node_with_damaged_transactions_has_not_the_same_chain(tmp_path):
     ids=lambda line: type(line).__name__,
 )
 def test_chain_is_read_up_to_every_block_an_answer_names(tmp_path, line):
-    """Or an honest answer after the last poll the nodes would pass for a lie."""
+    """Otherwise a correct response after the last poll would be reported as a violation."""
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         journal = Journal(writer)
         journal.add(line)
@@ -220,8 +214,8 @@ def test_chain_is_read_up_to_every_block_an_answer_names(tmp_path, line):
 
 @pytest.mark.parametrize(("waited", "had"), [(None, 4.0), (0, 4.0), (3_000_000_000, 1.0)])
 @pytest.mark.asyncio
-async def test_timeouts_count_the_time_that_the_machine_left(tmp_path, monkeypatch, waited, had):
-    """Where it does not tell what it kept, every second counts."""
+async def test_timeouts_exclude_time_spent_waiting_for_a_cpu(tmp_path, monkeypatch, waited, had):
+    """If the system does not report time spent waiting for a CPU, all elapsed time counts."""
     monkeypatch.setattr(observer, "waited_of", lambda _: waited)
     monkeypatch.setattr(Journal, "now_us", 4_000_000)
     site = Site(SiteOptions(data_dir=tmp_path), report=lambda _: None)

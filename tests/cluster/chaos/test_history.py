@@ -1,4 +1,4 @@
-"""The file of a history: written as documented, read line by line, refused where it is not so."""
+"""The history file: its documented format, line-by-line reading, and invalid files."""
 
 from pathlib import Path
 from typing import get_args
@@ -49,7 +49,7 @@ WRITE_TEXT = (
 
 
 def test_the_lines_are_as_documented(tmp_path):
-    """One JSON object each, with `type` first, and without what has its default."""
+    """Each line is a JSON object that starts with `type` and omits default values."""
     path = tmp_path / "history"
     with HistoryWriter(path, HEADER) as writer:
         writer.append(WRITE)
@@ -79,7 +79,6 @@ def test_history_round_trips(tmp_path):
 
 
 def test_flushed_lines_survive_a_killed_writer(tmp_path):
-    """A run that is killed leaves what it flushed."""
     path = tmp_path / "history"
     writer = HistoryWriter(path, HEADER)
     writer.append(WRITE)
@@ -90,7 +89,7 @@ def test_flushed_lines_survive_a_killed_writer(tmp_path):
     writer.close()
 
 
-def test_nothing_is_written_over(tmp_path):
+def test_existing_file_is_not_overwritten(tmp_path):
     path = tmp_path / "history"
     path.write_text("kept")
     with pytest.raises(HistoryError, match=r"cannot write .*history: File exists"):
@@ -100,7 +99,7 @@ def test_nothing_is_written_over(tmp_path):
 
 @pytest.mark.parametrize("torn", ['{"type":"wri', WRITE_TEXT.rstrip()])
 def test_a_torn_last_line_is_left_out(tmp_path, torn):
-    """And told, even where it happens to be whole."""
+    """A last line without a newline is skipped and reported, even if it is valid JSON."""
     path = tmp_path / "history"
     path.write_text(HEADER_TEXT + WRITE_TEXT + torn)
     reader = HistoryReader(path)
@@ -128,27 +127,25 @@ def test_a_torn_last_line_is_left_out(tmp_path, torn):
     ],
 )
 def test_invalid_line_is_reported_by_number(tmp_path, text, error):
-    """The first line that is not as documented ends the reading."""
     path = tmp_path / "history"
     path.write_text(text)
     with pytest.raises(HistoryError, match=error):
         list(HistoryReader(path))
 
 
-def test_bytes_that_are_no_text_are_refused(tmp_path):
+def test_undecodable_bytes_are_refused(tmp_path):
     path = tmp_path / "history"
     path.write_bytes(HEADER_TEXT.encode() + b'{"type":"\xff"}\n')
     with pytest.raises(HistoryError, match="line 2"):
         list(HistoryReader(path))
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path):
+def test_error_names_a_missing_file(tmp_path):
     with pytest.raises(HistoryError, match="No such file"):
         list(HistoryReader(tmp_path / "none"))
 
 
 def test_every_field_is_documented():
-    """Each kind of line and each of its fields stands in the document, as code."""
     text = PAGE.read_text()
     kinds = [*get_args(AnyLine), Limits]
     missing = [
@@ -164,5 +161,5 @@ def test_every_field_is_documented():
 
 
 def test_a_digest_is_of_the_canonical_bytes():
-    """A known answer, so that it stays comparable."""
+    """The value is pinned so that histories stay comparable."""
     assert "2cf24dba5fb0a30e26e83b2ac5b9e29e" == digest(b"hello")

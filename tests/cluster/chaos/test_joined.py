@@ -1,7 +1,4 @@
-"""Faults and clients on a cluster that the harness has not started: it goes on afterwards.
-
-Relies on `LocalCluster`, which is what `bitnexus up` runs.
-"""
+"""Faults and clients on an existing cluster, which keeps running afterwards."""
 
 import asyncio
 import os
@@ -34,7 +31,6 @@ HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now"
 
 
 def scenario(faults, duration_s=2.5):
-    """A short run with these faults."""
     return Scenario(
         name="joined",
         story=STORY,
@@ -54,13 +50,12 @@ def scenario(faults, duration_s=2.5):
 
 
 async def members(urls):
-    """Name and key of each."""
     async with LedgerClient(urls) as ledger:
         return {(one.name, one.public_key) for one in (await ledger.members()).members}
 
 
 async def write_on(url):
-    """Somebody else's client, for as long as it is let."""
+    """Writes as an unrelated client until it is cancelled."""
     async with LedgerClient([url]) as ledger:
         while True:
             await ledger.record_transaction(user_id="alice", kind="note", payload=1)
@@ -69,7 +64,7 @@ async def write_on(url):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory):
-    """Somebody's running cluster of three: each run leaves it as it was."""
+    """A running cluster of three nodes that every test leaves unchanged."""
     folder = tmp_path_factory.mktemp("others") / "up"
     options = ClusterOptions(data_dir=folder, shape=Shape(nodes=3, http_port=FREE_PORT))
     async with LocalCluster(options) as running:
@@ -79,7 +74,7 @@ async def cluster(tmp_path_factory):
 @pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path):
-    """By its folder and then by a URL, while others write: faults, a verdict, the same members."""
+    """The harness joins by directory and then by URL, while another client writes."""
     urls = cluster.urls
     before = await members(urls)
     hidden = tmp_path / "hidden"
@@ -113,7 +108,7 @@ async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path)
 @pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 async def test_interrupted_run_restores_the_membership(cluster, tmp_path):
-    """Ctrl-C while a node that the harness has added takes part: it is removed first."""
+    """On Ctrl-C, the harness first removes the node that it added."""
     before = await members(cluster.urls)
     run = Run(
         RunOptions(
@@ -124,7 +119,7 @@ async def test_interrupted_run_restores_the_membership(cluster, tmp_path):
     )
     running = asyncio.create_task(run.execute())
     async with asyncio.timeout(30):
-        while await members(cluster.urls) == before:  # noqa: ASYNC110 - HTTP tells no event
+        while await members(cluster.urls) == before:  # noqa: ASYNC110 - HTTP offers no event to wait for
             await asyncio.sleep(0.05)
     run.asked_to_stop.set()
     await running
@@ -132,8 +127,8 @@ async def test_interrupted_run_restores_the_membership(cluster, tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_is_added_has_a_name_that_nobody_else_has(tmp_path):
-    """The owner's learner is no node of the run, but would be promoted and removed in its place."""
+async def test_added_node_has_a_unique_name(tmp_path):
+    """Otherwise the owner's learner of the same name would be promoted and removed."""
     site = joined.JoinedSite(
         "http://one:8001", SiteOptions(data_dir=tmp_path), report=lambda _: None
     )
@@ -145,7 +140,7 @@ async def test_a_node_that_is_added_has_a_name_that_nobody_else_has(tmp_path):
 
 
 def test_paused_node_resumes_when_the_harness_dies():
-    """The guard wakes it once nobody holds the other end of its pipe."""
+    """The guard process resumes the node when the other end of its pipe is closed."""
     with subprocess.Popen(["/bin/sleep", "60"], start_new_session=True) as process:
         guard = joined._guard(process.pid)
         os.killpg(process.pid, signal.SIGSTOP)
@@ -157,7 +152,7 @@ def test_paused_node_resumes_when_the_harness_dies():
 
 
 def test_pausing_a_node_that_just_exited_is_no_failure(tmp_path, monkeypatch):
-    """Faults overlap, and another one may have killed it."""
+    """Faults overlap, so another fault may have killed the node."""
     with subprocess.Popen(["/bin/true"]) as process:
         process.wait()
     monkeypatch.setattr(joined.ExternalProcess, "pid", process.pid)
@@ -178,7 +173,7 @@ def test_pausing_a_node_that_just_exited_is_no_failure(tmp_path, monkeypatch):
 
 
 def test_a_process_is_known_by_the_lock_that_it_holds(tmp_path):
-    """A number that is left in the file of a node that has ended may be anybody's by now."""
+    """The pid in a stale lock file may belong to another process by now."""
     file = tmp_path / "lock"
     file.write_text(f"{os.getpid()}\n")
     process = joined.ExternalProcess("node1", file)
@@ -188,8 +183,8 @@ def test_a_process_is_known_by_the_lock_that_it_holds(tmp_path):
         assert os.getpid() == process.pid
 
 
-def test_a_process_that_closes_files_is_there_all_the_same(tmp_path, monkeypatch):
-    """What was listed may be gone when it is looked at: connections come and go."""
+def test_process_is_found_while_it_closes_files(tmp_path, monkeypatch):
+    """A listed descriptor may be closed before it is inspected."""
     files_of = joined._files_of
     monkeypatch.setattr(joined, "_files_of", lambda pid: ["999999999", *files_of(pid)])
     with DirectoryLock(tmp_path / "lock"):
@@ -197,7 +192,7 @@ def test_a_process_that_closes_files_is_there_all_the_same(tmp_path, monkeypatch
 
 
 def test_unsupported_fault_is_refused_or_left_out():
-    """A fault that was asked for is refused by name; a mix draws from the others."""
+    """An explicit fault is rejected by name, and a mix draws only the supported faults."""
     cut = scenario([(FaultKind.ISOLATE, 1.0, 1.0, None)])
     with pytest.raises(ValueError, match=r"fault\[0\].kind: isolate is not supported"):
         fitting(cut, joined.faults_at("data"), "there")
@@ -207,8 +202,8 @@ def test_unsupported_fault_is_refused_or_left_out():
         assert possible == {one.kind for one in plan(fits)}
 
 
-def test_others_never_get_a_small_queue(tmp_path):
-    """A node that the harness adds may come to lead, and others' clients are no part of a burst."""
+def test_joined_cluster_never_gets_a_small_queue(tmp_path):
+    """An added node may become the leader, and its small queue would affect other clients."""
     bursts = Scenario(name="x", story=STORY, workload=[Workload(kind="bursts")])
     for where, expected in ((None, {"queue_transactions": 32}), ("http://one:8001", {})):
         run = Run(RunOptions(scenario=bursts, out=tmp_path, join=where))
@@ -216,8 +211,7 @@ def test_others_never_get_a_small_queue(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_where_no_cluster_is_none_is_joined(tmp_path):
-    """A folder without nodes is named; nothing is started in its place. Nor is one with TLS."""
+async def test_joining_an_empty_directory_or_a_tls_cluster_fails(tmp_path):
     for where, detail in ((str(tmp_path), "contains no nodes"), ("https://[::1]:1", "uses TLS")):
         run = Run(RunOptions(scenario=scenario([]), out=tmp_path / "out", join=where))
         with pytest.raises(ClusterError, match=detail):

@@ -1,4 +1,4 @@
-"""The verdict on histories made by hand: a small true one, and for each rule a lie about it."""
+"""Verdicts on handwritten histories: a small valid history, and a violation of each rule."""
 
 from random import Random
 
@@ -58,7 +58,7 @@ HEADER = Header(format=FORMAT, scenario="by hand", seed=1, started="then", nodes
 
 
 def asked(start_s, end_s, **fields):
-    """What all operations have."""
+    """Returns the fields that all operations share."""
     return {
         "client": 1,
         "node": "a",
@@ -85,8 +85,8 @@ def write(number, start_s, end_s, **fields):
     )
 
 
-def true_history():
-    """A line of each kind, by a name to change it by."""
+def valid_history():
+    """Returns one line of each kind, keyed by a name for use with `changed`."""
     rows = tuple(Row(number, 0, f"id-{number}", "same") for number in (3, 2, 1))
     lines = {
         "header": HEADER,
@@ -131,15 +131,15 @@ def true_history():
 
 
 def changed(name, **fields):
-    """The true history with one line changed."""
-    lines = true_history()
+    """Returns the valid history with one line changed."""
+    lines = valid_history()
     lines[name] = msgspec.structs.replace(lines[name], **fields)
     return list(lines.values())
 
 
 def with_lines(*more, **limits):
-    """The true history with more lines, and other limits."""
-    lines = true_history()
+    """Returns the valid history with additional lines and other limits."""
+    lines = valid_history()
     header = msgspec.structs.replace(HEADER, limits=Limits(**limits))
     operations = 9 + sum(isinstance(line, Operation) for line in more)
     end = End(at_us=200 * S, operations=operations)
@@ -147,7 +147,7 @@ def with_lines(*more, **limits):
 
 
 def observations(rss=0, descriptors=0):
-    """Minutes of one node, which grows so much in a second."""
+    """Returns 200 s of observations of a node whose usage grows by these amounts per second."""
     return [
         Observation(
             node="a",
@@ -160,13 +160,12 @@ def observations(rss=0, descriptors=0):
 
 
 def rule(lines, wanted):
-    """What one rule says."""
+    """Returns the result of one rule."""
     return next(each for each in judge(lines).rules if each.rule == wanted)
 
 
-def test_the_true_history_is_sound():
-    """Nothing is accused, and every rule of a run but those about growth has looked at it."""
-    verdict = judge(list(true_history().values()))
+def test_valid_history_passes_and_exercises_the_rules():
+    verdict = judge(list(valid_history().values()))
 
     assert ((), True, True) == (verdict.broken, verdict.is_sound, verdict.is_complete)
     idle = {each.rule for each in verdict.rules if not each.looked_at} & set(RunRule)
@@ -175,14 +174,13 @@ def test_the_true_history_is_sound():
 
 
 def test_verdict_measures_gap_heal_and_failover():
-    """The longest gap while a majority was asked, the heal, and the failover."""
-    availability = judge(list(true_history().values())).availability
+    availability = judge(list(valid_history().values())).availability
     (recovery,) = availability.recoveries
 
     assert 20 * S == availability.connected_us
     assert 3 == availability.commits
     assert (3.1 * S, 6.1 * S) == (recovery.heal_us, recovery.failover_us)
-    # Nobody asked between the second write and the third.
+    # No client sent a request between the second and third writes.
     assert 0.1 * S == availability.longest_gap.length_us
 
 
@@ -196,7 +194,7 @@ def test_verdict_measures_gap_heal_and_failover():
     ],
 )
 def test_other_faults_do_not_count_as_failovers(fields):
-    """A follower's end, a pause too short to be missed, the end of a majority."""
+    """The cases are a killed follower, a very short pause, and the loss of a majority."""
     (recovery,) = judge(changed("fault", **fields)).availability.recoveries
     assert recovery.failover_us is None
 
@@ -248,8 +246,7 @@ def test_other_faults_do_not_count_as_failovers(fields):
         ),
     ],
 )
-def test_a_lie_breaks_its_rule_and_no_other(lines, expected):
-    """One thing is wrong, and the rule that is about it says so alone."""
+def test_each_mutation_violates_only_its_rule(lines, expected):
     verdict = judge(lines)
 
     assert [expected] == [each.rule for each in verdict.broken]
@@ -270,7 +267,7 @@ def test_a_lie_breaks_its_rule_and_no_other(lines, expected):
     ],
 )
 def test_delay_from_cpu_load_breaks_no_limit(lines, broken):
-    """Limits are counted in the time in which no process waited for a processor."""
+    """Time limits exclude the time that processes spent waiting for a CPU."""
     idle = [Machine(at_us=at * S, withheld_us=0) for at in range(1, 201)]
     busy = [Machine(at_us=at * S, withheld_us=at * S * 3 // 4) for at in range(1, 201)]
     assert [broken] == [each.rule for each in judge([*lines, *idle]).broken]
@@ -280,8 +277,8 @@ def test_delay_from_cpu_load_breaks_no_limit(lines, broken):
     assert "time limits exceeded only because of this" in words.load(verdict.availability.load)
 
 
-def test_time_that_the_cluster_had():
-    """Of the second second half was withheld, of the third all."""
+def test_effective_clock_excludes_cpu_wait():
+    """Half of the second second and all of the third were spent waiting for a CPU."""
     pace = EffectiveClock(
         Machine(at_us=at * S, withheld_us=int(withheld * S))
         for at, withheld in ((1, 0), (2, 0.5), (3, 1.5), (4, 1.5))
@@ -295,8 +292,7 @@ def test_time_that_the_cluster_had():
     assert 7 * S == pace.due_us(5 * S, 2 * S)
 
 
-def test_commits_that_stop_after_a_heal():
-    """The gap is the majority's, and the heal is the fault's: both rules name it."""
+def test_missing_commits_after_a_heal_violate_the_gap_and_heal_rules():
     fault = FaultRecord(kind="cut", start_us=30 * S, end_us=31 * S, cuts=(("a", "b"),))
     waits = write(1, 30, 40, outcome=Outcome.UNKNOWN, place=None, block_hash=None)
     broken = judge(with_lines(fault, waits)).broken
@@ -304,10 +300,10 @@ def test_commits_that_stop_after_a_heal():
     assert {RunRule.GAP, RunRule.HEAL} == {each.rule for each in broken}
 
 
-def test_a_heal_that_another_fault_follows_needs_no_excuse():
-    """The load of the machine has nothing to do with the commit that could not come.
+def test_heal_followed_by_another_fault_is_not_attributed_to_load():
+    """A commit that a second fault prevented is not attributed to CPU load.
 
-    Nor does the time until it came belong among those of heals.
+    Its delay is not counted among the recovery times either.
     """
     heal = FaultRecord(kind="cut", start_us=30 * S, end_us=31 * S, cuts=(("a", "b"),))
     kill = FaultRecord(kind="kill", start_us=32 * S, end_us=41 * S, down=("a", "b"))
@@ -327,8 +323,7 @@ def test_a_heal_that_another_fault_follows_needs_no_excuse():
         FaultRecord(kind="lost", start_us=29 * S, cuts=tuple((CLIENTS, node) for node in NODES)),
     ],
 )
-def test_nobody_expects_commits_without_a_majority(fault):
-    """A cluster that cannot commit, or cannot be asked, breaks no word."""
+def test_no_commits_are_expected_without_a_reachable_majority(fault):
     waits = write(1, 30, 40, outcome=Outcome.UNKNOWN, place=None, block_hash=None)
     assert () == judge(with_lines(fault, waits)).broken
 
@@ -340,16 +335,15 @@ def test_nobody_expects_commits_without_a_majority(fault):
         FaultRecord(kind="cut", start_us=9 * S, cuts=(("a", CLIENTS),)),
     ],
 )
-def test_a_hindered_node_owes_no_answer(fault):
-    """It was down, or cut off from clients, in the time it had."""
-    lines = true_history()
+def test_no_response_is_expected_from_a_down_or_unreachable_node(fault):
+    lines = valid_history()
     lines["timed"] = msgspec.structs.replace(lines["timed"], end_us=12 * S)
     lines["fault"] = fault
     assert () == judge(list(lines.values())).broken
 
 
 def test_bursts_of_clients_are_no_leak():
-    """Each holds its connections for some seconds, and how many there are is as good as chance."""
+    """Each burst holds a random number of connections for a few seconds."""
     random = Random(162)
     lines = []
     while len(lines) < 400:
@@ -361,8 +355,8 @@ def test_bursts_of_clients_are_no_leak():
     assert 0 == rule(with_lines(*lines), RunRule.DESCRIPTORS).breaches
 
 
-def test_growth_is_of_one_life():
-    """A restart begins anew, and the beginning of a life is no leak."""
+def test_growth_is_measured_between_restarts():
+    """A restart resets the measurement, and growth just after startup is not a leak."""
     restarts = [
         FaultRecord(kind="kill", start_us=at * S, end_us=at * S + 1, down=("a",))
         for at in (60, 120)
@@ -370,8 +364,8 @@ def test_growth_is_of_one_life():
     assert 0 == rule(with_lines(*observations(rss=3_000_000), *restarts), RunRule.MEMORY).looked_at
 
 
-def test_a_majority_is_connected_if_all_of_it_is():
-    """Up, each with each, both ways; and clients reach one of them."""
+def test_majority_must_be_fully_connected():
+    """A majority must be up and linked in both directions, and clients must reach a member."""
     none = frozenset()
     assert is_connected(NODES, frozenset("a"), frozenset())
     assert not is_connected(NODES, frozenset("ab"), frozenset())
@@ -381,8 +375,8 @@ def test_a_majority_is_connected_if_all_of_it_is():
     assert is_connected(("a",), none, frozenset())
 
 
-def test_periods_begin_where_something_breaks():
-    """A fault that begins while another is at work begins a period; voters that change do too."""
+def test_periods_begin_at_faults_and_voter_changes():
+    """An overlapping fault starts a new period, and so does a change of voters."""
     faults = [
         FaultRecord(kind="kill", start_us=10, end_us=30, down=("a",)),
         FaultRecord(kind="kill", start_us=20, end_us=40, down=("b",)),
@@ -399,10 +393,10 @@ def test_periods_begin_where_something_breaks():
 
 
 def test_truncated_history_is_not_fully_judged(tmp_path):
-    """Without its end, or with a torn line, a history proves less, and the verdict says so."""
+    """The verdict is marked incomplete if the end line is missing or a line is torn."""
     path = tmp_path / "history"
     with HistoryWriter(path, HEADER) as writer:
-        for line in list(true_history().values())[1:-1]:
+        for line in list(valid_history().values())[1:-1]:
             writer.append(line)
     with path.open("ab") as file:
         file.write(b'{"type":"en')
@@ -416,38 +410,36 @@ def test_truncated_history_is_not_fully_judged(tmp_path):
 
 
 def test_every_prefix_of_a_valid_history_passes():
-    """Also in the midst of the chain, which is written last: what follows is not missing."""
+    """This includes prefixes that end within the chain, which is written last."""
     lines = Model(Random(1)).run(100)
 
     assert [] == [end for end in range(1, len(lines) + 1) if not judge(lines[:end]).is_sound]
 
 
 def test_without_a_chain_clients_are_not_judged():
-    """Nothing is accused of missing in a chain that was never told."""
-    kept = [line for line in true_history().values() if not isinstance(line, ChainBlock)]
+    kept = [line for line in valid_history().values() if not isinstance(line, ChainBlock)]
     verdict = judge([line for line in kept if not isinstance(line, ChainHashes)])
 
     assert (True, False) == (verdict.is_sound, verdict.is_complete)
 
 
-def test_an_unreachable_node_need_not_tell_its_chain():
-    """Where the run says why."""
-    lines = true_history()
+def test_unreachable_node_need_not_report_its_chain():
+    """The end line must state why the node was unreachable."""
+    lines = valid_history()
     del lines["hashes-c"]
     lines["end"] = End(at_us=20 * S, operations=9, unreachable={"c": "wiped at the end"})
     assert () == judge(list(lines.values())).broken
 
 
 def test_every_problem_the_harness_saw_is_reported():
-    """One breach for each, and all of them in the one that is shown."""
     found = rule(changed("end", seen=("b ended", "c tells no chain")), RunRule.SEEN)
 
     assert (2, "b ended; c tells no chain") == (found.breaches, found.excerpt.detail)
 
 
 def test_interrupted_run_allows_a_down_node_to_lag():
-    """Nobody waited for it; another block is a lie all the same."""
-    lines = true_history()
+    """The run did not wait for the node to catch up, but a different block is a violation."""
+    lines = valid_history()
     lines["end"] = End(at_us=20 * S, operations=9, is_interrupted=True)
     lines["hashes-b"] = ChainHashes(node="b", first=0, hashes=HASHES[:2])
     del lines["hashes-c"]
@@ -460,6 +452,5 @@ def test_interrupted_run_allows_a_down_node_to_lag():
 
 
 def test_a_history_begins_with_its_header():
-    """Anything else is no history."""
     with pytest.raises(HistoryError, match="must be its header"):
         judge([])

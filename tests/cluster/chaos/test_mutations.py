@@ -1,4 +1,4 @@
-"""Property tests of the verdict: what can be true is never accused, and a single lie always is."""
+"""Property tests of the checker: valid histories pass, and every single mutation is detected."""
 
 from random import Random
 
@@ -10,20 +10,19 @@ from bitnexus.cluster.chaos.history import ChainBlock, Header
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.checker.bank import BankRule
 from tests.cluster.chaos.ledger_model import Model
-from tests.cluster.chaos.mutations import MUTATIONS, check_excerpts, lied
+from tests.cluster.chaos.mutations import MUTATIONS, check_excerpts, mutated_history
 
 SEEDS = st.integers(0, 1 << 32)
 
 
 def broken(verdict):
-    """The rules that were broken, and how."""
+    """Maps each violated rule to the detail of its violation."""
     return {rule.rule: rule.excerpt.detail for rule in verdict.broken if rule.excerpt is not None}
 
 
 @settings(max_examples=40, deadline=None)
 @given(seed=SEEDS, clients=st.integers(1, 9), operations=st.integers(1, 150))
-def test_a_true_history_is_never_accused(seed, clients, operations):
-    """Whatever a sequential ledger answers to clients that overlap is found true."""
+def test_valid_history_always_passes(seed, clients, operations):
     verdict = judge(Model(Random(seed), clients=clients).run(operations))
 
     assert {} == broken(verdict)
@@ -34,9 +33,8 @@ def test_a_true_history_is_never_accused(seed, clients, operations):
 @pytest.mark.parametrize("name", MUTATIONS)
 @settings(max_examples=8, deadline=None)
 @given(seed=SEEDS)
-def test_a_single_lie_is_always_caught(name, seed):
-    """One fact of a true history is made wrong: a rule that is about it says so."""
-    found = broken(judge(lied(name, Random(seed))))
+def test_single_mutation_is_always_detected(name, seed):
+    found = broken(judge(mutated_history(name, Random(seed))))
 
     assert MUTATIONS[name][1] & found.keys(), found
 
@@ -44,16 +42,15 @@ def test_a_single_lie_is_always_caught(name, seed):
 @settings(max_examples=12, deadline=None)
 @given(seed=SEEDS, name=st.sampled_from(sorted(MUTATIONS)))
 def test_an_excerpt_alone_breaks_its_rule(seed, name):
-    """It shows all that its rule needs."""
-    check_excerpts(lied(name, Random(seed)))
+    check_excerpts(mutated_history(name, Random(seed)))
 
 
-def test_the_model_makes_what_the_rules_are_about():
-    """A history of the model exercises nearly every rule, or the tests above prove little."""
+def test_model_exercises_nearly_every_rule():
+    """The tests above prove little unless the model exercises nearly every rule."""
     verdict = judge(Model(Random(7)).run(400))
 
     idle = {rule.rule for rule in verdict.rules if not rule.looked_at}
-    # The times of the one would be those of a longer run, and the other has breaches alone.
+    # The first rule needs a longer run, and the second counts only violations.
     assert idle <= {
         *BankRule,  # the model of this test has no accounts
         "a leader's end is overcome in time",

@@ -1,7 +1,4 @@
-"""The end of a fault: it is healed in full, even if the caller stops waiting.
-
-Relies on a fault made for the purpose, in the place of a change of members.
-"""
+"""A fault is healed completely, even if the caller stops waiting."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -22,13 +19,13 @@ HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now"
 
 
 def planned(kind):
-    """A fault that lasts until it is ended."""
+    """Returns a fault that lasts until the test ends it."""
     return injection(FaultSpec(kind=kind, at_s=0, for_s=60), number=0, seed=0, last_s=60)
 
 
 @pytest.mark.asyncio
 async def test_cancelled_wait_does_not_interrupt_a_heal(tmp_path, monkeypatch):
-    """A Ctrl-C while a node that the harness has added is removed would leave a dead voter."""
+    """Otherwise Ctrl-C during the removal of an added node would leave a dead voter."""
     removing, may_go_on = asyncio.Event(), asyncio.Event()
     members = {"node1"}
 
@@ -48,7 +45,7 @@ async def test_cancelled_wait_does_not_interrupt_a_heal(tmp_path, monkeypatch):
         observer = SimpleNamespace(leader=lambda: "node1")
         faults = Nemesis(FaultContext(site, observer, Journal(writer)))
         faults.begin(planned(FaultKind.MEMBER_CHANGE))
-        await asyncio.sleep(0)  # it begins
+        await asyncio.sleep(0)  # let the fault start
         healing = asyncio.create_task(faults.heal())
         await removing.wait()
         healing.cancel()
@@ -60,7 +57,7 @@ async def test_cancelled_wait_does_not_interrupt_a_heal(tmp_path, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_node_down_at_shutdown_is_not_recorded_as_restarted(tmp_path):
-    """Or the cluster would be asked for commits while most of its nodes are dead."""
+    """Otherwise the checker would expect commits while most nodes are down."""
     site = Site(SiteOptions(data_dir=tmp_path), report=lambda _: None)
     process = SimpleNamespace(pid=None, kill_now=lambda: None)
     site.nodes["node1"] = SimpleNamespace(process=process)

@@ -1,6 +1,6 @@
-"""Nodes in network namespaces: they have addresses of their own, are cut by nft, and leave nothing.
+"""Nodes in network namespaces: separate addresses, partitions with nft, and cleanup.
 
-Relies on root and on the programs that `netns` names; elsewhere the tests are skipped.
+The tests are skipped without root or without the programs that `netns` needs.
 """
 
 import json
@@ -37,7 +37,7 @@ needs_root = pytest.mark.skipif(netns.missing() is not None, reason=str(netns.mi
 
 
 def command(folder, scenario, *arguments):
-    """What runs a scenario in namespaces."""
+    """Returns the command that runs a scenario in namespaces."""
     file = folder / "scenario.toml"
     file.write_text(scenario)
     run = (
@@ -54,14 +54,14 @@ def command(folder, scenario, *arguments):
 
 
 def namespaces(mark=""):
-    """The networks that any process is in, or any whose environment holds a mark."""
+    """Returns the network namespaces of the processes whose environment contains `mark`."""
     found = set()
     for process in Path("/proc").glob("[0-9]*"):
         try:
             if mark.encode() in (process / "environ").read_bytes():
                 found.add(str((process / "ns/net").readlink()))
         except OSError:
-            continue  # it ended just now
+            continue  # the process has just exited
     return found
 
 
@@ -108,8 +108,8 @@ finally:
 
 
 @needs_root
-def test_a_way_that_is_cut_carries_nothing():
-    """Others are open, two faults cut until both have let go, and the harness sees all the same."""
+def test_cut_link_carries_nothing():
+    """Other links and the harness's access still work, and overlapping cuts must both end."""
     done = subprocess.run(
         [sys.executable, "-c", CUTS], cwd=ROOT, capture_output=True, text=True, check=False
     )
@@ -118,8 +118,8 @@ def test_a_way_that_is_cut_carries_nothing():
 
 @needs_root
 @pytest.mark.cluster
-def test_nodes_work_behind_cables(tmp_path):
-    """The leader's is pulled, a node joins and leaves, and the cluster keeps its word."""
+def test_cluster_survives_faults_in_namespaces(tmp_path):
+    """The leader is isolated, a node joins and leaves, and no rule is violated."""
     done = subprocess.run(
         command(tmp_path, SCENARIO, "--json"),
         cwd=ROOT,
@@ -135,9 +135,8 @@ def test_nodes_work_behind_cables(tmp_path):
 @needs_root
 @pytest.mark.cluster
 def test_a_killed_run_leaves_no_network(tmp_path):
-    """Namespaces, bridge and cables are gone with the last process."""
-    mark = str(tmp_path)  # others on this machine may have namespaces that come and go
-    # It tells where it is every few seconds, and must not have ended by then.
+    mark = str(tmp_path)  # other processes may create and delete namespaces too
+    # The run reports progress every few seconds, and must last until the first report.
     long = SCENARIO.partition("[[fault]]")[0].replace("duration_s = 2.5", "duration_s = 60")
     environment = os.environ | {"RUN_OF_A_TEST": mark}
     with subprocess.Popen(
@@ -151,13 +150,12 @@ def test_a_killed_run_leaves_no_network(tmp_path):
         process.send_signal(signal.SIGKILL)
     deadline = time.monotonic() + 60
     while (left := namespaces() & made) and time.monotonic() < deadline:
-        time.sleep(0.05)  # the kernel ends its children, and nobody is told
+        time.sleep(0.05)  # there is no event for the exit of the children
     assert not left
 
 
 @needs_root
-def test_delays_are_left_to_the_proxies(tmp_path):
-    """A scenario that asks for them is refused, and told where they are."""
+def test_link_delays_are_refused_with_namespaces(tmp_path):
     slow = SCENARIO.replace("isolate", "slow-links")
     done = subprocess.run(
         command(tmp_path, slow), cwd=ROOT, capture_output=True, text=True, check=False

@@ -1,7 +1,7 @@
-"""Links: what passes under each condition, and what comes of it when the condition is lifted.
+"""The proxy's behaviour under each link condition, and after the condition is lifted.
 
-Real sockets of this process on loopback. A test waits for bytes, never for time alone, except where
-nothing must come: then for QUIET_S.
+The tests use real loopback sockets. They wait for bytes, and wait QUIET_S only to confirm that
+nothing arrives.
 """
 
 import asyncio
@@ -24,24 +24,23 @@ CUT = Condition(cut=True)
 HOST = "127.0.0.1"
 
 
-class Stage:
-    """An echo behind a proxy; `there` is the link of requests, `back` that of answers."""
+class ProxiedEcho:
+    """An echo server behind a proxy. `there` carries requests, and `back` carries responses."""
 
     def __init__(self, proxy, links):
         self.served = 0
-        """How many connections have reached the echo."""
+        """The number of connections that reached the echo server."""
         self.proxy = proxy
         self.links = links
         self.there = links.link("a", "b")
         self.back = links.link("b", "a")
 
     async def connect(self):
-        """A connection of a client."""
         host, port = self.proxy.address.split(":")
         return await asyncio.open_connection(host, int(port))
 
     async def echo(self):
-        """Whether a new connection gets its answer."""
+        """Returns True if a new connection gets a response."""
         reader, writer = await self.connect()
         try:
             return b"ping" == await ask(reader, writer, b"ping")
@@ -50,8 +49,7 @@ class Stage:
 
 
 @asynccontextmanager
-async def stage():
-    """The echo, the proxy and their links."""
+async def proxied_echo():
 
     async def serve(reader, writer):
         made.served += 1
@@ -60,7 +58,7 @@ async def stage():
                 writer.write(data)
                 await writer.drain()
         except ConnectionError:
-            return  # a reset is what some tests are about
+            return  # some tests reset the connection on purpose
         finally:
             writer.close()
 
@@ -69,7 +67,7 @@ async def stage():
     links = Links(Random(1))
     pair = (links.link("a", "b"), links.link("b", "a"))
     proxy = Proxy(f"{HOST}:0", f"{HOST}:{port}", lambda _: pair)
-    made = Stage(proxy, links)
+    made = ProxiedEcho(proxy, links)
     await proxy.start()
     try:
         yield made
@@ -79,7 +77,7 @@ async def stage():
 
 
 async def ask(reader, writer, data):
-    """Send and take as much back; None where nothing comes for a while."""
+    """Sends `data` and reads as many bytes back. Returns None on a timeout."""
     writer.write(data)
     try:
         async with asyncio.timeout(QUIET_S if len(data) < 100 else TIMEOUT_S):
@@ -89,15 +87,15 @@ async def ask(reader, writer, data):
 
 
 def reset(client):
-    """Close a connection without a word."""
+    """Closes a connection with a TCP reset."""
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     client.close()
 
 
 @pytest.mark.asyncio
 async def test_a_link_without_conditions_passes_everything():
-    """Bytes arrive as they were, many more than are held at once, and an end is an end."""
-    async with stage() as scene:
+    """More bytes than the proxy buffers arrive unchanged, followed by EOF."""
+    async with proxied_echo() as scene:
         reader, writer = await scene.connect()
         data = os.urandom(3 << 20)
         assert data == await ask(reader, writer, data)
@@ -108,9 +106,9 @@ async def test_a_link_without_conditions_passes_everything():
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("direction", ["there", "back"])
-async def test_a_cut_link_stands_still_and_goes_on(direction):
-    """Nothing passes, on old connections or new ones, and nothing is lost once it is healed."""
-    async with stage() as scene:
+async def test_cut_link_stalls_and_resumes(direction):
+    """Old and new connections stall during the cut, and no data is lost."""
+    async with proxied_echo() as scene:
         reader, writer = await scene.connect()
         assert b"one" == await ask(reader, writer, b"one")
         cut = scene.there if direction == "there" else scene.back
@@ -126,8 +124,7 @@ async def test_a_cut_link_stands_still_and_goes_on(direction):
 
 @pytest.mark.asyncio
 async def test_a_link_that_two_faults_cut_waits_for_both():
-    """Each lifts its own condition alone."""
-    async with stage() as scene:
+    async with proxied_echo() as scene:
         scene.there.put(1, CUT)
         scene.there.put(2, CUT)
         scene.there.lift(1)
@@ -137,9 +134,9 @@ async def test_a_link_that_two_faults_cut_waits_for_both():
 
 
 @pytest.mark.asyncio
-async def test_the_end_of_a_connection_is_not_heard_over_a_cut_link():
-    """As in a network that loses every packet: the other side learns of it after the heal."""
-    async with stage() as scene:
+async def test_eof_does_not_cross_a_cut_link():
+    """As with total packet loss, the peer sees EOF only after the heal."""
+    async with proxied_echo() as scene:
         reader, writer = await scene.connect()
         assert b"one" == await ask(reader, writer, b"one")
         scene.back.put(1, CUT)
@@ -153,8 +150,8 @@ async def test_the_end_of_a_connection_is_not_heard_over_a_cut_link():
 
 @pytest.mark.asyncio
 async def test_delay_holds_bytes_back_and_keeps_their_order():
-    """An answer takes as long as both ways together; jitter never reorders."""
-    async with stage() as scene:
+    """The round trip takes the sum of both delays, and jitter never reorders bytes."""
+    async with proxied_echo() as scene:
         scene.there.put(1, Condition(delay_s=0.03, jitter_s=0.02))
         scene.back.put(1, Condition(delay_s=0.02))
         reader, writer = await scene.connect()
@@ -166,9 +163,9 @@ async def test_delay_holds_bytes_back_and_keeps_their_order():
 
 
 @pytest.mark.asyncio
-async def test_a_narrow_link_passes_so_much_a_second():
-    """100 kB at 400 kB a second take a quarter of a second at least, and then it is wide again."""
-    async with stage() as scene:
+async def test_narrow_link_limits_bandwidth():
+    """Sending 100 kB at 400 kB/s takes about a quarter of a second."""
+    async with proxied_echo() as scene:
         scene.there.put(1, Condition(bytes_per_s=400_000))
         reader, writer = await scene.connect()
         began = asyncio.get_running_loop().time()
@@ -182,8 +179,7 @@ async def test_a_narrow_link_passes_so_much_a_second():
 
 @pytest.mark.asyncio
 async def test_a_reset_breaks_connections_and_lets_new_ones_be_made():
-    """Whoever is connected hears of it at once."""
-    async with stage() as scene:
+    async with proxied_echo() as scene:
         reader, writer = await scene.connect()
         assert b"one" == await ask(reader, writer, b"one")
         scene.there.reset()
@@ -194,9 +190,9 @@ async def test_a_reset_breaks_connections_and_lets_new_ones_be_made():
 
 
 @pytest.mark.asyncio
-async def test_a_black_hole_takes_everything_and_ends_with_a_reset():
-    """Bytes are taken and lost, so nothing that came through it may go on afterwards."""
-    async with stage() as scene:
+async def test_black_hole_discards_bytes_and_ends_with_a_reset():
+    """Bytes were lost, so the connection must not continue after the heal."""
+    async with proxied_echo() as scene:
         scene.there.put(1, Condition(swallow=True))
         reader, writer = await scene.connect()
         writer.write(os.urandom(1 << 20))
@@ -210,8 +206,7 @@ async def test_a_black_hole_takes_everything_and_ends_with_a_reset():
 
 @pytest.mark.asyncio
 async def test_abandoned_connection_is_not_made_after_a_heal():
-    """A connection that ended while it could not be made never reaches the other side."""
-    async with stage() as scene:
+    async with proxied_echo() as scene:
         scene.there.put(1, CUT)
         _, writer = await scene.connect()
         writer.write(b"never")
@@ -224,7 +219,6 @@ async def test_abandoned_connection_is_not_made_after_a_heal():
 
 @pytest.mark.asyncio
 async def test_proxy_refuses_connections_while_its_node_is_down():
-    """Connections are refused as the node itself would refuse them, until it listens again."""
     links = Links(Random(1))
     pair = (links.link("a", "b"), links.link("b", "a"))
     with socket.socket() as reserved:
@@ -232,7 +226,7 @@ async def test_proxy_refuses_connections_while_its_node_is_down():
         target = f"{HOST}:{reserved.getsockname()[1]}"
         proxy = Proxy(f"{HOST}:0", target, lambda _: pair)
         await proxy.start()
-        scene = Stage(proxy, links)
+        scene = ProxiedEcho(proxy, links)
         try:
             with pytest.raises(ConnectionResetError):
                 assert not await scene.echo()
@@ -240,14 +234,13 @@ async def test_proxy_refuses_connections_while_its_node_is_down():
                 await scene.connect()
             reserved.listen()
             async with asyncio.timeout(TIMEOUT_S):
-                while not await is_let_in(scene):
+                while not await can_connect(scene):
                     pass
         finally:
             await proxy.close()
 
 
-async def is_let_in(scene):
-    """Whether a connection can be made."""
+async def can_connect(scene):
     try:
         _, writer = await scene.connect()
     except ConnectionRefusedError:
@@ -258,8 +251,7 @@ async def is_let_in(scene):
 
 @pytest.mark.asyncio
 async def test_the_owner_of_a_connection_is_found():
-    """The kernel tells whose a socket is; of another's it says nothing."""
-    async with stage() as scene:
+    async with proxied_echo() as scene:
         reader, writer = await scene.connect()
         assert b"one" == await ask(reader, writer, b"one")
         source = writer.get_extra_info("sockname")
@@ -272,7 +264,6 @@ async def test_the_owner_of_a_connection_is_found():
 
 @pytest.mark.asyncio
 async def test_a_process_shows_its_memory_and_descriptors():
-    """Of this process there is some; of one that is not there nothing."""
     assert (descriptors_of(os.getpid()) or 0) > 3
     assert (memory_of(os.getpid()) or 0) > 1 << 20
     gone = 1 << 22
@@ -281,20 +272,18 @@ async def test_a_process_shows_its_memory_and_descriptors():
 
 
 class ClosedSink(asyncio.Transport):
-    """A transport as uvloop's is once it is closed: writing to it is an error."""
+    """A closed transport that raises an error on writes, as uvloop's does."""
 
     def is_closing(self):
-        """It is."""
         return True
 
     def write(self, data):
-        """Nobody may."""
         raise RuntimeError(data)
 
 
 @pytest.mark.asyncio
 async def test_bytes_for_a_closed_connection_are_no_error():
-    """They come in the same turn in which the other end is closed."""
+    """The bytes arrive in the loop iteration that closes the other end."""
     connection = SimpleNamespace(finish=lambda _sink: None)
     flow = _Flow(connection, Links(Random(1)).link("a", "b"))
     flow.sink = ClosedSink()
@@ -306,9 +295,9 @@ async def test_bytes_for_a_closed_connection_are_no_error():
 @pytest.mark.parametrize("turns", range(8))
 @pytest.mark.asyncio
 async def test_closing_proxy_drops_a_client_that_is_connecting(turns):
-    """However far the loop is with accepting him: no socket stays behind."""
+    """No socket leaks, at any stage of accepting the client."""
     before = descriptors_of(os.getpid())
-    async with stage() as made:
+    async with proxied_echo() as made:
         host, port = made.proxy.address.split(":")
         with socket.create_connection((host, int(port))):
             for _ in range(turns):
@@ -319,24 +308,24 @@ async def test_closing_proxy_drops_a_client_that_is_connecting(turns):
 
 @pytest.mark.asyncio
 async def test_eof_for_a_connection_just_reset_is_no_error():
-    """The loop has not heard of the reset when the other side's end is passed on."""
-    async with stage() as scene, asyncio.timeout(TIMEOUT_S):
+    """EOF is forwarded before the event loop has noticed the reset."""
+    async with proxied_echo() as scene, asyncio.timeout(TIMEOUT_S):
         host, port = scene.proxy.address.split(":")
         client = socket.create_connection((host, int(port)))
-        while scene.served == 0:  # noqa: ASYNC110 - the echo tells no event
+        while scene.served == 0:  # noqa: ASYNC110 - the echo server offers no event
             await asyncio.sleep(0)
         (connection,) = scene.proxy._connections
         reset(client)
         connection.finish(connection.transports[0])
-        while scene.proxy._connections:  # noqa: ASYNC110 - nor does the proxy
+        while scene.proxy._connections:  # noqa: ASYNC110 - the proxy offers no event
             await asyncio.sleep(0)
 
 
 def test_a_burst_of_clients_is_accepted_at_once():
-    """On uvloop, whose own servers take one connection in a turn of the loop."""
+    """The test uses uvloop, whose own servers accept one connection per loop iteration."""
 
     async def turns_until_served():
-        async with stage() as scene:
+        async with proxied_echo() as scene:
             host, port = scene.proxy.address.split(":")
             clients = [socket.create_connection((host, int(port))) for _ in range(100)]
             turns = 0
@@ -351,12 +340,12 @@ def test_a_burst_of_clients_is_accepted_at_once():
 
 
 def test_connection_reset_before_accept_is_ignored():
-    """The kernel knows no name of such a client any more, and the loop hears of no error."""
+    """The kernel no longer has the client's address, which must not cause an error."""
     errors = []
 
     async def reset_at_once():
         asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
-        async with stage() as scene:
+        async with proxied_echo() as scene:
             host, port = scene.proxy.address.split(":")
             for _ in range(20):
                 client = socket.create_connection((host, int(port)))

@@ -1,7 +1,6 @@
-"""The pytest plugin as others use it: in a pytest of its own, against real processes.
+"""The pytest plugin, run in a separate pytest process against real nodes.
 
-Relies on the example beside it, and on nothing but `-p` to load the plugin, so that it need not be
-installed here.
+The plugin is loaded with `-p`, so it need not be installed.
 """
 
 import asyncio
@@ -36,11 +35,11 @@ HEAVY = (
     "bitnexus.cluster.chaos.run",
     "bitnexus.cluster.chaos.testbed",
 )
-"""What nobody should have to import who does not ask for a fixture."""
+"""Modules that must not be imported unless a test requests a fixture."""
 
 
 def run_pytest(folder, *arguments, code=None):
-    """The exit code and the output of a pytest with the plugin."""
+    """Runs pytest with the plugin, and returns its exit code and output."""
     if code is not None:
         (folder / "test_it.py").write_text(code)
         arguments = (*arguments, str(folder / "test_it.py"))
@@ -61,7 +60,7 @@ def run_pytest(folder, *arguments, code=None):
 
 @pytest.mark.cluster
 def test_the_example_passes_and_leaves_its_history(tmp_path):
-    """Both tests of the example, with a history that can be judged again and a report each."""
+    """Both example tests pass, and each leaves a valid history and a report."""
     keep = tmp_path / "keep"
     code, told = run_pytest(tmp_path, "--ledger-keep", str(keep), EXAMPLE)
     assert 0 == code, told
@@ -87,7 +86,7 @@ def test_it(ledger_cluster, history):
 
 @pytest.mark.cluster
 def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
-    """It passes by itself; what it was told is not in the chain, and the line is shown."""
+    """The test's own assertions pass, but its history has a write that is not in the chain."""
     code, told = run_pytest(tmp_path, "--ledger-nodes", "2", code=LIES)
     assert 1 == code, told
     assert "1 failed" in told
@@ -105,7 +104,7 @@ def test_it():
 
 
 def test_plugin_costs_nothing_without_its_fixtures(tmp_path):
-    """Nothing is imported for them, no process is started, and options and marker are there."""
+    """The plugin adds its options and marker, but imports nothing and starts no process."""
     code, told = run_pytest(tmp_path, "--strict-markers", "-W", "error", code=NOTHING)
     assert 0 == code, told
     code, told = run_pytest(tmp_path, "--help")
@@ -114,7 +113,7 @@ def test_plugin_costs_nothing_without_its_fixtures(tmp_path):
 
 
 def test_the_entry_point_is_the_plugin_under_its_own_name():
-    """So that `-p` and the entry point are one, and loading it twice is no error."""
+    """With the same name, loading the plugin by both `-p` and the entry point is no error."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     assert {PLUGIN: PLUGIN} == project["project"]["entry-points"]["pytest11"]
     assert import_module(PLUGIN).ledger_cluster is not None
@@ -123,7 +122,7 @@ def test_the_entry_point_is_the_plugin_under_its_own_name():
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    """One cluster of two nodes for the tests below, which do not break it for long."""
+    """A cluster of two nodes that the tests below share."""
     out = tmp_path_factory.mktemp("testbed") / "ledger"
     made = LedgerCluster(SessionOptions(out=out, title="testbed", nodes=2))
     try:
@@ -134,7 +133,6 @@ def cluster(tmp_path_factory):
 
 @pytest.mark.cluster
 def test_faults_end_with_their_block(cluster):
-    """Down inside, serving after it; and whom a fault has struck is told."""
     site, observer = cluster.context.site, cluster.context.observer
     with cluster.nemesis.kill("node2") as struck:
         assert ("node2",) == struck
@@ -148,7 +146,6 @@ def test_faults_end_with_their_block(cluster):
 @pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_awaited_faults_last_until_they_are_healed(cluster):
-    """Several at once, each by a call that reads as what it does."""
     site = cluster.context.site
     assert ("node1",) == await cluster.nemesis.cut("node1")
     assert ("node2",) == await cluster.nemesis.pause("node2")
@@ -161,8 +158,8 @@ async def test_awaited_faults_last_until_they_are_healed(cluster):
 
 
 @pytest.mark.cluster
-def test_a_fault_that_makes_no_sense_is_refused(cluster):
-    """An unknown node, an unknown kind, a number of another kind."""
+def test_invalid_fault_is_refused(cluster):
+    """The cases are an unknown node, an unknown kind, and a parameter of another kind."""
     with pytest.raises(ValueError, match="node9"):
         cluster.nemesis.kill("node9").now()
     with pytest.raises(ValueError, match="earthquake"):
@@ -188,8 +185,8 @@ CALLS = {
 
 
 @pytest.mark.parametrize(("call", "kind"), CALLS.items())
-def test_each_call_is_the_fault_that_it_says(call, kind, tmp_path):
-    """Nothing is begun before it is awaited, entered or told to."""
+def test_each_nemesis_method_creates_its_kind_of_fault(call, kind, tmp_path):
+    """The fault does not start until it is awaited, entered or started with `now`."""
     made = LedgerCluster(SessionOptions(out=tmp_path, title="calls"))
     trouble = getattr(made.nemesis, call)()
     fault = trouble._fault
@@ -197,15 +194,14 @@ def test_each_call_is_the_fault_that_it_says(call, kind, tmp_path):
     assert 0.0 == made._injection(fault).at_s
 
 
-def test_the_recording_client_is_the_ledgers_own_client():
-    """An application that takes a LedgerClient takes it."""
+def test_recording_client_is_a_ledger_client():
     assert issubclass(RecordingClient, LedgerClient)
 
 
 @pytest.mark.cluster
 @pytest.mark.thorough
 def test_a_scenario_of_the_library_runs_against_real_processes(tmp_path):
-    """By its name, on the command line: the very file that the simulator runs too."""
+    """The command line finds the scenario by name, in the file that the simulator also runs."""
     out = tmp_path / "out"
     command = [
         sys.executable,
@@ -231,7 +227,7 @@ def test_a_scenario_of_the_library_runs_against_real_processes(tmp_path):
 
 @pytest.mark.cluster
 def test_every_client_call_is_recorded_with_its_outcome(tmp_path):
-    """Each kind of call is a line, with the outcome that it had; what was never sent is none."""
+    """A call that was never sent is not recorded."""
     cluster = LedgerCluster(SessionOptions(out=tmp_path / "ledger", title="calls", nodes=1))
     one, other = uuid7(), uuid7()
 

@@ -1,7 +1,4 @@
-"""How long clients go on after the last heal: until it can be judged, and no longer.
-
-Relies on stand-ins for the clients and for who looks at the nodes, and tells the time.
-"""
+"""After the last heal, clients continue only until recovery can be judged."""
 
 import asyncio
 from dataclasses import dataclass
@@ -18,22 +15,20 @@ from bitnexus.cluster.chaos.scenario import Scenario
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))
 SCENARIO = Scenario(name="x", story="x", postgres=False, duration_s=0.01, quiet_s=0.01)
 LONG_S = 20.0
-"""Only a test that fails waits for so long."""
+"""A timeout that only a failing test reaches."""
 LIMIT_S = Limits().commit_after_heal_us / 1_000_000
 
 
-class Looking(asyncio.Condition):
-    """Who looks at the nodes, and the news of that: time goes on when somebody waits for them."""
+class FakeObserver(asyncio.Condition):
+    """An observer and its condition variable. The clock advances on every wait."""
 
     def __init__(self, look_s):
-        """No time has passed."""
         super().__init__()
         self.effective_s = 0.0
         self.news = self
         self._look_s = look_s
 
     async def wait(self):
-        """The next look."""
         await asyncio.sleep(0)
         self.effective_s += self._look_s
         return True
@@ -41,18 +36,18 @@ class Looking(asyncio.Condition):
 
 @dataclass(slots=True)
 class Clients:
-    """Clients that are told to stop, and when that was."""
+    """Fake clients that record when they were stopped."""
 
-    looking: Looking
+    looking: FakeObserver
     journal: Journal
     are_heard: bool
     stopped_s: float | None = None
 
     def start(self):
-        """Nothing is asked yet."""
+        """Sends no requests."""
 
     def raise_failure(self):
-        """None fails. Called all the while: so there is a commit after the heal as well."""
+        """Never raises. The run polls this method, so it also records a commit after the heal."""
         if self.are_heard:
             now_us = self.journal.now_us
             self.journal.add(
@@ -69,15 +64,14 @@ class Clients:
             )
 
     async def stop(self):
-        """Note the time."""
         self.stopped_s = self.looking.effective_s
 
 
 async def stopped_after(folder, *, are_heard):
-    """When clients were stopped, by a clock that stands still while they are heard."""
+    """Returns when the clients were stopped. The clock stands still if their writes succeed."""
     run = Run(RunOptions(scenario=SCENARIO, out=folder))
     with HistoryWriter(folder / "history.jsonl", HEADER) as writer:
-        looking = Looking(0.0 if are_heard else 1.0)
+        looking = FakeObserver(0.0 if are_heard else 1.0)
         run.journal, run.observer = Journal(writer), looking
         clients = Clients(looking, run.journal, are_heard)
         nemesis = Nemesis(FaultContext(run.site, looking, run.journal))
@@ -88,12 +82,11 @@ async def stopped_after(folder, *, are_heard):
 
 
 @pytest.mark.asyncio
-async def test_clients_go_on_until_a_missing_commit_can_be_told(tmp_path):
-    """A cluster that takes nothing after the last heal would pass for a good one."""
+async def test_clients_continue_until_a_missing_commit_is_detectable(tmp_path):
+    """Otherwise a cluster that commits nothing after the last heal would pass."""
     assert await stopped_after(tmp_path, are_heard=False) > LIMIT_S
 
 
 @pytest.mark.asyncio
 async def test_quiet_time_ends_after_a_commit_follows_the_heal(tmp_path):
-    """The clock need not go on for that."""
     assert 0.0 == await stopped_after(tmp_path, are_heard=True)

@@ -1,7 +1,4 @@
-"""What an application heard, as it is written down for the checkers.
-
-Relies on stand-ins for the ledger's answers.
-"""
+"""The recording client writes the responses that an application received to the history."""
 
 from uuid import UUID
 
@@ -18,8 +15,8 @@ ITEM = HistoryItem(
 
 @pytest.mark.parametrize(("after", "limit"), [("cursor", 1), (None, 100)])
 @pytest.mark.asyncio
-async def test_a_page_that_was_cut_does_not_say_that_there_is_no_more(monkeypatch, after, limit):
-    """Large rows fill a page before their number does, and an honest node would pass for a liar."""
+async def test_page_cut_by_size_is_recorded_with_its_actual_length(monkeypatch, after, limit):
+    """Large rows can fill a page before its limit, which must not look like missing rows."""
 
     async def page(*_, **__):
         return HistoryPage(transactions=[ITEM], next=after, read_index=7)

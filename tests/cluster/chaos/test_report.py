@@ -1,4 +1,4 @@
-"""The report: one page that needs nothing, says the verdict first, and shows what others wrote."""
+"""The report is one self-contained page that starts with the verdict and escapes its input."""
 
 import re
 from random import Random
@@ -23,7 +23,7 @@ from bitnexus.cluster.chaos.report import write_report
 from bitnexus.cluster.chaos.timeline import SLOTS, gather, percentiles
 from bitnexus.cluster.chaos.words import length, sentence
 from tests.cluster.chaos.ledger_model import Model
-from tests.cluster.chaos.mutations import lied
+from tests.cluster.chaos.mutations import mutated_history
 
 HOSTILE = "\"><script>alert(1)</script><img src=x onerror='alert(2)'>&amp;"
 FETCHES = re.compile(
@@ -32,34 +32,31 @@ FETCHES = re.compile(
 
 
 def page_of(lines):
-    """The report on a history."""
     return write_report(judge(lines), gather(lines))
 
 
 def parsed(page):
-    """The page as a tree; it is well-formed as XML as well."""
+    """Parses the page, which is also well-formed XML."""
     assert page.startswith("<!DOCTYPE html>\n")
     return ET.fromstring(page.removeprefix("<!DOCTYPE html>\n"))  # noqa: S314 - our own page
 
 
 def text_of(page):
-    """What a reader sees."""
     return "".join(parsed(page).itertext())
 
 
-def test_a_page_needs_nothing_else():
-    """No address, no script, nothing to fetch: whether the word was kept or not."""
-    for lines in (Model(Random(1)).run(200), lied("a_read_is_of_long_ago", Random(3))):
+def test_report_is_self_contained():
+    """Neither a passing nor a failing report has a URL, a script or an external resource."""
+    for lines in (Model(Random(1)).run(200), mutated_history("a_read_is_of_long_ago", Random(3))):
         assert [] == FETCHES.findall(page_of(lines))
 
 
-def test_the_verdict_stands_on_top():
-    """In one sentence, before anything else."""
+def test_report_starts_with_the_verdict():
     good = parsed(page_of(Model(Random(1)).run(200)))
     heading = good.find(".//h1")
     assert "".join(heading.itertext()).startswith("✓ Check passed: 200 operations")
 
-    bad = parsed(page_of(lied("a_receipt_names_another_place", Random(3))))
+    bad = parsed(page_of(mutated_history("a_receipt_names_another_place", Random(3))))
     heading = bad.find(".//h1")
     assert "✗ Check failed: 1 violation of “acknowledged writes never change”" in "".join(
         heading.itertext()
@@ -67,7 +64,7 @@ def test_the_verdict_stands_on_top():
 
 
 def test_report_says_first_that_a_run_was_not_judged():
-    """A history without its end is neither kept nor broken."""
+    """A history without an end line neither passes nor fails."""
     lines = Model(Random(1)).run(50)
     assert isinstance(lines.pop(), End)
     text = text_of(page_of(lines))
@@ -77,8 +74,7 @@ def test_report_says_first_that_a_run_was_not_judged():
 
 
 def test_a_failure_shows_its_lines():
-    """The rule, what is wrong, and the operations with their times."""
-    lines = lied("a_read_is_of_long_ago", Random(3))
+    lines = mutated_history("a_read_is_of_long_ago", Random(3))
     verdict = judge(lines)
     text = text_of(page_of(lines))
     for rule in verdict.broken:
@@ -87,8 +83,7 @@ def test_a_failure_shows_its_lines():
         assert all(f"{shown.number:,}" in text for shown in rule.excerpt.lines)
 
 
-def test_every_rule_stands_in_the_page():
-    """With how much it looked at."""
+def test_report_lists_every_rule_with_its_counts():
     lines = Model(Random(1)).run(200)
     text = text_of(page_of(lines))
     for rule in judge(lines).rules:
@@ -97,7 +92,6 @@ def test_every_rule_stands_in_the_page():
 
 
 def test_report_escapes_text_from_the_history():
-    """Names, users, errors and parameters are shown as they are, and do nothing."""
     lines = [
         Header(
             format=FORMAT,
@@ -136,13 +130,12 @@ def test_report_escapes_text_from_the_history():
 
 
 def test_an_empty_run_has_a_page():
-    """Nothing was asked, and nothing was broken."""
     lines = [Header(format=FORMAT, scenario="s", seed=1, started="t", nodes=("a",))]
     assert "no data" in text_of(page_of(lines))
 
 
 def test_latencies_inside_and_outside_faults():
-    """An operation that meets a fault at any time of its own counts as under faults."""
+    """An operation counts as under faults if any part of it overlaps a fault."""
     fault = FaultRecord(kind="kill", start_us=100, end_us=200, down=("a",))
 
     def read(start_us, end_us):
@@ -171,7 +164,7 @@ def test_latencies_inside_and_outside_faults():
 
 
 def test_percentiles_are_values_that_occur():
-    """The median, 90, 99, 99.9 per cent and the longest of 1 to 1000; of nothing there is none."""
+    """The values are p50, p90, p99, p99.9 and the maximum. An empty sample is an error."""
     values = gather([Header(format=FORMAT, scenario="s", seed=1, started="t", nodes=())]).delays[0]
     with pytest.raises(HistoryError):
         percentiles(values)
@@ -192,13 +185,11 @@ def test_percentiles_are_values_that_occur():
         (61_000_000, "61.0 s"),
     ],
 )
-def test_lengths_have_three_digits(time_us, expected):
-    """What counts, in the unit that people would take."""
+def test_durations_have_three_significant_digits(time_us, expected):
     assert expected == length(time_us)
 
 
-def test_every_operation_has_its_words():
-    """Who asked whom for what, when, and what came, on one line each."""
+def test_every_operation_has_a_one_line_description():
     words = {
         str(type(line).__struct_config__.tag): sentence(line) for line in Model(Random(2)).run(300)
     }

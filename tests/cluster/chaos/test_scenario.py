@@ -1,7 +1,4 @@
-"""Scenarios: what they may say, how a wrong one is refused, and that a plan follows from its seed.
-
-Relies on no process.
-"""
+"""Scenario files: valid content, errors for invalid content, and seeded plans."""
 
 import json
 from pathlib import Path
@@ -30,8 +27,8 @@ from bitnexus.node.cli.errors import ExitCode
 HEAD = 'name = "one"\nstory = "It happened once."\n'
 
 
-def test_a_scenario_says_what_comes_when():
-    """Faults at set times keep their times, targets and numbers; the rest is the habit's."""
+def test_scheduled_faults_are_planned_as_written():
+    """Scheduled faults keep their times, targets and parameters, and the rest is defaulted."""
     scenario = parse_scenario(
         HEAD
         + """
@@ -68,7 +65,7 @@ def test_a_scenario_says_what_comes_when():
 
 
 def test_bursts_are_larger_than_the_queue():
-    """Or nobody would ever be refused for it; a scenario may say another size."""
+    """Otherwise no request would be refused for a full queue. A scenario may set the size."""
     bursts = '[[workload]]\nkind = "bursts"\n'
     small = "queue_transactions = 5\n"
     for text, expected in (
@@ -80,7 +77,6 @@ def test_bursts_are_larger_than_the_queue():
 
 
 def test_the_same_seed_gives_the_same_plan():
-    """A mix is drawn from the seed alone, and another seed gives another one."""
 
     def drawn(seed):
         return plan(Scenario(name="a", story="b", seed=seed, duration_s=300, mix=Mix(gap_s=1)))
@@ -89,8 +85,7 @@ def test_the_same_seed_gives_the_same_plan():
     assert drawn(1) != drawn(2)
 
 
-def test_a_mix_draws_every_kind_within_its_habits():
-    """Nothing is forgotten, and no number leaves the range that its kind gives it."""
+def test_mix_draws_every_kind_within_its_default_ranges():
     scenario = Scenario(name="a", story="b", duration_s=3_000, mix=Mix(gap_s=1))
     injections = plan(scenario)
 
@@ -105,7 +100,6 @@ def test_a_mix_draws_every_kind_within_its_habits():
 
 
 def test_a_mix_without_postgres_draws_none_of_its_faults():
-    """What is not there is not broken, and what is left out does not come up."""
     mix = Mix(gap_s=1, without=[FaultKind.WIPE], longest_s=0.5)
     injections = plan(Scenario(name="a", story="b", duration_s=500, postgres=False, mix=mix))
 
@@ -171,7 +165,7 @@ def test_a_mix_without_postgres_draws_none_of_its_faults():
     ],
 )
 def test_a_wrong_scenario_is_refused(text, expected):
-    """The file and the key are named, and what is wrong with it."""
+    """The error names the file, the key and the problem."""
     with pytest.raises(ScenarioError) as refused:
         parse_scenario(text, source="f")
 
@@ -179,7 +173,7 @@ def test_a_wrong_scenario_is_refused(text, expected):
 
 
 def test_scenario_overrides_are_validated():
-    """The command line has numbers of its own: of a mix without an end there is no plan."""
+    """The command line can override the duration, and an endless mix cannot be planned."""
     scenario = Scenario(name="a", story="b", mix=Mix())
 
     with pytest.raises(ValueError, match="duration_s: inf is not finite"):
@@ -187,13 +181,12 @@ def test_scenario_overrides_are_validated():
 
 
 def test_a_file_that_cannot_be_read_is_refused(tmp_path):
-    """An absent file is named, with the system's word for it."""
     with pytest.raises(ScenarioError, match=r"none\.toml: No such file or directory"):
         load_scenario(tmp_path / "none.toml")
 
 
 def test_every_kind_is_described_and_carried_out():
-    """No kind of fault is a word alone, and every number of a kind is a key of scenarios."""
+    """Every kind is implemented, and each of its parameters is a key of scenario files."""
     keys = set(FaultSpec.__struct_fields__)
 
     assert set(FaultKind) == set(FAULT_DEFAULTS) == set(KINDS)
@@ -202,7 +195,6 @@ def test_every_kind_is_described_and_carried_out():
 
 
 def test_every_scenario_is_listed_with_its_story():
-    """For people by name and story, for machines with the source too."""
     shown = CliRunner().invoke(app, ["chaos", "scenarios"])
     listed = CliRunner().invoke(app, ["chaos", "scenarios", "--json"])
     assert (ExitCode.OK, ExitCode.OK) == (shown.exit_code, listed.exit_code)
@@ -211,8 +203,8 @@ def test_every_scenario_is_listed_with_its_story():
     assert all(name in shown.stdout for name in names())
 
 
-def test_a_run_of_a_scenario_that_is_not_there_starts_nothing(tmp_path):
-    """The error names those that are like it, and no folder is made."""
+def test_unknown_scenario_starts_nothing(tmp_path):
+    """The error suggests similar names, and no directory is created."""
     out = tmp_path / "out"
     wrong = CliRunner().invoke(app, ["chaos", "run", "cloudflare", "--out", str(out)])
     assert ExitCode.INPUT == wrong.exit_code

@@ -1,6 +1,6 @@
-"""The fake clock and disk space of a process, and which connections belong to it.
+"""The fake clock and disk space of a process, and the detection of crashes.
 
-Relies on processes of their own: what is told stays for a process's life.
+The tests use subprocesses, because the fakes stay installed for the life of a process.
 """
 
 import json
@@ -29,8 +29,8 @@ for _ in sys.stdin:
 """
 
 
-def test_a_process_believes_its_world_and_hears_of_every_change(tmp_path):
-    """The clock steps and comes back, the disk fills and has room again; ours stay as they are."""
+def test_process_sees_every_change_of_its_fake_clock_and_disk(tmp_path):
+    """The child sees each clock step and disk limit, and the test's process is unaffected."""
     free = os.statvfs("/").f_bavail
     with (
         World(tmp_path / "world") as world,
@@ -44,7 +44,7 @@ def test_a_process_believes_its_world_and_hears_of_every_change(tmp_path):
     ):
 
         def told():
-            """By how much its clock is off, in seconds, and what it has of free bytes."""
+            """Returns the child's clock offset in seconds and its free bytes."""
             process.stdin.write("\n")
             process.stdin.flush()
             at_ns, free_bytes = json.loads(process.stdout.readline())
@@ -80,8 +80,8 @@ def test_a_process_believes_its_world_and_hears_of_every_change(tmp_path):
         (ExitCode.DISK_FAILED, True, False),
     ],
 )
-def test_an_end_that_no_fault_explains_is_a_crash(tmp_path, code, *, was_full, is_crash):
-    """Faults kill nodes and fill their disks, and a port may be taken for a moment."""
+def test_exit_that_no_fault_explains_is_a_crash(tmp_path, code, *, was_full, is_crash):
+    """An exit is expected after a kill, on a full disk, or if a port is briefly in use."""
     site = Site(SiteOptions(data_dir=tmp_path), report=lambda _: None)
     with World(tmp_path / "world") as world:
         if was_full:

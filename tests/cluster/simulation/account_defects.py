@@ -182,8 +182,8 @@ def admits_singly(right):
     return on_forward
 
 
-def has_no_room_for_deposits(right):
-    """This is no defect. It makes a queue as full as it must be to expose `admits_singly`."""
+def limits_queue_below_a_deposit(right):
+    """Limits the queue so that `admits_singly` is exposed. This is not a defect."""
     return lambda self, size_bytes, count=1: size_bytes < 1_000 and right(self, size_bytes, count)
 
 
@@ -301,7 +301,10 @@ ACCOUNT_DEFECTS = (
     ),
     account_defect(
         "a batch is refused singly",
-        ((Replica, "_on_forward", admits_singly), (Mempool, "has_room", has_no_room_for_deposits)),
+        (
+            (Replica, "_on_forward", admits_singly),
+            (Mempool, "has_room", limits_queue_below_a_deposit),
+        ),
         "overtook",
         seconds=3.0,
     ),

@@ -1,9 +1,8 @@
-"""Planted defects: each is one mistake that somebody could make in the shipped code, as a patch.
+"""Planted defects: plausible bugs in the production code, applied as patches.
 
-A plant replaces a method of a shipped class for as long as a context lasts, so the simulator runs
-the shipped code with exactly one thing wrong. The table says under which profile a defect must be
-found, within how many seeds, and by which words. Relies on the insides of the core, the replica and
-the stores.
+A plant replaces one method for the duration of a context, so the simulator runs the production code
+with exactly one bug. The table specifies the profile and number of seeds in which each defect must
+be found, and the violation that must be reported.
 """
 
 from contextlib import ExitStack, contextmanager
@@ -51,25 +50,25 @@ from tests.cluster.simulation.plants import (
     forgets_tail,
     forgets_to_truncate,
     forgets_vote,
-    goes_on_without_room,
+    ignores_index_store,
     ignores_previous,
+    ignores_refused_save,
     longer_log_wins,
-    looks_in_memory_alone,
     overlooks,
     proposes_nothing_empty,
     reads_before_own_commit,
     reads_by_lease,
-    recorded_whatever,
+    receipt_ignores_content,
     refuses_what_fills,
     remembers_sealed,
     repeats_last,
     reports_unwritten,
-    saved_without_room,
     seals_clock_time,
     sends_at_once,
     settles_by_index,
-    settles_whatever,
+    settles_ignoring_content,
     takes_commit_for_applied,
+    treats_refused_save_as_durable,
     truncates_always,
     unbounded_heartbeat,
     votes_again,
@@ -78,24 +77,24 @@ from tests.cluster.simulation.plants import (
 
 @dataclass(frozen=True)
 class Defect:
-    """One mistake, and where it must be found."""
+    """One planted bug, and the runs that must detect it."""
 
     name: str
     plants: tuple
-    """Of each method: whose, which, and what makes the wrong one of the right one."""
+    """Tuples of owner, method name, and a function that wraps the correct method."""
     found_by: str
     profile: str = "chaos"
     nodes: int = 3
     seeds: int = 40
-    """Enough that an unlucky order of draws does not miss it; the search ends at the first find."""
+    """Large enough that unlucky draws do not miss the defect. The search stops at a violation."""
     seconds: float = 30.0
     first_seed: int = 0
-    """Where to begin: what takes a rare course of events is looked for near one that has it."""
+    """For a defect that needs a rare sequence of events, a seed close to one that has it."""
     workload: str = "records"
 
     @contextmanager
     def planted(self):
-        """The shipped code has this mistake while the context lasts."""
+        """Applies the defect for the duration of the context."""
         with ExitStack() as stack:
             for owner, method, make in self.plants:
                 wrong = make(getattr(owner, method))
@@ -104,7 +103,7 @@ class Defect:
 
 
 def replaced(wrong):
-    """The right method is not needed to make the wrong one."""
+    """Returns a plant that replaces the correct method instead of wrapping it."""
     return lambda _right: wrong
 
 
@@ -281,7 +280,7 @@ DEFECTS = (
     ),
     Defect(
         "a restart forgets which ids are known",
-        ((Lookup, "places", replaced(looks_in_memory_alone)),),
+        ((Lookup, "places", replaced(ignores_index_store)),),
         ".",
     ),
     Defect("the tail is not asked for ids", ((Replica, "__init__", forgets_tail),), "twice|."),
@@ -301,12 +300,12 @@ DEFECTS = (
     ),
     Defect(
         "a known id gets a receipt whatever its content",
-        ((bitnexus.node.member.effects, "recorded_outcome", replaced(recorded_whatever)),),
+        ((bitnexus.node.member.effects, "recorded_outcome", replaced(receipt_ignores_content)),),
         "other content",
     ),
     Defect(
         "a waiter hears a receipt whatever was recorded",
-        ((PendingSubmissions, "settle_block", settles_whatever),),
+        ((PendingSubmissions, "settle_block", settles_ignoring_content),),
         "other content",
         first_seed=5,
     ),
@@ -375,14 +374,14 @@ DEFECTS = (
     ),
     Defect(
         "a full disk is acknowledged",
-        ((Disk, "_end", saved_without_room),),
+        ((Disk, "_end", treats_refused_save_as_durable),),
         "acknowledged unsaved|not on its disk|claims unsaved|there is no block",
         "disk",
         first_seed=3,
     ),
     Defect(
         "a save refused by a full disk is forgotten",
-        ((Replica, "refused", goes_on_without_room),),
+        ((Replica, "refused", ignores_refused_save),),
         "after healing",
         "disk",
         5,

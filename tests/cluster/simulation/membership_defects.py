@@ -1,4 +1,4 @@
-"""Planted defects that have to do with members, as `defects.py` beside it has the others."""
+"""Planted defects in membership changes. The other defects are in `defects.py`."""
 
 import bitnexus.consensus.membership.history
 from bitnexus.cluster.simulation.machine import Machine
@@ -11,23 +11,23 @@ from bitnexus.node.member.catchup import CatchUp
 from bitnexus.node.member.fetching import BlockFetcher
 from tests.cluster.simulation.defects import Defect, replaced
 from tests.cluster.simulation.membership_plants import (
+    accepts_any_source,
+    accepts_former_key,
     asks_at_once,
-    believes_in_lost_leader,
-    believes_its_genesis,
-    comes_back_as_it_was,
     counts_by_committed,
     counts_itself_removed,
     counts_learners,
     fetches_unverified,
-    forgets_who_was_silent,
+    ignores_backoff,
+    keeps_lost_leader,
     keeps_truncated,
-    knows_everybody,
     may_always_propose,
+    omits_fetch_for_silent_follower,
     plans_in_spite_of,
+    prefers_genesis_addresses,
     promotes_after_short_rounds_alone,
+    reuses_key_after_wipe,
     serves_saved,
-    takes_former,
-    tells_the_silent_nothing,
     votes_by_committed,
     votes_for_successor,
 )
@@ -88,8 +88,8 @@ MEMBERSHIP_DEFECTS = (
     ),
     defect(
         "a wiped disk comes back under its old key",
-        (Machine, "set_up", comes_back_as_it_was),
-        (bitnexus.consensus.membership.history, "_refuse_used_key", replaced(takes_former)),
+        (Machine, "set_up", reuses_key_after_wipe),
+        (bitnexus.consensus.membership.history, "_refuse_used_key", replaced(accepts_former_key)),
         found_by="wiped disk|member again",
     ),
     defect(
@@ -143,7 +143,7 @@ MEMBERSHIP_DEFECTS = (
     ),
     defect(
         "a removed member is listened to",
-        (Raft, "_knows", replaced(knows_everybody)),
+        (Raft, "_knows", replaced(accepts_any_source)),
         found_by="a removed member",
         seeds=60,
         seconds=5.0,
@@ -157,27 +157,27 @@ MEMBERSHIP_DEFECTS = (
     ),
     defect(
         "a learner believes in a lost leader",
-        (Raft, "_campaign", believes_in_lost_leader),
+        (Raft, "_campaign", keeps_lost_leader),
         found_by="membership has not converged",
         first_seed=144,
     ),
     defect(
         "those that are gone are asked again and again",
-        (CatchUp, "_choose", replaced(forgets_who_was_silent)),
+        (CatchUp, "_choose", replaced(ignores_backoff)),
         found_by="membership has not converged|no read",
         seeds=60,
         first_seed=1,
     ),
     defect(
         "a node that joins trusts the addresses of its genesis",
-        (BlockFetcher, "peers", believes_its_genesis),
+        (BlockFetcher, "peers", prefers_genesis_addresses),
         found_by="membership has not converged",
         seeds=60,
         first_seed=55,
     ),
     defect(
         "a leader that moved tells those it does not hear nothing",
-        (Leadership, "_heartbeat", tells_the_silent_nothing),
+        (Leadership, "_heartbeat", omits_fetch_for_silent_follower),
         found_by="membership has not converged|no read",
         first_seed=69,
     ),

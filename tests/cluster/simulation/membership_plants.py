@@ -1,7 +1,4 @@
-"""Mistakes with members: who counts, who votes, what a change may do, what is fetched.
-
-As `plants.py` beside it; relies on the insides of `consensus` and `node.member.fetching`.
-"""
+"""Faulty methods for membership defects: majorities, votes, changes and fetching."""
 
 from bitnexus.consensus.block import decode_block, tip_after
 from bitnexus.consensus.membership.changes import ChangeError, is_membership_change
@@ -12,7 +9,7 @@ from bitnexus.node.member.catchup import MAX_BACKOFF_US
 
 
 def plans_in_spite_of(reason):
-    """A leader makes a change that must not be made yet."""
+    """The leader makes a change that it should reject for `reason`."""
 
     def make(right):
         def plan(self, change, now_us):
@@ -39,12 +36,12 @@ def keeps_truncated(right):
     return append
 
 
-def takes_former(_self, *_given):
-    """A key may be a member's again."""
+def accepts_former_key(_self, *_given):
+    """A removed member's key is accepted again."""
 
 
-def comes_back_as_it_was(right):
-    """Who wipes a disk keeps the key, and the node starts under it."""
+def reuses_key_after_wipe(right):
+    """A node with a wiped disk restarts with its old key."""
 
     def set_up(self, key, **given):
         right(self, self.key if self.life else key, **given)
@@ -74,25 +71,25 @@ def _indexes(leadership, voters):
 
 
 def counts_learners(self):
-    """Those that learn are counted as if they voted."""
+    """Learners count towards the majority."""
     return _commit_index(self, _indexes(self, self._log.roster.latest.keys))
 
 
 def counts_by_committed(self):
-    """A change counts from its commit on, and not from its block on."""
+    """A change takes effect when it is committed instead of when it is appended."""
     log = self._log
     return _commit_index(self, _indexes(self, log.roster.at(log.commit_index).voters))
 
 
 def counts_itself_removed(self):
-    """A leader that removes itself counts its own disk for that."""
+    """A leader that removes itself still counts itself towards the majority."""
     voters = self._log.roster.latest.voters | {self._member}
     indexes = sorted(_indexes(self, voters), reverse=True)
     return _commit_index(self, indexes[: 2 * (len(voters) // 2) + 1])
 
 
 def votes_by_committed(_right):
-    """Votes are counted among the members by the committed blocks alone."""
+    """Votes are counted against the committed membership instead of the latest."""
     return property(lambda self: self.log.roster.at(self.log.commit_index).voters)
 
 
@@ -100,12 +97,12 @@ def votes_by_committed(_right):
 
 
 def may_always_propose(_right):
-    """A leader goes on sealing while it hands over."""
+    """A leader keeps sealing blocks during a leadership transfer."""
     return property(lambda self: self.leadership is not None)
 
 
 def votes_for_successor(right):
-    """Whom the leader has asked to take over gets every vote, whatever is in its log."""
+    """The target of a leadership transfer gets every vote, even with a stale log."""
 
     def on_vote_request(self, source, request):
         if request.transfer and self.vote is None:
@@ -119,7 +116,7 @@ def votes_for_successor(right):
 
 
 def asks_at_once(right):
-    """A successor is told to campaign before it has everything."""
+    """The leader sends TimeoutNow before the target has caught up."""
 
     def ask(self, *, is_due):
         if self.transfer is None:
@@ -134,8 +131,8 @@ def asks_at_once(right):
     return ask
 
 
-def knows_everybody(_self, _source):
-    """Whoever speaks is listened to, members or not."""
+def accepts_any_source(_self, _source):
+    """Messages from non-members are accepted."""
     return True
 
 
@@ -143,7 +140,7 @@ def knows_everybody(_self, _source):
 
 
 def fetches_unverified(_right):
-    """What another member sends when asked goes into the log as it is."""
+    """Fetched blocks are appended without verification."""
 
     def take(self, first, blocks):
         log = self._log
@@ -161,7 +158,7 @@ def fetches_unverified(_right):
 
 
 def serves_saved(right):
-    """Whatever is on the disk is served, committed or not."""
+    """Uncommitted blocks are served to fetch requests."""
 
     def on_request(self, source, request):
         log = self._raft.log
@@ -174,19 +171,19 @@ def serves_saved(right):
     return on_request
 
 
-# What the simulator found, planted again
+# Bugs that the simulator once found
 
 
 def promotes_after_short_rounds_alone(self, match_index, *, last_index, now_us, within_us):
-    """A learner whose first round was long waits for a second one, which nothing may begin."""
+    """After a long first round, a learner waits for a second round that may never start."""
     if match_index >= self.target_index:
         self.was_short = now_us - self.began_us < within_us
         self.target_index = last_index
         self.began_us = now_us
 
 
-def believes_in_lost_leader(right):
-    """Who cannot lead goes on following a leader that it does not hear any more."""
+def keeps_lost_leader(right):
+    """A node that cannot campaign never forgets a leader that has gone silent."""
 
     def campaign(self):
         if self._may_vote():
@@ -197,15 +194,15 @@ def believes_in_lost_leader(right):
     return campaign
 
 
-def forgets_who_was_silent(self, now_us, leader, peers):
-    """Of those that are gone one or another is always asked before the leader."""
+def ignores_backoff(self, now_us, leader, peers):
+    """Backoff is ignored, so unreachable peers are always asked before the leader."""
     able = sorted(p for p in peers if self._backoff_until.get(p, 0) <= now_us + MAX_BACKOFF_US)
     others = [peer for peer in able if peer != leader]
     return self._random.choice(others or able) if able else None
 
 
-def believes_its_genesis(_right):
-    """A node that joins looks for the first members where they were at first."""
+def prefers_genesis_addresses(_right):
+    """A joining node uses the founding members' outdated addresses from the genesis block."""
 
     def peers(self):
         roster = self._raft.log.roster
@@ -218,8 +215,8 @@ def believes_its_genesis(_right):
     return property(peers)
 
 
-def tells_the_silent_nothing(right):
-    """Who is not heard is not told to fetch, though it may hear."""
+def omits_fetch_for_silent_follower(right):
+    """The leader does not ask a silent follower to fetch, although it may still receive."""
 
     def heartbeat(self, member, contact_round, _now_us):
         return right(self, member, contact_round, self.followers[member].last_contact_us)

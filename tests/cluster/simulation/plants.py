@@ -1,8 +1,7 @@
-"""Mistakes: each function makes a wrong method of a right one, or is a wrong one.
+"""Faulty methods, and wrappers that make correct methods faulty.
 
-They are in the core, about what is durable, damaged or full, and in what the replica records twice
-or tells clients wrongly. Relies on the insides of `consensus`, of `node.member.replica`, and of the
-simulated disk, index and machine; `defects.py` says where each belongs.
+They cover the Raft core, durability, damaged and full disks, deduplication and the responses to
+clients. `defects.py` specifies the method that each function replaces.
 """
 
 from unittest import mock
@@ -22,7 +21,7 @@ from bitnexus.consensus.ready import HardState, Outgoing
 from bitnexus.node.outcomes import Receipt
 from bitnexus.storage.index.recent import Place, ids_of
 
-# What leaves before it is durable
+# Messages sent before their state is durable
 
 
 def sends_at_once(*kinds):
@@ -41,7 +40,7 @@ def sends_at_once(*kinds):
 
 
 def acknowledges_unsaved(right):
-    """The term is waited for, the blocks are not."""
+    """An append is acknowledged once the term is saved, before its blocks are."""
 
     def send(self, target, message, match_index=0):
         right(self, target, message, 0 if isinstance(message, AppendReply) else match_index)
@@ -50,7 +49,7 @@ def acknowledges_unsaved(right):
 
 
 def claims_saved(self, contact_round):
-    """A heartbeat's reply tells of what is only held."""
+    """A heartbeat reply reports unsaved blocks as saved."""
     return HeartbeatReply(
         self.term,
         contact_round,
@@ -73,7 +72,7 @@ def forgets_vote(right):
 
 
 def forgets_to_truncate(right):
-    """A save appends the new blocks and leaves what they contradict."""
+    """A save appends new blocks without truncating the conflicting blocks."""
 
     def take_save(self, through):
         return None, right(self, through)[1]
@@ -82,7 +81,7 @@ def forgets_to_truncate(right):
 
 
 def forgets_last_block(right):
-    """A disk that says durable and is not: a crash loses the last block."""
+    """A crash loses the last block, although the disk reported it as durable."""
 
     def crash(self):
         right(self)
@@ -111,7 +110,7 @@ def counts_every_reply(self, voter, *, granted):
 
 
 def longer_log_wins(self, request):
-    """The length of the log alone decides."""
+    """Votes compare only the lengths of the logs, not their last terms."""
     return bool(request.last_index >= self.log.last_index)
 
 
@@ -143,7 +142,7 @@ def counts_itself_unsaved(self):
 
 
 def counts_one_less(self):
-    """A majority is taken to be one member fewer."""
+    """The quorum is one member too small."""
     matches = [progress.match_index for progress in self.followers.values()]
     indexes = sorted([self._log.saved_index, *matches], reverse=True)
     candidate = indexes[max(0, len(indexes) // 2 - 1)]
@@ -153,7 +152,7 @@ def counts_one_less(self):
 
 
 def unbounded_heartbeat(self, member, contact_round, _now_us):
-    """A heartbeat names the commit index whatever the follower holds."""
+    """A heartbeat's commit index is not limited to the follower's match index."""
     self._sent_commit[member] = self._log.commit_index
     return Heartbeat(
         term=self._term, commit_index=self._log.commit_index, round=contact_round, fetch_through=0
@@ -161,7 +160,7 @@ def unbounded_heartbeat(self, member, contact_round, _now_us):
 
 
 def commits_unmatched(right):
-    """A follower commits by the leader's word up to the end of its own log."""
+    """A follower applies the leader's commit index to blocks that may not match."""
 
     def on_append(self, source, append):
         right(self, source, append)
@@ -172,7 +171,7 @@ def commits_unmatched(right):
 
 
 def truncates_always(right):
-    """Whatever follows a block that is already there is thrown away."""
+    """A duplicate block truncates all blocks after it."""
 
     def take_block(self, block, index, leader_term):
         log = self._log
@@ -188,7 +187,7 @@ def truncates_always(right):
 
 
 def ignores_previous(right):
-    """The block before an append's own is not compared with the leader's."""
+    """The consistency check of the previous block is skipped."""
 
     def take(self, append):
         if append.previous_index <= self._log.last_index:
@@ -199,7 +198,7 @@ def ignores_previous(right):
 
 
 def follows_old_terms(right):
-    """Appends of an older term are taken."""
+    """Appends from an older term are accepted."""
 
     def accept_term(self, source, message):
         return isinstance(message, Append) or right(self, source, message)
@@ -231,7 +230,7 @@ def clock_time(self):
 
 
 def seals_clock_time(right):
-    """A leader's clock that went back makes blocks older than their parents."""
+    """The leader seals blocks older than their parents after its clock steps back."""
 
     def seal(self, parent, *, term, transactions, wall_us, **more):
         block = right(self, parent, term=term, transactions=transactions, wall_us=wall_us, **more)
@@ -246,7 +245,7 @@ def seals_clock_time(right):
 
 
 def confirms_alone(right):
-    """A read is confirmed without hearing of anybody."""
+    """A read is confirmed without any response from a follower."""
 
     def confirm(self):
         reads = self._read_round
@@ -259,7 +258,7 @@ def confirms_alone(right):
 
 
 def reads_before_own_commit(right):
-    """A new leader reads by a commit index that it only inherited."""
+    """A new leader serves reads before it has committed a block of its own term."""
 
     def start(self):
         log = self._log
@@ -270,7 +269,7 @@ def reads_before_own_commit(right):
 
 
 def reads_by_lease(right):
-    """Contact within the last election timeout is taken for proof of leadership."""
+    """Contact within the last election timeout is treated as proof of leadership."""
 
     def confirm(self):
         if self._read_round is not None:
@@ -292,7 +291,7 @@ def answers_unapplied(right):
 
 
 def drops_too_much(right):
-    """Memory forgets two blocks more than the index store has."""
+    """Two more blocks are evicted from memory than the index store has written."""
 
     def flushed(self, index):
         right(self, index + 2)
@@ -301,7 +300,7 @@ def drops_too_much(right):
 
 
 def reports_unwritten(right):
-    """The index tells how far it reaches before the rows are written, with the next batch."""
+    """The index reports a batch as applied, but writes its rows only with the next batch."""
 
     def apply(self, blocks):
         staged = self.__dict__.setdefault("staged", [])
@@ -315,7 +314,7 @@ def reports_unwritten(right):
 
 
 def takes_commit_for_applied(right):
-    """A restart goes on from what was committed, whether or not the index has it."""
+    """A restart resumes from the commit index, even if the index store is behind it."""
 
     def init(self, **given):
         held = given["hard_state"]
@@ -325,8 +324,8 @@ def takes_commit_for_applied(right):
     return init
 
 
-def saved_without_room(right):
-    """A save for which there is no room is taken for durable."""
+def treats_refused_save_as_durable(right):
+    """A save that failed for lack of space is treated as durable."""
 
     def end(self, ended):
         if ended is self._in_flight and ended.pending is None:
@@ -338,13 +337,13 @@ def saved_without_room(right):
     return end
 
 
-def goes_on_without_room(_right):
-    """A save that was refused is forgotten, and the node goes on."""
+def ignores_refused_save(_right):
+    """The node ignores a failed save and continues."""
     return lambda _self, _save, _error: None
 
 
 def acknowledges_unapplied(right):
-    """Clients hear of a block as soon as it is committed, before it is applied or even saved."""
+    """Clients get receipts as soon as a block is committed, before it is saved or applied."""
 
     def pump(self):
         log = self.raft.log
@@ -357,7 +356,7 @@ def acknowledges_unapplied(right):
 
 
 def cuts_at_damage(right):
-    """A start cuts the chain off before its first damaged block, as if it had never been saved."""
+    """Startup truncates the chain at its first damaged block."""
 
     def start(self):
         chain = self.disk.chain
@@ -378,18 +377,18 @@ def cuts_at_damage(right):
     return start
 
 
-# Exactly once, and what clients hear
+# Exactly-once recording and responses to clients
 
 
 class Forgetful(set[bytes]):
-    """A set into which nothing goes."""
+    """A set that stays empty."""
 
     def update(self, *_ids):
-        """Forgets at once."""
+        """Discards the ids."""
 
 
 def forgets_tail(right):
-    """What is sealed and not applied yet is sealed again."""
+    """Transactions that are sealed but not yet applied are sealed again."""
 
     def init(self, **given):
         right(self, **given)
@@ -398,13 +397,13 @@ def forgets_tail(right):
     return init
 
 
-def looks_in_memory_alone(self, ids):
-    """What the index store holds is forgotten."""
+def ignores_index_store(self, ids):
+    """Deduplication ignores the index store."""
     return self._recent.places(ids)
 
 
 def drops_rows_early(self, index):
-    """One block goes at a time, and its users' rows in all that is flushed go with it."""
+    """Evicting one block also evicts its users' rows from all other flushed blocks."""
     if not self._entries or self._entries[0].index > index:
         return True
     entry = self._entries.popleft()
@@ -418,13 +417,13 @@ def drops_rows_early(self, index):
     return False
 
 
-def recorded_whatever(transaction_id, _raw, block, position):
-    """An id that is known gets its receipt, whatever the content."""
+def receipt_ignores_content(transaction_id, _raw, block, position):
+    """A known id gets its receipt even if the content differs."""
     return Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
 
 
-def settles_whatever(right):
-    """A waiter hears a receipt for its id, whatever was recorded."""
+def settles_ignoring_content(right):
+    """A waiting client gets a receipt for its id even if other content was recorded."""
 
     def settle(self, block, ids):
         for position, transaction_id in enumerate(ids):
@@ -440,7 +439,7 @@ def settles_whatever(right):
 
 
 def acknowledges_sealed(right):
-    """The leader's clients hear a receipt as soon as a block is sealed."""
+    """The leader's clients get receipts as soon as a block is sealed."""
 
     def seal(self):
         before = self.raft.log.last_index
@@ -454,7 +453,7 @@ def acknowledges_sealed(right):
 
 
 def remembers_sealed(right):
-    """The leader notes which ids went into which index ..."""
+    """The leader notes the ids that it sealed at each index, for `settles_by_index`."""
 
     def seal(self):
         before = self.raft.log.last_index
@@ -468,7 +467,7 @@ def remembers_sealed(right):
 
 
 def settles_by_index(right):
-    """... and acknowledges them when anything is applied there."""
+    """The noted ids are acknowledged when any block is applied at their index."""
 
     def apply(self, block):
         noted = self.__dict__.get("notes", {}).get(block.index, [])
@@ -486,7 +485,7 @@ def settles_by_index(right):
 
 
 def refuses_what_fills(right):
-    """The transaction that fills the queue is taken, and its client is told that it was not."""
+    """The transaction that fills the queue is accepted, but reported as refused."""
 
     def add(self, transaction_id, raw):
         taken = right(self, transaction_id, raw)

@@ -1,4 +1,4 @@
-"""The simulator is able to fail: it finds every planted defect, by the check that is meant for it.
+"""The simulator detects every planted defect with the intended check.
 
 The defects are listed in the `*defects.py` files. Without the defect, the same seed passes.
 """
@@ -16,7 +16,7 @@ from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 
 
 def find(defect):
-    """The first run that breaks, over the seeds the defect has."""
+    """Returns the first run with a violation among the defect's seeds."""
     for seed in range(defect.first_seed, defect.first_seed + defect.seeds):
         scenario = Scenario(
             seed=seed,
@@ -35,11 +35,10 @@ def find(defect):
     "defect", [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS], ids=lambda defect: defect.name
 )
 def test_a_planted_defect_is_found(defect):
-    """Within its seeds the defect breaks a rule, and the words say which."""
     with defect.planted():
         found = find(defect)
     assert found is not None, f"not found in {defect.seeds} seeds"
     assert re.search(defect.found_by, found.violation or "") is not None
-    # Without it the same course is clean beyond the moment at which the defect showed.
+    # Without the defect, the same seed passes beyond the time of the violation.
     seconds = min(defect.seconds, found.violation_us / MICROS_PER_SECOND)
     assert simulate(replace(found.scenario, seconds=seconds)).violation is None

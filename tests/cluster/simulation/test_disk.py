@@ -1,7 +1,4 @@
-"""The simulated disk refuses and damages exactly what the shipped stores would.
-
-Relies on the simulator's own members and genesis block.
-"""
+"""The simulated disk fails in the same ways as the production stores."""
 
 from random import Random
 
@@ -17,11 +14,10 @@ from bitnexus.storage.errors import DamagedBlockError, NoSpaceError
 WALL_US = 1_700_000_000_000_000
 
 
-class Stage:
-    """A disk, the time it lives in, and what its machine hears."""
+class DiskFixture:
+    """A simulated disk with its event queue, and the saves that it completed or refused."""
 
     def __init__(self):
-        """Nothing on it but genesis, and one block at hand."""
         self.genesis = genesis_of(3)
         self.queue = EventQueue()
         self.durable = []
@@ -36,7 +32,7 @@ class Stage:
         )
 
     def block(self):
-        """The first block after genesis, with one transaction."""
+        """Returns a block with one transaction that follows the genesis block."""
         sealer = Sealer(keys_of(3)[0], self.genesis.hash, Random(2))
         raw = encode_transaction(
             transaction_id=bytes(16), user_id="ada", kind="note", payload={"amount": 7}
@@ -45,15 +41,14 @@ class Stage:
         return sealer.seal(tip, term=1, transactions=(raw,), wall_us=WALL_US)
 
     def save(self, *blocks):
-        """Save and let the time pass that it takes."""
+        """Starts a save and advances the clock until it ends."""
         self.disk.begin(Save(HardState(term=1), None, blocks))
         self.queue.run_until(self.queue.now_us + 1_000)
 
 
 @pytest.fixture
 def stage():
-    """A fresh disk."""
-    return Stage()
+    return DiskFixture()
 
 
 @pytest.mark.parametrize(
@@ -67,7 +62,7 @@ def stage():
     ],
 )
 def test_a_full_disk_refuses_by_stages(stage, room, *, takes_block, takes_state, takes_index):
-    """First blocks, then the index, and last of all a term and a vote."""
+    """A filling disk refuses blocks first, then index writes, and the term and vote last."""
     stage.disk.room = room
     stage.save()
     assert takes_state == bool(stage.durable)
@@ -82,8 +77,7 @@ def test_a_full_disk_refuses_by_stages(stage, room, *, takes_block, takes_state,
     assert int(takes_index) == stage.disk.index.applied_index
 
 
-def test_a_mended_disk_refuses_the_save_that_had_no_room(stage):
-    """Its machine hears so at once, and the next one is saved."""
+def test_healed_disk_refuses_the_pending_save_and_accepts_the_next(stage):
     stage.disk.room = DiskFullness.NONE
     stage.disk.begin(Save(HardState(term=1), None, ()))
     stage.disk.heal()
@@ -93,7 +87,7 @@ def test_a_mended_disk_refuses_the_save_that_had_no_room(stage):
 
 
 def test_a_damaged_block_is_found_by_its_verification(stage):
-    """It raises on every way of reading it, and reads well once repaired."""
+    """Every kind of read raises an error until the block is repaired."""
     block = stage.block()
     stage.save(block)
     stage.disk.chain.damaged.add(1)

@@ -1,8 +1,8 @@
-"""A node may sleep until its replica's `wake_us`: a pump before then changes nothing.
+"""A node may sleep until its replica's `wake_us`, because an earlier pump changes nothing.
 
-Whole clusters live through their faults twice: as ever, and with a further pump of a machine
-whenever something comes to it before its replica has anything due. So a heartbeat that a follower
-answers without a pump leaves nothing undone; after blocks that it takes so, a pump is due.
+Each scenario runs twice: normally, and with an extra pump whenever an event reaches a machine
+before its replica has work due. This shows that a follower leaves no work undone when it answers a
+heartbeat without a pump, and that a pump is due after it accepts blocks.
 """
 
 import pytest
@@ -22,10 +22,10 @@ SCENARIOS = [
 
 
 class Visits:
-    """Looks at each machine before something comes to it, and tells its replica the time."""
+    """Updates each replica's clock before an event reaches its machine."""
 
     def __init__(self, monkeypatch, *, pumps):
-        """With `pumps` each replica is pumped then, if nothing is due: in vain."""
+        """If `pumps` is set, also pumps each replica that has no work due."""
         self.count = 0
         self._pumps = pumps
         iterate = machines.Machine._iterate
@@ -54,7 +54,7 @@ class Visits:
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.profile)
 def test_pumps_before_anything_is_due_change_nothing(scenario):
-    """Not even the numbers that are drawn: every message is the same, at the same time."""
+    """Both runs have the same trace, including random draws and message times."""
     with pytest.MonkeyPatch.context() as monkeypatch:
         Visits(monkeypatch, pumps=False)
         plain = simulate(scenario)

@@ -1,7 +1,7 @@
-"""The library of scenarios in virtual time, and what each kind of fault does there.
+"""The built-in scenarios and each kind of fault, in virtual time.
 
-A kind must bite while it lasts and leave no trace once it is over; the whole library breaks no rule
-of the simulator's, and finds defects that are planted.
+A fault must have an effect while it lasts and none afterwards. The built-in scenarios violate no
+rule, and detect planted defects.
 """
 
 import re
@@ -29,11 +29,10 @@ from bitnexus.node.member.channel import Channel
 from tests.cluster.simulation.defects import DEFECTS
 
 VICTIM = 0
-"""The number of node1, which most faults of these tests strike."""
 
 
 def one_fault(kind, *, nodes=5, **given):
-    """Ten seconds, in which one fault lasts from 2 s to 5 s."""
+    """Returns a 10 s scenario with one fault from 2 s to 5 s."""
     if kind not in {FaultKind.TRANSFER, FaultKind.WIPE, FaultKind.MEMBER_CHANGE}:
         given.setdefault("target", "node1")
     fault = FaultSpec(kind=kind, at_s=2.0, for_s=3.0, **given)
@@ -41,7 +40,7 @@ def one_fault(kind, *, nodes=5, **given):
 
 
 def world_of(scenario, *, seed=3):
-    """A cluster that is about to begin."""
+    """Returns a cluster whose machines have just started."""
     world = World(from_file(scenario, seed=seed, source="one"), readable=True)
     for machine in world.machines:
         machine.start()
@@ -52,7 +51,6 @@ def world_of(scenario, *, seed=3):
 
 
 def until(world, seconds):
-    """Let time pass up to a moment."""
     world.queue.run_until(int(seconds * MICROS_PER_SECOND))
 
 
@@ -63,8 +61,8 @@ def until(world, seconds):
         for number, name in enumerate(names())
     ],
 )
-def test_the_library_keeps_every_rule_in_virtual_time(name):
-    """No violation, clients at work, and every fault either injected or left out with a word."""
+def test_builtin_scenario_violates_no_rule(name):
+    """Clients make progress, and every fault is either injected or reported as skipped."""
     file = find_scenario(name)
     result = simulate(from_file(file, seed=file.seed, source=name))
     assert result.violation is None
@@ -77,21 +75,20 @@ def test_the_library_keeps_every_rule_in_virtual_time(name):
 
 
 def is_down(machine, _):
-    """Its process is gone."""
     return machine.replica is None
 
 
 def is_cut_off(machine, world):
-    """Some link from it is closed."""
+    """True if a link from the machine is cut."""
     return any(world.network.is_cut(machine.number, other.number) for other in world.machines)
 
 
 def is_cut_from(machine, world):
-    """Some link to it is closed."""
+    """True if a link to the machine is cut."""
     return any(world.network.is_cut(other.number, machine.number) for other in world.machines)
 
 
-BITES = {
+IS_ACTIVE = {
     FaultKind.KILL: is_down,
     FaultKind.PAUSE: lambda machine, _: machine.is_paused,
     FaultKind.STOP: is_down,
@@ -125,11 +122,10 @@ BITES = {
 }
 
 
-@pytest.mark.parametrize("kind", BITES)
-def test_a_fault_bites_as_long_as_it_lasts(kind):
-    """Not before its beginning, all the time to its end, and not once it is over."""
+@pytest.mark.parametrize("kind", IS_ACTIVE)
+def test_fault_has_an_effect_only_while_it_lasts(kind):
     world = world_of(one_fault(kind))
-    victim, bites = world.machines[VICTIM], BITES[kind]
+    victim, bites = world.machines[VICTIM], IS_ACTIVE[kind]
     seen = []
     for moment in (1.9, 2.3, 4.9, 6.5):
         until(world, moment)
@@ -137,32 +133,30 @@ def test_a_fault_bites_as_long_as_it_lasts(kind):
     assert [False, True, True, False] == seen
 
 
-@pytest.mark.parametrize("kind", BITES)
-def test_healing_ends_what_is_still_at_work(kind):
-    """A fault that is longer than the run is taken back before progress is demanded."""
+@pytest.mark.parametrize("kind", IS_ACTIVE)
+def test_healing_ends_active_faults(kind):
+    """A fault that outlasts the run is healed before progress is checked."""
     world = world_of(one_fault(kind))
     until(world, 3.0)
     world.nemesis.stop()
-    assert not BITES[kind](world.machines[VICTIM], world)
+    assert not IS_ACTIVE[kind](world.machines[VICTIM], world)
     world._heal()
     world._check_history()
 
 
-def struck_again(text, world):
-    """How often the trace tells of that."""
+def count_in_trace(text, world):
     return sum(text in line for line in world.trace.text())
 
 
 def test_a_crash_loop_crashes_again_and_again():
-    """As often as the file says, or one less where the machine was down already."""
+    """One of the four crashes may be skipped because the machine is already down."""
     world = world_of(one_fault(FaultKind.CRASH_LOOP, times=4))
     until(world, 9.0)
-    assert struck_again("node1 crashes", world) >= 3
+    assert count_in_trace("node1 crashes", world) >= 3
     assert world.machines[VICTIM].replica is not None
 
 
-def test_flapping_links_are_cut_and_mended_in_turn():
-    """Off and on, each for `every_s`."""
+def test_flapping_links_alternate_between_cut_and_open():
     world = world_of(one_fault(FaultKind.FLAP, every_s=0.5))
     seen = []
     for moment in (2.2, 2.7, 3.2, 3.7, 5.5):
@@ -172,7 +166,7 @@ def test_flapping_links_are_cut_and_mended_in_turn():
 
 
 def test_a_swizzle_cuts_off_one_by_one():
-    """More and more links are cut and then fewer and fewer, and none in the end."""
+    """The number of cut links rises, then falls to zero."""
     world = world_of(one_fault(FaultKind.SWIZZLE, target="all"))
     counts = []
     for tenth in range(20, 60):
@@ -184,7 +178,7 @@ def test_a_swizzle_cuts_off_one_by_one():
 
 
 def test_a_rolling_restart_takes_each_node_once():
-    """All of them crash once, and never two at a time."""
+    """Every node crashes once, and no two are down at the same time."""
     world = world_of(one_fault(FaultKind.ROLLING_RESTART, nodes=3, target="all"))
     most = 0
     for tenth in range(20, 100):
@@ -192,12 +186,12 @@ def test_a_rolling_restart_takes_each_node_once():
         most = max(most, sum(one.replica is None for one in world.machines))
     assert 1 == most
     assert [1, 1, 1] == [
-        struck_again(f"{one.name} crashes", world) for one in world.machines if one.in_service
+        count_in_trace(f"{one.name} crashes", world) for one in world.machines if one.in_service
     ]
 
 
 def test_a_rolling_restart_waits_until_a_node_has_caught_up():
-    """Who is cut off after its start holds up the ones after it."""
+    """A node that is isolated after its restart delays the restarts of the other nodes."""
     order = ["node1", "node2", "node3"]
     cut = FaultSpec(kind=FaultKind.ISOLATE, at_s=1.9, for_s=4.0, target="node1")
     restart = FaultSpec(kind=FaultKind.ROLLING_RESTART, at_s=2.0, target=order)
@@ -205,9 +199,9 @@ def test_a_rolling_restart_waits_until_a_node_has_caught_up():
         Scenario(name="held-up", story="Held up.", duration_s=12.0, fault=[cut, restart])
     )
     until(world, 5.8)
-    assert [1, 0, 0] == [struck_again(f"{name} crashes", world) for name in order]
+    assert [1, 0, 0] == [count_in_trace(f"{name} crashes", world) for name in order]
     until(world, 11.0)
-    assert [1, 1, 1] == [struck_again(f"{name} crashes", world) for name in order]
+    assert [1, 1, 1] == [count_in_trace(f"{name} crashes", world) for name in order]
 
 
 @pytest.mark.parametrize(
@@ -218,7 +212,6 @@ def test_a_rolling_restart_waits_until_a_node_has_caught_up():
     ],
 )
 def test_only_calls_that_arrived_lose_their_answers(kind, lost):
-    """Calls that never arrived have no answers to lose."""
     world = world_of(one_fault(kind, target="all"))
     until(world, 6.0)
     assert lost == {key for key in world.trace.coverage if key.endswith("s cut off")} - {
@@ -226,8 +219,8 @@ def test_only_calls_that_arrived_lose_their_answers(kind, lost):
     }
 
 
-def test_reset_links_lose_what_is_on_its_way_and_nothing_else():
-    """Links are open again a moment after each reset."""
+def test_reset_links_lose_only_messages_in_flight():
+    """Links reopen shortly after each reset."""
     world = world_of(one_fault(FaultKind.RESET_LINKS, every_s=0.5))
     until(world, 2.001)
     assert is_cut_off(world.machines[VICTIM], world)
@@ -239,7 +232,6 @@ def test_reset_links_lose_what_is_on_its_way_and_nothing_else():
 
 
 def test_reset_clients_go_unanswered_for_a_moment():
-    """After each reset, and no longer."""
     world = world_of(one_fault(FaultKind.RESET_CLIENTS, every_s=0.5))
     seen = []
     for moment in (2.05, 2.3, 2.55, 5.5):
@@ -250,7 +242,6 @@ def test_reset_clients_go_unanswered_for_a_moment():
 
 @pytest.mark.parametrize("target", ["node1", "node2", "node3"])
 def test_a_transfer_names_the_next_leader(target):
-    """Whoever led before."""
     world = world_of(one_fault(FaultKind.TRANSFER, nodes=3, target=target))
     until(world, 3.0)
     leaders = [one.name for one in world.machines if one.running.raft.role is Role.LEADER]
@@ -258,7 +249,6 @@ def test_a_transfer_names_the_next_leader(target):
 
 
 def test_a_new_member_votes_and_leaves():
-    """A spare machine is a voter meanwhile, and no member afterwards."""
     scenario = one_fault(FaultKind.MEMBER_CHANGE, nodes=3)
     long = Scenario(
         name="long",
@@ -274,8 +264,7 @@ def test_a_new_member_votes_and_leaves():
     assert 3 == len(world.watch.members.present.voters)
 
 
-def test_a_wiped_disk_is_another_members():
-    """The machine comes back under a key that nobody had before."""
+def test_wiped_machine_returns_with_a_new_key():
     world = world_of(one_fault(FaultKind.WIPE, target="node1", nodes=3))
     before = world.machines[VICTIM].member
     until(world, 10.0)
@@ -283,15 +272,15 @@ def test_a_wiped_disk_is_another_members():
     assert before not in world.watch.members.present.keys
 
 
-def test_narrow_links_drop_what_finds_no_room():
-    """A sender keeps a second's worth, as a socket does, and no more."""
+def test_narrow_links_drop_messages_when_the_queue_is_full():
+    """A sender buffers one second of traffic, like a socket."""
     world = world_of(one_fault(FaultKind.NARROW_LINKS, bytes_per_s=200.0))
     until(world, 5.0)
     assert world.trace.coverage["messages dropped by a full link queue"] > 0
 
 
 def test_links_between_listed_nodes_are_cut_and_no_others():
-    """What OmniPaxos' scenarios are made of."""
+    """The OmniPaxos scenarios are built from this fault."""
     world = world_of(one_fault(FaultKind.CUT_LINK, target=["node2", "node3", "node4"]))
     until(world, 3.0)
     cut = {
@@ -304,8 +293,7 @@ def test_links_between_listed_nodes_are_cut_and_no_others():
     assert {(one, other) for one in listed for other in listed if one != other} == cut
 
 
-def test_a_fault_that_cannot_strike_is_left_out_with_a_word():
-    """A ring of three, and two processes under one key."""
+def test_inapplicable_fault_is_reported_as_skipped():
     for kind, word in (
         (FaultKind.RING, "a ring needs at least 4 nodes"),
         (FaultKind.DUPLICATE, "needs real processes"),
@@ -315,7 +303,7 @@ def test_a_fault_that_cannot_strike_is_left_out_with_a_word():
         assert any(kind in key and word in key for key in result.coverage)
 
 
-def test_every_kind_is_simulated_or_named_as_one_that_is_not():
+def test_every_kind_is_simulated_or_documented_as_skipped():
     """The table in docs/scenarios.md must agree with the code."""
     two_of_one_key = {FaultKind.DUPLICATE, FaultKind.WRONG_CLUSTER}
     assert {
@@ -332,8 +320,7 @@ def test_every_kind_is_simulated_or_named_as_one_that_is_not():
     assert STRIKES.keys() | ONLY_REAL == set(FaultKind)
 
 
-def test_the_library_is_what_it_says():
-    """At least 22, each named as its file, with a story and a source; ten minutes in all."""
+def test_builtin_scenarios_are_described_bounded_and_cover_every_kind():
     files = library()
     assert len(files) >= 22
     assert list(names()) == [file.name for file in files]
@@ -344,8 +331,7 @@ def test_the_library_is_what_it_says():
     assert set(FaultKind) == {fault.kind for file in files for fault in file.fault}
 
 
-def test_a_name_that_is_none_is_answered_with_those_that_are_like_it():
-    """And what looks like a path is one."""
+def test_unknown_scenario_gets_suggestions_unless_it_is_a_path():
     with pytest.raises(ScenarioError, match="did you mean cloudflare-2020"):
         find_scenario("cloudflare-2002")
     with pytest.raises(ScenarioError, match="No such file"):
@@ -353,7 +339,6 @@ def test_a_name_that_is_none_is_answered_with_those_that_are_like_it():
 
 
 def test_a_mix_is_drawn_from_the_seed_of_the_run():
-    """So that one file gives as many runs as there are seeds."""
     text = 'name = "mixed"\nstory = "Anything."\nduration_s = 10\n[mix]\ngap_s = 1\n'
     plans = [
         from_file(parse_scenario(text, source="t"), seed=seed, source="").plan for seed in (1, 2)
@@ -380,7 +365,7 @@ CAUGHT = (
     [*CAUGHT[:3], *(pytest.param(*each, marks=pytest.mark.thorough) for each in CAUGHT[3:])],
 )
 def test_the_library_finds_planted_defects(scenario, defect):
-    """A scenario that re-enacts an incident sees, within a few seeds, the mistake behind it."""
+    """A scenario that reproduces an incident detects the underlying bug within a few seeds."""
     planted = next(each for each in DEFECTS if each.name == defect)
     file = find_scenario(scenario)
     with planted.planted():

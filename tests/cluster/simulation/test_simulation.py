@@ -1,7 +1,7 @@
-"""Whole clusters in virtual time: runs are repeatable, reach what they should, and break no rule.
+"""Whole clusters in virtual time: runs are repeatable, reach hard states and violate no rule.
 
-A bounded sample of fresh seeds is part of it: their numbers stand in the name of a failure, and
-`bitnexus simulate --replay SEED` runs one again.
+Some tests use random seeds. A failure shows the seed in the test's name, and `bitnexus simulate
+--replay SEED` repeats the run.
 """
 
 import os
@@ -21,9 +21,9 @@ from tests.house_rules import ROOT
 
 THOROUGH = pytest.mark.thorough
 FRESH = [secrets.randbits(32) for _ in range(8)]
-"""Drawn anew in every run of the tests."""
+"""New seeds for every test run."""
 LONG_NODE_S = 100.0
-"""Scenarios with more virtual seconds, of all nodes together, are for thorough runs."""
+"""Scenarios with more virtual seconds, summed over all nodes, run only with --thorough."""
 
 KEPT = [
     ("a longer log of an older term", Scenario(seed=9, nodes=3, seconds=30.0)),
@@ -31,16 +31,16 @@ KEPT = [
     ("a read at a cut-off leader", Scenario(seed=3, nodes=3, seconds=30.0, profile="network")),
     ("the last member, with blocks that read badly for a while", Scenario(42, 3, 30.0)),
     ("a block that reads badly for a while, and nobody to ask", Scenario(247, 3, 30.0)),
-    # Kept back until its term is saved, it leaves after that save cut off the blocks that it names.
+    # The reply waits for its term to be saved, and that save truncates the blocks that it reports.
     ("a heartbeat's reply that waits while its blocks go", Scenario(seed=301, seconds=60.0)),
-    # The disk still holds what is acknowledged, though the log holds the next leader's block there.
+    # The acknowledged block is still on disk, although the log has the next leader's block there.
     (
         "a reply to an old leader, let out before the next one's blocks",
         Scenario(seed=20111, nodes=3, seconds=180.0),
     ),
-    # A voter needed its vote, which it had to refuse; it did not campaign; both waited for ever.
+    # The learner had to refuse a vote that a voter needed, and did not campaign itself: a deadlock.
     ("a learner whose log is the longest", Scenario(seed=20147, nodes=3, seconds=180.0)),
-    # It asked the one that it heard again and again, and the other member never.
+    # The learner kept asking the unreachable leader, and never the other member.
     (
         "a learner that hears a leader which has moved, and asks it where it was",
         Scenario(seed=30102, nodes=3, seconds=180.0, profile="membership"),
@@ -48,19 +48,19 @@ KEPT = [
     *(
         (story, Scenario(seed=seed, nodes=nodes, seconds=30.0, profile="membership"))
         for story, nodes, seed in (
-            # Without blocks to send its round never ended; and who could not campaign never forgot
-            # its leader, or trusted the genesis more than the newer invitation.
+            # An idle learner's round never ended. A node that could not campaign never forgot its
+            # leader, or preferred the addresses in the genesis block to the newer invitation.
             ("an idle learner, a lost leader, first members that moved", 3, 1),
-            # It asked them again and again, 2 s each, and the leader never.
+            # The node kept asking unreachable peers, for 2 s each, and never the leader.
             ("blocks to fetch, and most of those to ask are gone", 3, 27),
-            # It missed the block with the new address, so its answers never arrived.
+            # The learner missed the block with the new address, so its replies never arrived.
             ("a leader that has moved, and a learner that does not know", 3, 16),
-            # It lets in nobody who is a member now: only a new invitation helps.
+            # The voter accepts none of the current members, so it needs a new invitation.
             ("a voter that missed so much that all it knew are gone", 5, 0),
         )
     ),
 ]
-"""Seeds worth keeping, and what they came upon, some of them with a defect planted."""
+"""Regression seeds and the situations that they reach, some only with a planted defect."""
 
 MEMBERSHIP_FAULTS = (
     SimulatedFault.MEMBER_CHANGE,
@@ -72,7 +72,7 @@ MEMBERSHIP_FAULTS = (
 SAME_EVERYWHERE = (
     Scenario(seed=5, nodes=5, seconds=20.0),
     Scenario(seed=0, nodes=3, seconds=5.0, profile="disk", workload="accounts"),
-    # Both go another way with another order of hashes where calls expire in that order.
+    # These two diverge between hash seeds if calls expire in hash order.
     Scenario(seed=41, nodes=3, seconds=20.0),
     Scenario(seed=31, nodes=5, seconds=20.0, profile="network"),
     Scenario(seed=3, nodes=3, seconds=20.0, profile="disk"),
@@ -90,7 +90,7 @@ PRINT_HASHES = (
 
 
 def hashes_in_order(count):
-    """The first trace hashes in a fresh interpreter that does not draw how it hashes."""
+    """Returns the first trace hashes from a new interpreter with a fixed PYTHONHASHSEED."""
     done = subprocess.run(
         [sys.executable, "-c", PRINT_HASHES, str(count)],
         env={**os.environ, "PYTHONHASHSEED": "0"},
@@ -104,19 +104,17 @@ def hashes_in_order(count):
 
 @pytest.mark.parametrize("count", [4, pytest.param(len(SAME_EVERYWHERE), marks=THOROUGH)])
 def test_a_seed_gives_the_same_trace_in_every_process(count):
-    """Neither the process nor the order of its hashes, here another each time, changes an event."""
+    """The trace does not depend on the process or on its hash randomization."""
     here = [simulate(scenario).trace_hash for scenario in SAME_EVERYWHERE[:count]]
     assert here == hashes_in_order(count)
 
 
 def test_another_seed_gives_another_trace():
-    """The seed drives everything."""
     hashes = {simulate(Scenario(seed=seed, seconds=3.0)).trace_hash for seed in range(5)}
     assert 5 == len(hashes)
 
 
 def test_keeping_a_readable_trace_changes_nothing():
-    """A replay with its trace in words is the same run."""
     scenario = Scenario(seed=2, nodes=3, seconds=5.0)
     silent, told = simulate(scenario), simulate(scenario, readable=True)
     assert silent.trace_hash == told.trace_hash
@@ -131,8 +129,7 @@ def test_keeping_a_readable_trace_changes_nothing():
         for story, each in KEPT
     ],
 )
-def test_a_kept_seed_is_clean(scenario):
-    """What once showed something stays clean."""
+def test_regression_seed_passes(scenario):
     assert simulate(scenario).violation is None
 
 
@@ -140,14 +137,12 @@ def test_a_kept_seed_is_clean(scenario):
     "seed", [*FRESH[:2], *(pytest.param(seed, marks=THOROUGH) for seed in FRESH[2:])]
 )
 def test_a_fresh_seed_is_clean(seed):
-    """Seeds that nobody has run before break no rule."""
     for profile in ("chaos", "disk", "network", "membership"):
         scenario = Scenario(seed=seed, nodes=(3, 5, 7)[seed % 3], seconds=20.0, profile=profile)
         assert simulate(scenario).violation is None, f"{scenario}"
 
 
 def test_calm_commits_without_faults():
-    """Without faults one leader serves everyone."""
     result = simulate(Scenario(seed=1, seconds=20.0, profile="calm"))
     assert result.violation is None
     assert {} == result.faults
@@ -156,7 +151,7 @@ def test_calm_commits_without_faults():
 
 
 def not_reached(wanted, scenario, *, seeds):
-    """Which of these faults and states clean runs leave out; they end once all have come."""
+    """Runs seeds until all `wanted` faults and states occur, and returns the missing ones."""
     reached = Counter()
     for seed in seeds:
         result = simulate(replace(scenario, seed=seed))
@@ -168,8 +163,7 @@ def not_reached(wanted, scenario, *, seeds):
     return wanted - reached.keys()
 
 
-def test_chaos_reaches_what_it_is_for():
-    """Every kind of fault is injected, and the states that are hard to reach are reached."""
+def test_chaos_profile_covers_every_fault_and_hard_state():
     wanted = {
         *(kind for kind in PROFILES["chaos"] if kind != SimulatedFault.CLOCK_DRIFT),
         "contested elections",
@@ -189,8 +183,8 @@ def test_chaos_reaches_what_it_is_for():
 
 
 @pytest.mark.thorough
-def test_bad_disks_reach_what_they_are_for():
-    """A crash falls on every boundary, and damaged blocks reach readers, retries and the core."""
+def test_disk_profile_covers_its_faults_and_states():
+    """Crashes hit every save boundary, and damaged blocks reach readers, retries and the core."""
     wanted = {
         *PROFILES["disk"],
         *(f"{kind}, {boundary}" for boundary, kind in KIND_OF.items()),
@@ -207,8 +201,8 @@ def test_bad_disks_reach_what_they_are_for():
 
 
 @pytest.mark.thorough
-def test_membership_reaches_what_it_is_for():
-    """Members come, vote, move and go, by the leader's hand and against its will."""
+def test_membership_profile_covers_its_faults_and_states():
+    """Members are added, promoted, moved and removed, and some changes are refused or reverted."""
     wanted = {
         *MEMBERSHIP_FAULTS,
         "members added",
@@ -232,10 +226,10 @@ def test_membership_reaches_what_it_is_for():
 
 
 def test_a_failure_is_shrunk():
-    """A failing run becomes one with fewer kinds of faults that still fails.
+    """Shrinking a failed run yields a failing run with fewer kinds of faults.
 
-    One of the first few does: where all hangs on the moment, nothing can be left out. That of seed
-    8 fails early, so that each attempt to shrink it is short.
+    Several seeds are tried, because a failure that depends on exact timing cannot be shrunk. Seed 8
+    fails early, so each attempt to shrink it is short.
     """
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
     kinds = []
@@ -252,8 +246,7 @@ def test_a_failure_is_shrunk():
     assert min(kinds) <= 3
 
 
-def test_a_campaign_adds_up():
-    """Processes of their own find what one process finds."""
+def test_parallel_campaign_equals_a_sequential_campaign():
     scenarios = [Scenario(seed=seed, nodes=3, seconds=2.0) for seed in range(4)]
     done = []
     alone = run_campaign(scenarios, workers=1, on_run=done.append)

@@ -1,8 +1,7 @@
-"""The harness finds what is planted: defective nodes as real processes, and healthy ones beside.
+"""The harness detects defective nodes that run as real processes, and passes healthy nodes.
 
-Clients work as in every run, and a driver among them waits for what has to happen instead of
-trusting to time: each defect shows on a slow machine too. Relies on `defective_node.py`, which is
-no part of the project's packages.
+A driver runs alongside the usual clients and waits for events instead of sleeping, so each defect
+also shows on a slow machine. The defects are in `defective_node.py`.
 """
 
 import asyncio
@@ -33,7 +32,7 @@ SCENARIO = Scenario(
 
 
 async def partition(driver):
-    """The leader is cut off, the others record something, and then that leader is asked for it."""
+    """Isolates the leader, writes to the other nodes, and then reads from the old leader."""
     old = await driver.context.observer.wait_for_leader(TIMEOUT_S)
     await driver.strike(FaultKind.ISOLATE, old)
     offer = driver.offer()
@@ -43,13 +42,13 @@ async def partition(driver):
 
 
 async def power_cut(driver):
-    """All nodes die the moment that something was recorded."""
+    """Kills all nodes immediately after a write is acknowledged."""
     await driver.record(driver.offer(), *driver.context.site.names)
     await driver.strike(FaultKind.KILL, "all")
 
 
 async def retry(driver):
-    """What was recorded is offered again, at every node; one that records it twice then ends."""
+    """Sends a recorded transaction again to every node. A node that records it twice exits."""
     offer = driver.offer()
     await driver.record(offer, *driver.context.site.names)
     for node in driver.context.site.names:
@@ -68,7 +67,7 @@ async def overdraft(driver):
 
 
 async def crash(driver):
-    """No fault at all, until a node has ended by itself and was started again."""
+    """Injects no fault, and waits until a node has crashed and been restarted."""
     news, nodes = driver.context.observer.news, driver.context.site.nodes
     processes = [node.process for node in nodes.values()]
     async with asyncio.timeout(TIMEOUT_S), news:
@@ -76,7 +75,6 @@ async def crash(driver):
 
 
 def defective_command(defect, data_dir, world):
-    """How a node with a defect is started."""
     return (
         *(sys.executable, str(PROGRAM), defect),
         *("--world", str(world), "--data-dir", str(data_dir)),
@@ -84,9 +82,9 @@ def defective_command(defect, data_dir, world):
 
 
 def verdict_of(folder, defect, story):
-    """Run a cluster of such nodes through a story, under load, and judge it.
+    """Runs `story` under load on nodes with the defect, and returns the verdict.
 
-    One node shows what is lost or recorded twice as well as three, and starts sooner.
+    One node is enough to show lost or duplicate writes, and starts faster than three.
     """
     scenario = msgspec.structs.replace(SCENARIO, nodes=3 if story is partition else 1)
 
@@ -117,7 +115,6 @@ def verdict_of(folder, defect, story):
     ],
 )
 def test_a_planted_defect_is_found(tmp_path, defect, story, rule):
-    """Clients of defective nodes see what cannot be, and the rule that says so is named."""
     verdict = verdict_of(tmp_path, defect, story)
 
     assert rule in {broken.rule for broken in verdict.broken}, verdict.sentence
@@ -128,7 +125,7 @@ def test_a_planted_defect_is_found(tmp_path, defect, story, rule):
     [pytest.param("none", partition, marks=pytest.mark.thorough), ("power-cut", power_cut)],
 )
 def test_healthy_nodes_pass_the_same_runs(tmp_path, defect, story):
-    """Under the same faults, and on a disk that loses what was not synced, nothing is found."""
+    """The faults are the same, and the disk also loses unsynced data."""
     verdict = verdict_of(tmp_path, defect, story)
 
     assert () == verdict.broken, verdict.sentence
