@@ -97,6 +97,10 @@ class StatementTable(Table):
         roles = [pair for pair in super().describe() if pair[0] in own]
         return [("format", self._format), ("bank-account", _label(self._statements[0])), *roles]
 
+    def former_readings(self) -> Iterator[Table]:
+        """Yield nothing, because version 0.3 could not read these formats."""
+        return iter(())
+
     def read(self) -> Iterator[Record | Skipped | Fault]:
         """Yield the booked entries, and then the pending entries as skipped rows."""
         for outcome in super().read():
