@@ -112,10 +112,8 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
     document = {"repository": location, "cluster_id": cluster_id.hex()}
     head = {"through": last.index, "hash": last.hash.hex(), "last_block_time": sealed}
     added = {"new_blocks": blocks, "new_segments": segments, "new_bytes": size_bytes}
-    checked = {
-        "rewritten_blocks": check.rewritten_blocks,
-        "unchecked_blocks": check.unchecked_blocks,
-    }
+    unchecked = check.unchecked_blocks + check.newer_blocks
+    checked = {"rewritten_blocks": check.rewritten_blocks, "unchecked_blocks": unchecked}
     print_result(
         document | head | added | checked | {"warning": warning, "recovery_key": recovery_key},
         f"{location} ends at block {last.index}, {last.hash.hex()}",
@@ -124,7 +122,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         f"      its last block was sealed at {sealed}",
         f"      the check read {counted(check.read_segments, 'segment')} and rewrote "
         f"{counted(check.rewritten_blocks, 'missing block')}; "
-        f"{counted(check.unchecked_blocks, 'block')} left for later runs",
+        f"{counted(unchecked, 'block')} still unchecked",
         as_json=as_json,
     )
 

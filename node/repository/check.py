@@ -59,6 +59,8 @@ class CheckResult:
     rewritten_blocks: int
     unchecked_blocks: int
     """Blocks that were not listed within a day, or not read within 30 days."""
+    newer_blocks: int
+    """Further blocks at the repository's end, which this node cannot compare because it lags."""
     has_due_work: bool
     damage: DamagedRepositoryError | None
     """The first known defect that the check may not repair, with its remedy."""
@@ -123,7 +125,7 @@ class RepositoryCheck:
                 break
             elif (span := due.pop()) in self._spans:
                 self._read(span.first, span.end)
-        return self._result()
+        return self._result(last)
 
     def save(self) -> None:
         """Record the progress for the next run. Raises OSError."""
@@ -269,7 +271,7 @@ class RepositoryCheck:
         before = [span for span in self._spans if span.end <= first]
         self._spans = [*before, *spans, *(span for span in self._spans if span.first >= end)]
 
-    def _result(self) -> CheckResult:
+    def _result(self, last: Block) -> CheckResult:
         spans = [span for span in self._spans if span.first < self._end]
         checked_blocks = sum(
             min(span.end, self._end) - span.first
@@ -287,6 +289,7 @@ class RepositoryCheck:
             self._read_segments,
             self._rewritten_blocks,
             self._end - checked_blocks,
+            last.index + 1 - self._end,
             has_due_work,
             None if defect is None else DamagedRepositoryError(self._repository.location, *defect),
         )

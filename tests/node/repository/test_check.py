@@ -193,5 +193,5 @@ def test_the_command_reports_what_it_has_not_checked(node_at, tmp_path, monkeypa
     command = ("backup", "--data-dir", node_at(11), "--repository", tmp_path / "repository")
     first, second = run(*command).stdout, run(*command, "--json").document
     assert "ends at block 11" in first
-    assert "11 blocks left for later runs" in first
+    assert "11 blocks still unchecked" in first
     assert 0 < second["unchecked_blocks"] < 11

@@ -53,7 +53,8 @@ def test_each_run_adds_only_the_new_committed_blocks(location, society, node_at,
 def test_a_lagging_node_changes_nothing(location, node_at):
     back_up(node_at(28), location)
     before = contents(location)
-    assert 28 == back_up(node_at(5), location)["through"]
+    result = back_up(node_at(5), location)
+    assert (28, True) == (result["through"], result["unchecked_blocks"] >= 23)
     assert before == contents(location)
 
 

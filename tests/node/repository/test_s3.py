@@ -161,7 +161,7 @@ def test_a_listing_continues_at_any_block(s3, tmp_path, monkeypatch, is_director
 def test_disorder_after_a_sorted_first_page_is_an_error(monkeypatch):
     monkeypatch.setattr(repository_module, "PAGE_NAMES", 2)
     names = [segment_name(first) for first in (30, 20, 0, 10)]
-    objects = SimpleNamespace(names=lambda _, after="": iter(names))
+    objects = SimpleNamespace(names=lambda _, **_after: iter(names))
     assert [30, 20, 0] == list(itertools.islice(Listing(objects).starts(), 3))
     with pytest.raises(RepositoryUnavailableError, match=r"block-10\.zst out of order"):
         list(Listing(objects).starts())
