@@ -5,4 +5,8 @@
 ids, `matching` compares them with the ledger, and `legacy` recognizes the imports of version 0.2.
 `preview` summarizes both kinds of file. `statements` reads the formats of banks as tables, and
 `undo` finds the transfers of an import.
+
+`review` finds what is not understood in a table, and `questions` collects all open questions.
+`reconciliation` checks a statement against its account, and `former` recognizes rows that were
+recorded under another reading.
 """

@@ -40,11 +40,12 @@ async def match_former_readings(
         except TableError:
             continue  # No version can have recorded this reading.
         current = {row.line: (row.key, row.amount) for row in rows()}
+        keys = {key for key, _ in current.values()}  # A refund can have its charge's former key.
         changed = (
             row
             for row in (Row.of(one.entry) for one in staging)
             if row.amount and current.get(row.line) not in {None, (row.key, row.amount)}
-            if row.line not in matches.known or row.key == current[row.line][0]
+            if row.key == current[row.line][0] or not (row.line in matches.known or row.key in keys)
         )
         attempts = await latest_attempts(ledger, changed)
         for row in (row for row in rows() if row.line in attempts):

@@ -33,19 +33,19 @@ def one_round(open_with: Callable[[_Options], object], options: _Options) -> Ite
     except TextFileError as error:
         if not error.likely:
             raise
+        # With the right encoding, the most column names are recognized.
         tried = (_remaining(open_with, options, {"encoding": name}) for name in error.likely)
-        raise _joined(
-            [f"{error}. Pass `--encoding NAME`.", *next(filter(None, tried), [])]
-        ) from error
+        texts = min((one for one in tried if one is not None), key=len, default=[])
+        raise _joined([f"{error}. Pass `--encoding NAME`.", *texts]) from error
     except QuestionError as error:
-        texts = _remaining(open_with, options, error.assumed)
+        texts = _remaining(open_with, options, error.assumed) or []
         raise _joined([*str(error).split("\n"), *texts]) from error
 
 
 def _remaining(
     open_with: Callable[[_Options], object], options: _Options, answer: Mapping[str, object]
-) -> list[str]:
-    """Return the questions that follow an answer."""
+) -> list[str] | None:
+    """Return the questions that follow an answer, or None if the file cannot be decoded."""
     texts: list[str] = []
     while (assumed := msgspec.structs.replace(options, **answer)) != options:
         options = assumed
@@ -54,7 +54,9 @@ def _remaining(
         except QuestionError as error:
             answer = error.assumed
             texts += str(error).split("\n")
-        except (TableError, TextFileError):
+        except TextFileError:
+            return None
+        except TableError:
             break  # The assumed answer may have caused this error.
     return texts
 

@@ -90,11 +90,13 @@ class Review:
         """The rows whose amounts can be read."""
         self._amounts: list[Amount] = []
         self._fees: list[Decimal] = []
+        invalid = None
         for row, cells in evidence.rows:
             try:
                 amount, fee = money.read(cells), money.fee(cells)
-            except CellError:
-                continue  # The second pass reports an invalid row.
+            except CellError as error:
+                invalid = invalid or QuestionError(f"row {row}: {error}.")
+                continue
             except QuestionError as error:
                 raise QuestionError(f"row {row}: {error}", **error.assumed) from error
             self._rows.append(cells)
@@ -124,6 +126,8 @@ class Review:
             self._review_dates()
             self._review_currency()
             self._review_edges()
+        if invalid and self.questions:  # An invalid row breaks the balance, and causes questions.
+            self.questions.insert(0, invalid)
 
     def _find_balance(self) -> None:
         """Find the balance column and the fee column under which the rows add up."""
@@ -140,13 +144,14 @@ class Review:
             pairs = zip(balances, self._net, strict=True)
             after = [None if one is None else EXACT.add(one, net) for one, net in pairs]
             debts = [None if one is None else one.copy_negate() for one in balances]
-            if options.balance != NO_COLUMN and self._accept(at, debts):
+            check = self._run(balances, None)
+            is_long = check.steps > 1  # Two rows can add up by chance under an unusual convention.
+            if is_long and options.balance != NO_COLUMN and self._accept(at, debts):
                 self._review_debt(at)
                 return
-            if self._accept(at, after):
+            if is_long and self._accept(at, after):
                 self._money.is_balance_before = True
                 return
-            check = self._run(balances, None)
             related += [at] * (2 * check.related >= check.steps and self._is_related(at, check))
         if related:  # The second pass reports the row that does not add up.
             self._assign_balance(related[0])
@@ -382,7 +387,7 @@ class Review:
             self.inferred["date"] = columns.names[min(rivals)]
 
     def _follows_balance(self, days: list[str]) -> bool:
-        stated = list(filter(None, days[:_HEAD_ROWS]))[:: self._check.direction or 1]
+        stated = list(filter(None, days))[:: self._check.direction or 1]
         return all(earlier <= later for earlier, later in pairwise(stated))
 
     def _review_currency(self) -> None:

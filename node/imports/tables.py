@@ -195,6 +195,7 @@ class Table:
                 continue
             try:
                 self._check_cells(cells)
+                self._check_settled(row, padded)
                 record = self._record(row, padded)
                 amount, currency = record.amount or (Decimal(0), None)
                 if not _contains(self._keep, row):
@@ -389,6 +390,13 @@ class Table:
                 f"the row has {len(cells)} cells, but the table has {self._width} columns"
             )
 
+    def _check_settled(self, row: int, cells: list[str]) -> None:
+        is_decided = self.options.unsettled is not None or _contains(self._keep, row)
+        if not is_decided and (status := self._unsettled(cells)):
+            raise CellError(
+                f"the status is {status!r}. Pass `--unsettled skip` or `--unsettled record`"
+            )
+
     def _check_not_merged(self, row: int, cells: list[str]) -> None:
         """Raise CellError if a stray quote appears to have joined two transactions."""
         for cell in cells:
@@ -405,10 +413,6 @@ class Table:
 
         `summed` is the number of earlier rows if the amount equals their sum, and otherwise 0.
         """
-        if (status := self._unsettled(cells)) and self.options.unsettled is None:
-            raise CellError(
-                f"the status is {status!r}. Pass `--unsettled skip` or `--unsettled record`"
-            )
         if not self.columns.has_amount:
             return
         label = self._labels.get(row)

@@ -132,6 +132,11 @@ QUESTIONS = {
         "-1 -2 -3",
     ),
     "two dates": (table("Cleared,Amount", "2026-04-01,-8"), "--date Cleared", "-8"),
+    "pending instead of a date": (
+        "Date,Amount\nPending,-1\n2026-03-01,-8\n",
+        "--unsettled skip",
+        "-8",
+    ),
     "no date": ("Dag,Amount\n13 мая 2026,-8\n", "--date none", "-8"),
     "gross, fee and net": (
         table("Gross,Fee,Net", "10,-0.5,9.5", "-4,0,-4"),
@@ -186,6 +191,8 @@ def test_balance_shows_the_booking_date(step, preview):
     ("text", "options", "words"),
     [
         (table("Amount,Closing", "60,60.00", "-1,59.00", "-4,30.00"), "", "amounts imply 55"),
+        (table("Amount,Fee", "n/a,0", "-1,0.50"), "", "(1) row 2: Amount: 'n/a' is not an amount"),
+        (table("Amount,Balance", "-3,20.00", "9,17.00"), "", "the amounts imply"),
         (table("Amount,Currency", "-1,USD"), "--currency =EUR", "contradicts `--currency =EUR`"),
         (table("Amount (USD)", "-1"), "--currency =EUR", "is in USD"),
         ("Date,Text,Amount\nyesterday,Tea,two\n", "", "no row is a transaction"),

@@ -45,3 +45,11 @@ def test_row_that_was_recorded_in_the_other_direction_is_not_added(command, tmp_
     command(f"{line} --unsigned credit")  # the reading of version 0.3.0
     error = command(f"{line} --sign-column Type --debit-values Ut", ExitCode.REFUSED).stderr
     assert "row 2: its id or reference is already used" in error
+
+
+def test_refund_is_not_mistaken_for_its_charge_in_the_other_direction(command, tmp_path):
+    file = tmp_path / "rows.csv"
+    line = f"import {file} --account card --counter-account other --open-accounts --currency =EUR"
+    for rows in ("2026-03-02,8\n", "2026-03-02,8\n2026-03-02,-8\n"):
+        file.write_text(f"Date,Amount\n{rows}")
+        assert "1 recorded" in command(f"{line} --unsigned debit").stdout
