@@ -259,8 +259,8 @@ async def _transaction_reply(
     status = await api.node.lookup(identifier)
     receipt, raw = status.receipt, None
     signers: tuple[str, ...] = ()
-    if status.decision is not None:
-        decision = decode_decision(status.decision)
+    decision = None if status.decision is None else decode_decision(status.decision)
+    if decision is not None:
         raw, signers = decision.record, tuple(signers_of(decision))
     elif receipt is not None:
         async with slot(api.pages, request, request.query.integer("timeout_ms")):
@@ -271,7 +271,7 @@ async def _transaction_reply(
     text = uuid_text(identifier)
     place = "" if request.client.users is None else " in the token's scope"
     detail = f"no committed transaction{place} was found for the id {text}"
-    if status.decision is not None and await api.node.books.is_visible(decision, users):
+    if decision is not None and await api.node.books.is_visible(decision, users):
         what, route = "an opening or a change of an account", f"receipts/{text}"
         if decision.status is not None:
             what, route = "a transfer", f"transfers/{text} or `get_transfer`"

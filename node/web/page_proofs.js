@@ -50,6 +50,7 @@ export function TransferProof({ transfer, cluster }) {
     const uncovered = [
       ...TEXTS.filter((name) => transfer[name] && !texts.includes(name)).map((name) => `the ${name} of the original transfer`),
       !operation.postings && postings.length > 0 && (isPartial ? "the other postings" : "the postings"),
+      transfer.released?.length > 0 && "the released amounts",
       "the balances and deadlines on this page, or later changes of the status",
     ];
     return comparison(ok, listOf(compared), `this request was recorded as ${recordedAs}. The proof does not cover ${listOf(uncovered)}`);

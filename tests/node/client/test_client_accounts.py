@@ -224,10 +224,10 @@ def test_the_error_of_a_common_mistake_names_the_remedy(served, ledger):
         ledger.account(17)
 
 
-def test_only_an_unscoped_token_learns_that_an_id_is_not_a_plain_record(served, ledger):
+def test_token_outside_the_scope_does_not_learn_that_an_id_is_a_transfer(served, ledger):
     bank, _, shop = served.open()
     paid = ledger.transfer(bank, shop, "1", "EUR")
-    with pytest.raises(NotFoundError, match="as a transfer"):
+    with pytest.raises(NotFoundError, match="is a transfer"):
         ledger.transaction(paid.id)
     with served.ledger("ada") as other, pytest.raises(NotFoundError, match="no committed"):
         other.transaction(paid.id)
