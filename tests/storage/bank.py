@@ -1,4 +1,4 @@
-"""Seeded chains with accounts, decided by the real rules against books that are kept in memory."""
+"""Seeded chains with accounts, decided by the real rules against in-memory books."""
 
 from decimal import Decimal
 

@@ -1,4 +1,4 @@
-"""Chains to test with: a genesis block of one member, and blocks sealed by it, all seeded."""
+"""Seeded test chains: a genesis block with one member, and blocks sealed by that member."""
 
 import os
 import subprocess
@@ -14,7 +14,7 @@ from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 ROOT = Path(__file__).parents[2]
 CREATED_US = 1_750_000_000_000_000
 RESERVE_BYTES = 0
-"""Tests do not care how full the disk of the machine is."""
+"""No reserve, so that tests do not depend on the machine's free space."""
 
 
 def make_genesis(*, name="test", seed=7):
@@ -44,7 +44,7 @@ def make_transaction(random, *, user_id="alice", memo=""):
 
 
 class Author:
-    """Seals blocks one after the other, on any tip; what it makes depends on its seed alone."""
+    """Seals consecutive blocks on any tip. The blocks depend only on the seed."""
 
     def __init__(self, *, seed=7, genesis=None):
         self.random = Random(seed)
@@ -53,7 +53,7 @@ class Author:
         self._sealer = Sealer(make_key(seed), self.genesis.hash, self.random)
 
     def seal(self, transactions=(), *, term=1, version=1):
-        """Seal the block after the tip, which moves to it."""
+        """Seal the next block and advance the tip."""
         wall_us = CREATED_US + self.tip.index
         block = self._sealer.seal(
             self.tip, term=term, transactions=transactions, wall_us=wall_us, version=version
@@ -73,12 +73,12 @@ class Author:
         ]
 
     def back_to(self, tip):
-        """Go on from an earlier tip, as a leader of another branch."""
+        """Continue from an earlier tip, as the leader of another branch would."""
         self.tip = tip
 
 
 def start_python(program, *arguments):
-    """Start a program text in a fresh Python that can import the project."""
+    """Run source code in a new Python process that can import the project."""
     return subprocess.Popen(
         [sys.executable, "-c", program, *arguments],
         cwd=ROOT,

@@ -14,13 +14,11 @@ MIB = 1 << 20
 
 @pytest.fixture
 def path(tmp_path):
-    """Where the chain is."""
     return tmp_path / "chain"
 
 
 @pytest.fixture
 def author():
-    """Who seals the blocks of the test."""
     return Author()
 
 
@@ -36,7 +34,7 @@ def stored(path, author):
 
 @pytest.fixture
 def opened():
-    """Open stores that the test need not close."""
+    """A function that opens stores, which are closed after the test."""
     stores = []
 
     def opener(path):
@@ -49,7 +47,7 @@ def opened():
 
 
 def open_store(path, *, genesis=None, map_bytes=MIB, reserve_bytes=RESERVE_BYTES, readonly=False):
-    """Open a store that does not mind a full disk."""
+    """Open a store without a disk reserve."""
     return ChainStore.open(
         path, genesis=genesis, map_bytes=map_bytes, reserve_bytes=reserve_bytes, readonly=readonly
     )
@@ -61,7 +59,7 @@ def append(store, *blocks):
 
 
 def edit(path, name, key, change):
-    """Change or delete (None) one value behind the store's back, as rot or a bug would."""
+    """Change one value directly in LMDB, or delete it if `change` returns None."""
     environment = lmdb.open(str(path), max_dbs=8, map_size=0, create=False)
     database = environment.open_db(name.encode(), create=False)
     with environment.begin(write=True) as transaction:
@@ -76,7 +74,7 @@ def edit(path, name, key, change):
 
 
 def damage_headers(path, indexes):
-    """Flip a bit in every copy of these headers in the file, those of earlier writes too."""
+    """Flip a bit in every copy of these headers in the file, including stale copies."""
     with closing(open_store(path)) as chain:
         headers = [chain.header(index).header_bytes for index in indexes]
     file = path / "data.mdb"

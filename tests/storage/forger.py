@@ -1,4 +1,4 @@
-"""Forges blocks in a chain's file without a key; each passes its own checks."""
+"""Forges self-consistent blocks in a chain's file without a signing key."""
 
 from contextlib import closing
 from hashlib import sha256
@@ -17,7 +17,7 @@ FORGED_AMOUNT = 1_000_000_007
 
 
 def forge(block, *, previous_hash=None):
-    """The same block with other amounts, a root that fits them, and a signature of zeros."""
+    """Return the block with other amounts, a matching root, and a signature of zeros."""
     transactions = [
         encode_transaction(
             transaction_id=transaction_id(raw),
@@ -36,9 +36,9 @@ def forge(block, *, previous_hash=None):
 
 
 def put_forged(path, indexes, *, with_tree=False):
-    """Put forged blocks in the places of these, each linked to the one before it.
+    """Replace these blocks with forged blocks, each linked to its predecessor.
 
-    `with_tree` makes the stored nodes above them anew as well, up to those that nobody can change.
+    `with_tree` also recomputes the stored tree nodes above them, except for the peaks.
     """
     forged = []
     with closing(open_store(path, readonly=True)) as chain:
@@ -62,7 +62,7 @@ def put_forged(path, indexes, *, with_tree=False):
 
 
 def forge_signature(path, index):
-    """Leave a block as it is but for its signature, and make the digest beside it anew."""
+    """Replace a block's signature with zeros, and recompute the header record's digest."""
     with closing(open_store(path, readonly=True)) as chain:
         block = chain.stored_block(index)
     record = msgspec.msgpack.encode(
@@ -75,7 +75,7 @@ def forge_signature(path, index):
 
 
 def forge_last_write(path):
-    """Put a forged block in the place of the newest one, and say that it was the last write."""
+    """Forge the newest block, and update the write marker to match."""
     with closing(open_store(path)) as chain:
         last, state, owner = chain.last_index, chain.hard_state, chain.owner
     (forged,) = put_forged(path, [last])
@@ -88,9 +88,9 @@ def forge_last_write(path):
 
 
 def _nodes(hashes):
-    """Every stored node over these blocks but the peaks, by which a forger would give himself away.
+    """Return the stored tree nodes over these blocks, except for the peaks.
 
-    The newest header's root tells them, and that one is signed.
+    A forger cannot change the peaks, because the newest signed header's root covers them.
     """
     level, nodes, number = [leaf_hash(one) for one in hashes], [], 1
     while len(level) > 1:

@@ -1,4 +1,4 @@
-"""Rows of an index changed behind its store's back, as a bug would: with true sums."""
+"""Changes index rows directly but with valid checksums, as a bug would."""
 
 from contextlib import closing
 
@@ -10,12 +10,12 @@ from bitnexus.storage.sorted_runs.runs import NUMBER, RECORD_BYTES
 
 
 def records_in(chunk):
-    """Split a chunk; the first record in it belongs to the one before."""
+    """Split a chunk into records, skipping the first, which belongs to the previous chunk."""
     return [chunk[at : at + RECORD_BYTES] for at in range(RECORD_BYTES, len(chunk), RECORD_BYTES)]
 
 
 def move_row(path, table, key, place):
-    """Have the first row of a key name another place, or be gone (None)."""
+    """Point the first row of a key at another place, or delete it if `place` is None."""
     with closing(
         Environment(path, bitnexus.storage.index.store._LAYOUT, readonly=False, reserve_bytes=0)
     ) as environment:
@@ -38,7 +38,7 @@ def move_row(path, table, key, place):
 
 
 def _place_like(record, place, table):
-    """A place as this table has it: with the tag of the record that it takes the place of."""
+    """Encode a place for this table, keeping the tag of the record that it replaces."""
     packed = bitnexus.storage.index.store._packed(place)
     return packed if table == "ids" else packed[1:] + record[-1:]
 

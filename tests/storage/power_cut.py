@@ -1,8 +1,8 @@
-"""What a program wrote to its files and when it was synced, by strace; and what a power cut leaves.
+"""Records a program's writes and syncs with strace, and models the files after a power cut.
 
-A page that was written and not synced since may be on the disk or not, whatever came after it. What
-was written through a descriptor opened with O_DSYNC is there once the call returns. Relies on
-strace's way of printing, with every byte in hexadecimal.
+An unsynced page may or may not be on disk, regardless of later writes. A write through an O_DSYNC
+descriptor is durable when the call returns. The parser depends on strace's output format, with
+every byte in hexadecimal.
 """
 
 import re
@@ -26,7 +26,7 @@ _PART = re.compile(r'iov_base="([^"]*)"')
 
 
 @dataclass(frozen=True)
-class Said:
+class Printed:
     """A line on standard output."""
 
     text: str
@@ -34,7 +34,7 @@ class Said:
 
 @dataclass(frozen=True)
 class Written:
-    """Pages of a file, by their place in it; durable at once, or only with the next sync."""
+    """A write to a file at an offset, which is durable at once or after the next sync."""
 
     path: str
     offset: int
@@ -44,28 +44,28 @@ class Written:
 
 @dataclass(frozen=True)
 class Synced:
-    """All that was written to a file before is durable."""
+    """A sync, which makes all earlier writes to the file durable."""
 
     path: str
 
 
 @dataclass(frozen=True)
 class Renamed:
-    """A folder has another name from now on, durably."""
+    """The durable renaming of a directory."""
 
     source: str
     target: str
 
 
-Event = Said | Written | Synced | Renamed
+Event = Printed | Written | Synced | Renamed
 
 
 class TracingError(Exception):
-    """strace does not work here."""
+    """strace does not work on this machine."""
 
 
 def record(module, folder):
-    """Run a module on a folder and return what it did to its files, in order."""
+    """Run a module on a directory, and return its file events in order."""
     trace = folder.parent / "trace.txt"
     command = ["strace", "-f", "-y", "-xx", "-s", "4194304", "-e", f"trace={CALLS}"]
     program = [sys.executable, "-m", module, str(folder)]
@@ -82,7 +82,7 @@ def record(module, folder):
 
 
 def _events(text):
-    """Read strace's lines; those of other files and of failed calls say nothing here."""
+    """Parse strace's output, ignoring other files and failed calls."""
     durable = set()
     places = {}
     for line in text.splitlines():
@@ -106,7 +106,7 @@ def _events(text):
         elif found := _RENAME.match(call):
             yield Renamed(_name(found[1]), _name(found[2]))
         elif (found := _WRITE.match(call)) and found[1] == "1":
-            yield from (Said(line) for line in _bytes(found[3]).decode().splitlines())
+            yield from (Printed(line) for line in _bytes(found[3]).decode().splitlines())
         elif "data.mdb" in _name(call) and not call.startswith(("lseek", "open", "read")):
             raise TracingError(f"what is not understood: {call[:200]}")
 
@@ -120,7 +120,7 @@ def _bytes(text):
 
 
 def _name(text):
-    """Paths may be in hexadecimal as well."""
+    """Decode a path, which may contain hexadecimal escapes."""
     if "\\x" not in text:
         return text
     return re.sub(r"(?:\\x[0-9a-f]{2})+", lambda run: _bytes(run[0]).decode("latin-1"), text)
@@ -128,13 +128,13 @@ def _name(text):
 
 @dataclass
 class Disk:
-    """Files of which some pages are not synced yet."""
+    """Files with their durable content and their unsynced pages."""
 
     durable: dict[str, bytearray] = field(default_factory=dict)
     pending: list[tuple[str, int, bytes]] = field(default_factory=list)
 
     def take(self, event):
-        """One more thing happens."""
+        """Apply one event."""
         match event:
             case Written():
                 pages = list(_pages(event))
@@ -154,11 +154,11 @@ class Disk:
             case Renamed():
                 for path in [one for one in self.durable if one.startswith(event.source + "/")]:
                     self.durable[event.target + path[len(event.source) :]] = self.durable.pop(path)
-            case Said():
+            case Printed():
                 pass
 
     def files(self, kept):
-        """What is there after a cut that spares those of the pending pages."""
+        """Return the files after a power cut that preserves the pending pages marked in `kept`."""
         files = {path: bytearray(data) for path, data in self.durable.items()}
         for page, is_kept in zip(self.pending, kept, strict=True):
             if is_kept:
@@ -167,7 +167,7 @@ class Disk:
 
 
 def _pages(event):
-    """Disks keep or lose sectors, not calls."""
+    """Split a write into pages, because a disk can keep only part of a write."""
     start = 0
     while start < len(event.data):
         end = min(len(event.data), start + PAGE_BYTES - (event.offset + start) % PAGE_BYTES)

@@ -1,6 +1,6 @@
-"""Chains whose members change: several keys, blocks sealed by any of them, all seeded.
+"""Seeded chains with membership changes, whose blocks any member can seal.
 
-Nothing keeps a society from sealing what is unlawful: that is for the tests to find.
+The builder also seals invalid blocks, so that tests can check that they are rejected.
 """
 
 from random import Random
@@ -13,13 +13,13 @@ from tests.storage.builders import CREATED_US, make_key, make_transaction
 
 
 def make_member(number):
-    """The member whose key comes from its number."""
+    """Return the member whose key is derived from `number`."""
     key = bytes(make_key(number).verify_key)
     return Member(f"n{number}", key, f"127.0.0.1:{7000 + number}", f"127.0.0.1:{8000 + number}")
 
 
 class Society:
-    """Members 1 to `size` of genesis, and the chain that they seal."""
+    """Builds a chain whose genesis block has the members 1 to `size`."""
 
     def __init__(self, size=3, *, http_of_3="127.0.0.1:8003"):
         self.random = Random(size)
@@ -33,7 +33,7 @@ class Society:
         self.roster = Roster(self.genesis)
 
     def seal(self, transactions=(), *, by=1, term=1):
-        """Seal the next block in the name of member `by`, lawful or not."""
+        """Seal the next block with the key of member `by`, even if that is invalid."""
         sealer = Sealer(make_key(by), self.genesis.hash, self.random)
         block = sealer.seal(
             self.tip, term=term, transactions=transactions, wall_us=CREATED_US + len(self.blocks)
@@ -47,13 +47,13 @@ class Society:
         return self.seal([make_transaction(self.random)], by=by, term=term)
 
     def change(self, kind, number, *, by=1, term=1):
-        """Seal a change of the membership that makes sense."""
+        """Seal a valid membership change."""
         block = self.seal([self.change_bytes(kind, number)], by=by, term=term)
         self.roster.append(block)
         return block
 
     def change_bytes(self, kind, number):
-        """The transaction of a change."""
+        """Return the transaction of a membership change."""
         return change_transaction(
             Change(kind, self.members[number]),
             self.roster.latest,
@@ -61,7 +61,7 @@ class Society:
         )
 
     def forged_bytes(self, payload, *, user_id=CLUSTER_USER_ID):
-        """A transaction of kind `membership` with any payload."""
+        """Return a transaction of kind `membership` with an arbitrary payload."""
         return encode_transaction(
             transaction_id=self.random.randbytes(16),
             user_id=user_id,

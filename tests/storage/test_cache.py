@@ -1,4 +1,4 @@
-"""The cache of verified blocks: bounded, and never of another chain than the reader's."""
+"""The cache of verified blocks is bounded, and never returns a block of another branch."""
 
 from bitnexus.storage.chain.cache import BlockCache
 from tests.storage.builders import Author
@@ -6,8 +6,7 @@ from tests.storage.builders import Author
 LIMIT_BYTES = 1 << 20
 
 
-def test_it_gives_back_what_it_was_given():
-    """A block put by a reader is found by the next."""
+def test_cached_block_is_returned():
     cache = BlockCache(LIMIT_BYTES)
     block = Author().seal_for("alice")
     cache.put([block], cache.generation)
@@ -16,8 +15,7 @@ def test_it_gives_back_what_it_was_given():
     assert cache.get(block.index + 1, cache.generation) is None
 
 
-def test_the_blocks_used_longest_ago_make_room():
-    """Beyond its limit the cache drops what nobody asked for lately."""
+def test_least_recently_used_blocks_are_evicted():
     cache = BlockCache(20_000)
     blocks = Author().blocks(5, memo="m" * 1_000)
     cache.put(blocks[:4], cache.generation)
@@ -30,7 +28,6 @@ def test_the_blocks_used_longest_ago_make_room():
 
 
 def test_the_same_block_twice_is_counted_once():
-    """Putting a block again neither grows the cache nor pushes others out."""
     cache = BlockCache(LIMIT_BYTES)
     block = Author().seal_for("alice")
     cache.put([block], cache.generation)
@@ -40,8 +37,7 @@ def test_the_same_block_twice_is_counted_once():
     assert size_bytes == cache.size_bytes
 
 
-def test_a_limit_of_nothing_keeps_nothing():
-    """A cache without memory is a cache that is always empty."""
+def test_zero_limit_caches_nothing():
     cache = BlockCache(0)
     block = Author().seal_for("alice")
     cache.put([block], cache.generation)
@@ -50,8 +46,7 @@ def test_a_limit_of_nothing_keeps_nothing():
     assert cache.size_bytes == 0
 
 
-def test_a_truncation_forgets_what_it_cuts_off():
-    """Blocks below the cut stay, blocks from it on are gone."""
+def test_truncation_evicts_only_the_truncated_blocks():
     cache = BlockCache(LIMIT_BYTES)
     blocks = Author().blocks(4)
     cache.put(blocks, cache.generation)
@@ -62,8 +57,8 @@ def test_a_truncation_forgets_what_it_cuts_off():
     assert [1, 2] == held
 
 
-def test_a_closed_cache_takes_and_gives_nothing():
-    """While a truncation commits, readers go to the disk, which alone knows."""
+def test_closed_cache_neither_stores_nor_returns_blocks():
+    """While a truncation commits, readers must read from disk."""
     cache = BlockCache(LIMIT_BYTES)
     blocks = Author().blocks(2)
     cache.put(blocks[:1], cache.generation)
@@ -75,8 +70,8 @@ def test_a_closed_cache_takes_and_gives_nothing():
     assert cache.get(2, cache.generation) is None
 
 
-def test_a_reader_from_before_a_truncation_brings_and_gets_nothing():
-    """What such a reader has read may be cut off since; what is here may be newer than its view."""
+def test_reader_from_before_a_truncation_bypasses_the_cache():
+    """The reader's blocks may have been truncated, and the cache may be newer than its view."""
     cache = BlockCache(LIMIT_BYTES)
     blocks = Author().blocks(3)
     cache.put(blocks, cache.generation)

@@ -1,4 +1,4 @@
-"""The list of membership changes on disk: it survives what blocks survive, and damage is seen."""
+"""The stored list of membership changes is as durable as the blocks, and damage is detected."""
 
 from contextlib import closing
 
@@ -32,19 +32,17 @@ while True:
 
 
 @pytest.fixture
-def society(path):
-    """Three members and a learner, in blocks 1 to 3 of a store that was closed."""
-    society = Society(3)
-    with closing(open_store(path, genesis=society.genesis)) as store:
-        append(store, society.record(), society.change(ChangeKind.ADD, 4), society.record())
-    return society
+def members(path):
+    members = Society(3)
+    with closing(open_store(path, genesis=members.genesis)) as store:
+        append(store, members.record(), members.change(ChangeKind.ADD, 4), members.record())
+    return members
 
 
-def test_a_store_that_is_opened_again_lists_the_changes(path, society):
-    """To go on with, or only to read."""
+def test_a_store_that_is_opened_again_lists_the_changes(path, members):
     with closing(open_store(path)) as store:
         assert [2] == store.change_indexes()
-        append(store, society.change(ChangeKind.PROMOTE, 4))
+        append(store, members.change(ChangeKind.PROMOTE, 4))
     with closing(open_store(path, readonly=True)) as reader:
         assert [2, 4] == reader.change_indexes()
     with closing(open_store(path)) as store:
@@ -54,7 +52,7 @@ def test_a_store_that_is_opened_again_lists_the_changes(path, society):
 
 
 def test_changes_survive_sigkill(path):
-    """A process killed between and within saves lists exactly the changes of its blocks."""
+    """After a kill at any point, the list has exactly the changes in the stored blocks."""
     child = start_python(_CHANGER, str(path))
     said = [int(child.stdout.readline()) for _ in range(5)]
     child.kill()
@@ -65,17 +63,17 @@ def test_changes_survive_sigkill(path):
 
 
 @pytest.mark.parametrize("offset", [0, 31, 32, 39])
-def test_a_damaged_list_is_refused(path, society, offset):
-    """A node must never take the wrong members for its own."""
-    assert 3 == society.tip.index
+def test_a_damaged_list_is_refused(path, members, offset):
+    """A node must never start with the wrong membership."""
+    assert 3 == members.tip.index
     edit(path, "meta", b"changes", flip(offset))
     with pytest.raises(DamagedStoreError, match="list of membership changes fails its checksum"):
         open_store(path)
 
 
-def test_a_list_that_is_cut_short_is_refused(path, society):
-    """A node must never miss a change of the members."""
-    assert 3 == society.tip.index
+def test_a_list_that_is_cut_short_is_refused(path, members):
+    """A node must never miss a membership change."""
+    assert 3 == members.tip.index
     edit(path, "meta", b"changes", lambda value: value[:-8])
     with pytest.raises(DamagedStoreError, match="list of membership changes"):
         open_store(path)

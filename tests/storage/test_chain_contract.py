@@ -1,4 +1,4 @@
-"""The contract of chain stores: the one in LMDB and the one in memory pass the same tests."""
+"""The chain store contract, tested against both the LMDB store and the in-memory store."""
 
 from contextlib import closing
 from functools import reduce
@@ -20,7 +20,7 @@ from tests.storage.society import Society
 
 @pytest.fixture(params=["lmdb", "memory"])
 def begin(request, path):
-    """Begin a chain of either kind with a genesis block."""
+    """A function that creates either kind of store from a genesis block."""
     if request.param == "memory":
         return MemoryChain
     return lambda genesis: open_store(path, genesis=genesis)
@@ -28,13 +28,11 @@ def begin(request, path):
 
 @pytest.fixture
 def chain(begin, author):
-    """A chain that holds genesis."""
     with closing(begin(author.genesis)) as store:
         yield store
 
 
 def append(chain, blocks):
-    """Save blocks and nothing else."""
     chain.save(hard_state=None, truncate_from=None, blocks=blocks)
 
 
@@ -45,7 +43,6 @@ def fold(blocks):
 
 
 def test_a_new_chain_holds_genesis_alone(chain, author):
-    """It begins with the genesis block, in term 0, and with a member that has never voted."""
     assert author.genesis.hash == chain.cluster_id
     assert chain.last_index == 0
     assert author.genesis == chain.block(0)
@@ -55,7 +52,6 @@ def test_a_new_chain_holds_genesis_alone(chain, author):
 
 
 def test_saved_blocks_are_read_back_as_they_were(chain, author):
-    """Every part of every block, its header alone, and the tip after it are what was saved."""
     blocks = author.blocks(9)
     append(chain, blocks[:4])
     append(chain, blocks[4:])
@@ -78,7 +74,7 @@ def test_a_block_without_transactions_is_a_block(chain, author):
 
 
 def test_hard_state_is_saved_alone_or_with_blocks(chain, author):
-    """A vote needs no block, and a save without a hard state leaves the last one."""
+    """A save without a hard state keeps the previous hard state."""
     vote = HardState(1, b"v" * 32, 0)
     chain.save(hard_state=vote, truncate_from=None, blocks=())
     assert vote == chain.hard_state
@@ -91,7 +87,7 @@ def test_hard_state_is_saved_alone_or_with_blocks(chain, author):
 
 
 def test_a_truncation_may_stand_alone(chain, author):
-    """A save may cut off without appending, down to genesis, and cut off nothing at the end."""
+    """A save may truncate without appending, from anywhere between genesis and the end."""
     append(chain, author.blocks(5))
     chain.save(hard_state=None, truncate_from=6, blocks=())
     assert chain.last_index == 5
@@ -103,7 +99,7 @@ def test_a_truncation_may_stand_alone(chain, author):
 
 
 def test_blocks_are_read_within_limits_of_count_and_bytes(chain, author):
-    """As many as fit, in order, and at least one where there is one."""
+    """A read returns at least one block if there is one, even if it exceeds the byte limit."""
     blocks = [author.genesis, *author.blocks(6)]
     append(chain, blocks[1:])
     two_bytes = blocks[2].size_bytes + blocks[3].size_bytes
@@ -119,7 +115,7 @@ def test_blocks_are_read_within_limits_of_count_and_bytes(chain, author):
 
 @pytest.mark.parametrize("index", [-1, 3, 1 << 40])
 def test_a_block_beyond_the_chain_is_not_found(chain, author, index):
-    """The error is a LookupError, and says where the chain ends."""
+    """The error is a LookupError and states where the chain ends."""
     append(chain, author.blocks(2))
     for read in (chain.block, chain.header, chain.tip):
         with pytest.raises(BlockNotFoundError, match="the chain ends at 2"):
@@ -128,7 +124,7 @@ def test_a_block_beyond_the_chain_is_not_found(chain, author, index):
 
 
 def test_proofs_end_with_the_chain(chain, author):
-    """There is no proof over blocks that are not there; the empty history is in every other."""
+    """The empty history is consistent with every other history."""
     append(chain, author.blocks(2))
 
     assert () == chain.history_consistency(0, 3)
@@ -139,42 +135,37 @@ def test_proofs_end_with_the_chain(chain, author):
 
 
 @pytest.fixture
-def society():
-    """Members that change; the fixture `society_chain` holds their genesis."""
+def members():
     return Society(3)
 
 
 @pytest.fixture
-def society_chain(begin, society):
-    """A chain that holds the society's genesis."""
-    with closing(begin(society.genesis)) as store:
+def members_chain(begin, members):
+    with closing(begin(members.genesis)) as store:
         yield store
 
 
-def test_blocks_that_change_the_members_are_listed(society_chain, society):
-    """In their order, whichever save they came with; a user's transactions are none."""
-    assert [] == society_chain.change_indexes()
-    append(society_chain, [society.record(), society.change(ChangeKind.ADD, 4), society.record()])
-    append(society_chain, [society.change(ChangeKind.PROMOTE, 4)])
-    append(society_chain, [society.change(ChangeKind.REMOVE, 1), society.record()])
-    assert [2, 4, 5] == society_chain.change_indexes()
+def test_blocks_that_change_the_members_are_listed(members_chain, members):
+    assert [] == members_chain.change_indexes()
+    append(members_chain, [members.record(), members.change(ChangeKind.ADD, 4), members.record()])
+    append(members_chain, [members.change(ChangeKind.PROMOTE, 4)])
+    append(members_chain, [members.change(ChangeKind.REMOVE, 1), members.record()])
+    assert [2, 4, 5] == members_chain.change_indexes()
 
 
-def test_a_truncation_takes_changes_back(society_chain, society):
-    """Those of the new branch take their place, and a cut alone leaves fewer."""
-    blocks = [society.change(ChangeKind.ADD, 4), society.record()]
-    append(society_chain, [*blocks, society.change(ChangeKind.PROMOTE, 4)])
-    assert [1, 3] == society_chain.change_indexes()
+def test_truncation_removes_changes_from_the_list(members_chain, members):
+    blocks = [members.change(ChangeKind.ADD, 4), members.record()]
+    append(members_chain, [*blocks, members.change(ChangeKind.PROMOTE, 4)])
+    assert [1, 3] == members_chain.change_indexes()
     other = Society(3)
     branch = [other.record(term=2), other.record(term=2), other.change(ChangeKind.ADD, 5, term=2)]
-    society_chain.save(hard_state=None, truncate_from=1, blocks=branch)
-    assert [3] == society_chain.change_indexes()
-    society_chain.save(hard_state=None, truncate_from=3, blocks=())
-    assert [] == society_chain.change_indexes()
+    members_chain.save(hard_state=None, truncate_from=1, blocks=branch)
+    assert [3] == members_chain.change_indexes()
+    members_chain.save(hard_state=None, truncate_from=3, blocks=())
+    assert [] == members_chain.change_indexes()
 
 
 def test_a_save_with_a_gap_is_refused(chain, author):
-    """Neither a missing block nor one that is there already can be appended."""
     blocks = author.blocks(3)
     with pytest.raises(AssertionError, match="contiguous"):
         append(chain, blocks[1:])
@@ -190,7 +181,7 @@ def test_a_save_with_a_gap_is_refused(chain, author):
 
 
 def test_a_block_of_another_branch_is_refused(chain, author):
-    """A block names its parent by hash, and that must be the block before it."""
+    """A block's previous hash must be the hash of the block before it."""
     append(chain, author.blocks(2))
     branch = Author(seed=8, genesis=author.genesis).blocks(3)
     with pytest.raises(AssertionError, match="must link to its parent"):
@@ -200,7 +191,6 @@ def test_a_block_of_another_branch_is_refused(chain, author):
 
 
 def test_terms_never_fall_along_the_chain(chain, author):
-    """A block of an older term than its parent's is refused."""
     append(chain, author.blocks(1, term=3))
     object.__setattr__(author.tip, "term", 0)  # the sealer itself would refuse
     with pytest.raises(AssertionError, match="terms never decrease"):
@@ -209,7 +199,7 @@ def test_terms_never_fall_along_the_chain(chain, author):
 
 @pytest.mark.parametrize("truncate_from", [0, 1, 2])
 def test_committed_blocks_are_never_truncated(chain, author, truncate_from):
-    """Neither genesis nor what the saved commit index covers can be cut off."""
+    """Neither genesis nor a block within the saved commit index can be truncated."""
     chain.save(hard_state=HardState(1, None, 2), truncate_from=None, blocks=author.blocks(3))
     with pytest.raises(AssertionError, match="never truncated"):
         chain.save(hard_state=None, truncate_from=truncate_from, blocks=())
@@ -227,7 +217,7 @@ def test_committed_blocks_are_never_truncated(chain, author, truncate_from):
     ],
 )
 def test_a_hard_state_that_breaks_a_rule_is_refused(chain, hard_state, rule):
-    """A term does not fall, a vote is not taken back, and only saved blocks are committed."""
+    """The term never decreases, a vote is never revoked, and only saved blocks are committed."""
     held = HardState(2, b"a" * 32, 0)
     chain.save(hard_state=held, truncate_from=None, blocks=())
     with pytest.raises(AssertionError, match=rule):
@@ -236,8 +226,8 @@ def test_a_hard_state_that_breaks_a_rule_is_refused(chain, hard_state, rule):
     assert held == chain.hard_state
 
 
-def test_a_block_can_be_put_back_in_its_place(chain, author):
-    """The very block that was saved there, and no other one; what is beyond the end is none."""
+def test_repair_accepts_only_the_original_block(chain, author):
+    """Only the block that was saved at an index is accepted, and none beyond the end."""
     blocks = author.blocks(5)
     append(chain, blocks)
     other = Author(seed=8, genesis=author.genesis).blocks(6)
@@ -248,16 +238,15 @@ def test_a_block_can_be_put_back_in_its_place(chain, author):
     assert fold([author.genesis, *blocks]) == chain.tip(5)
 
 
-def test_the_hash_that_belongs_to_an_index_is_known(chain, author):
-    """Of every block that there is, and of no other."""
+def test_expected_hash_is_known_for_every_stored_block(chain, author):
     blocks = [author.genesis, *author.blocks(4)]
     append(chain, blocks[1:])
     assert [block.hash for block in blocks] == [chain.expected_hash(index) for index in range(5)]
     assert chain.expected_hash(5) is None
 
 
-def test_a_quarantined_block_is_given_to_nobody(chain, author):
-    """Until it is repaired; the blocks beside it, and its hash, are."""
+def test_quarantined_block_is_not_served_until_repaired(chain, author):
+    """Its hash and the neighbouring blocks are still served."""
     blocks = author.blocks(5)
     append(chain, blocks)
     chain.quarantine(3)
@@ -276,7 +265,6 @@ def test_a_quarantined_block_is_given_to_nobody(chain, author):
 
 
 def test_a_truncation_ends_a_quarantine(chain, author):
-    """What comes in the place of a damaged block that was cut off is another block."""
     first = author.seal_for("alice")
     start = author.tip
     append(chain, [first, author.seal_for("bob")])
@@ -300,66 +288,64 @@ CONTRACT = frozenset(name for name in vars(Chain) if not name.startswith("_"))
 
 
 def test_the_suite_covers_the_whole_contract():
-    """A method that is added to the contract is tried here, on both stores, or this is red."""
+    """This test fails if a method is added to the contract without a test in this file."""
     source = Path(__file__).read_text(encoding="utf-8")
     assert [] == sorted(name for name in CONTRACT if f"chain.{name}" not in source)
 
 
 @pytest.mark.parametrize("kind", [ChainStore, MemoryChain])
 def test_both_stores_implement_the_whole_contract(kind, author):
-    """Also what no program asks of one of them yet."""
+    """This includes methods that no caller uses on one of the stores yet."""
     has = {*vars(kind), *vars(MemoryChain(author.genesis)), "cluster_id"}
     assert [] == sorted(CONTRACT - has)
 
 
-def test_a_save_of_nothing_changes_nothing(chain, author):
-    """As the core may ask for one."""
+def test_empty_save_changes_nothing(chain, author):
+    """The Raft core may request an empty save."""
     append(chain, author.blocks(2))
-    before = look(chain)
+    before = snapshot(chain)
     chain.save(hard_state=None, truncate_from=None, blocks=())
-    assert before == look(chain)
+    assert before == snapshot(chain)
 
 
 def test_a_refused_save_changes_nothing(chain, author):
-    """Neither its state nor the blocks before the wrong one, nor the cut before them."""
     append(chain, author.blocks(3))
-    before = look(chain)
+    before = snapshot(chain)
     later = author.blocks(2)
     wrong = Author(seed=9, genesis=author.genesis).blocks(5)[-1]
     for truncate_from, blocks in ((None, [*later, wrong]), (2, later), (2, [wrong])):
         with pytest.raises(AssertionError):
             chain.save(hard_state=HardState(9), truncate_from=truncate_from, blocks=blocks)
-        assert before == look(chain)
+        assert before == snapshot(chain)
     with pytest.raises(AssertionError):
         chain.save(hard_state=HardState(9, None, 6), truncate_from=None, blocks=later)
-    assert before == look(chain)
+    assert before == snapshot(chain)
     append(chain, later)
     assert chain.last_index == 5
 
 
 @pytest.mark.parametrize(("index", "size"), [(-1, 2), (2, 2), (0, 0)])
-def test_a_proof_of_what_is_not_within_is_refused(chain, author, index, size):
-    """Asking for it is a fault of the program."""
+def test_inclusion_proof_outside_the_tree_is_refused(chain, author, index, size):
+    """Such a request is a programming error."""
     append(chain, author.blocks(2))
     with pytest.raises(AssertionError):
         chain.history_inclusion(index, size)
 
 
 @pytest.mark.parametrize(("old_size", "new_size"), [(-1, 2), (3, 2)])
-def test_a_history_does_not_shrink(chain, author, old_size, new_size):
-    """Asking for a proof of that is a fault of the program."""
+def test_consistency_proof_to_a_smaller_size_is_refused(chain, author, old_size, new_size):
+    """Such a request is a programming error."""
     append(chain, author.blocks(2))
     with pytest.raises(AssertionError):
         chain.history_consistency(old_size, new_size)
 
 
 def test_closing_twice_is_harmless(chain):
-    """A stop may come upon what a failed start has closed."""
+    """Shutdown may close a store that a failed start has already closed."""
     chain.close()
     chain.close()
 
 
-def look(chain):
-    """All that can be seen of a chain."""
+def snapshot(chain):
     blocks = chain.blocks(0, max_blocks=1_000, max_bytes=1 << 30)
     return chain.hard_state, chain.term_starts(), chain.tip(chain.last_index), blocks

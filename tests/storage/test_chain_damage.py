@@ -1,4 +1,4 @@
-"""Damage to the chain in LMDB: every byte is guarded, and what cannot be trusted is not opened."""
+"""Damage to the chain in LMDB is detected in every byte, and an untrusted store is not opened."""
 
 import lmdb
 import pytest
@@ -13,7 +13,7 @@ from tests.storage.chain_folder import MIB, append, drop, edit, flip, key_of, op
 
 
 def test_a_truncated_file_is_an_error_not_a_signal(stored, path):
-    """A file that lost its end at any page is refused before it is mapped."""
+    """A file truncated at any page is refused before it is mapped."""
     data = (path / "data.mdb").read_bytes()
     for size in (*range(0, len(data), 4096), 100, len(data) - 1):
         (path / "data.mdb").write_bytes(data[:size])
@@ -22,7 +22,7 @@ def test_a_truncated_file_is_an_error_not_a_signal(stored, path):
 
 
 def test_a_file_may_end_before_its_last_free_pages(path, author):
-    """Free pages at the end need not have been written; such a file is whole, and grows again."""
+    """LMDB need not write trailing free pages, so such a file is valid and can grow again."""
     store = open_store(path, genesis=author.genesis)
     start = author.tip
     append(store, *author.blocks(5, memo="m" * 50_000))
@@ -46,8 +46,7 @@ def test_a_file_may_end_before_its_last_free_pages(path, author):
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage", b"g" * 65_536, bytes(65_536)])
-def test_garbage_is_an_error_of_its_own(path, author, content):
-    """A folder whose data file is something else is damaged, and is left as it is."""
+def test_garbage_data_file_is_reported_and_left_unchanged(path, author, content):
     path.mkdir()
     (path / "data.mdb").write_bytes(content)
     with pytest.raises(DamagedStoreError):
@@ -55,29 +54,27 @@ def test_garbage_is_an_error_of_its_own(path, author, content):
     assert content == (path / "data.mdb").read_bytes()
 
 
-def test_a_folder_without_its_data_file_is_damaged(stored, path):
-    """A chain that was deleted by hand is not silently begun anew."""
+def test_directory_without_its_data_file_is_damaged(stored, path):
+    """A deleted chain is not silently recreated."""
     (path / "data.mdb").unlink()
     with pytest.raises(DamagedStoreError, match=r"data\.mdb is missing"):
         open_store(path, genesis=stored[0])
 
 
-def test_a_file_in_place_of_the_folder_is_damaged(path, author):
-    """The chain is a folder."""
+def test_file_in_place_of_the_directory_is_damaged(path, author):
     path.write_text("not a folder")
     with pytest.raises(DamagedStoreError):
         open_store(path, genesis=author.genesis)
 
 
-def test_another_lmdb_store_is_no_chain(path, author):
-    """An LMDB environment of somebody else's is left alone."""
+def test_foreign_lmdb_store_is_refused(path, author):
     lmdb.open(str(path)).close()
     with pytest.raises(DamagedStoreError):
         open_store(path, genesis=author.genesis)
 
 
 def test_every_byte_of_a_block_is_guarded(stored, path, opened):
-    """A bit that flips in a body, a header or a signature is found, and other blocks are served."""
+    """A flipped bit in a body, header or signature is detected, and other blocks are served."""
     record_bytes = len(stored[3].header_bytes) + 64 + 32 + 7
     rows = [("bodies", offset) for offset in range(0, len(stored[3].body), 11)]
     rows += [("headers", offset) for offset in range(0, record_bytes, 9)]
@@ -95,7 +92,7 @@ def test_every_byte_of_a_block_is_guarded(stored, path, opened):
 
 
 def test_a_block_under_a_wrong_key_is_damage(stored, path, opened):
-    """A whole and valid block in another's place is still not the block that was saved."""
+    """A valid block stored under another block's index is damage."""
     environment = lmdb.open(str(path), max_dbs=8, map_size=0)
     with environment.begin(write=True) as transaction:
         for name in (b"headers", b"bodies"):
@@ -110,7 +107,7 @@ def test_a_block_under_a_wrong_key_is_damage(stored, path, opened):
 
 @pytest.mark.parametrize("name", ["headers", "bodies"])
 def test_a_missing_row_is_damage_not_the_end(stored, path, opened, name):
-    """A block within the chain that is not there was lost; only beyond the end is it not found."""
+    """Only a block beyond the end of the chain is reported as not found."""
     edit(path, name, key_of(3), drop)
     store = opened(path)
     with pytest.raises(DamagedBlockError, match="is missing"):
@@ -132,8 +129,8 @@ def test_a_missing_row_is_damage_not_the_end(stored, path, opened, name):
         ("terms", key_of(0), drop, lambda store: store.term_starts()),
     ],
 )
-def test_damage_beside_the_blocks_is_found(stored, path, opened, name, key, change, read):
-    """What is derived from the blocks is checked against them whenever it is read."""
+def test_damage_to_derived_data_is_detected(stored, path, opened, name, key, change, read):
+    """Derived data is checked against the blocks on every read."""
     edit(path, name, key, change)
     store = opened(path)
     with pytest.raises(DamagedStoreError):
@@ -155,7 +152,7 @@ def test_damage_beside_the_blocks_is_found(stored, path, opened, name, key, chan
     ],
 )
 def test_a_store_that_cannot_be_trusted_is_not_opened(stored, path, name, key, change):
-    """A hard state, a genesis or a last block that is not what was saved stops the start."""
+    """A damaged hard state, genesis block or last block prevents opening the store."""
     edit(path, name, key, change)
     with pytest.raises((DamagedStoreError, DamagedBlockError)):
         open_store(path)

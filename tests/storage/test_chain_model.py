@@ -1,4 +1,4 @@
-"""Both chain stores against a plain list, under random saves, truncations, crashes and reopens."""
+"""Both chain stores compared with a list, under random saves, truncations, crashes and reopens."""
 
 import tempfile
 from pathlib import Path
@@ -17,7 +17,7 @@ SMALLEST_MAP_BYTES = 16 * 4096
 
 
 class ChainMachine(RuleBasedStateMachine):
-    """The model is a list of blocks and of the tips after them, and a hard state."""
+    """The model is a list of blocks, a list of their tips, and a hard state."""
 
     def __init__(self):
         super().__init__()
@@ -47,7 +47,7 @@ class ChainMachine(RuleBasedStateMachine):
         commits=st.integers(0, 2),
     )
     def save(self, *, cut, count, new_term, memo_bytes, commits):
-        """Cut off some uncommitted blocks, append others, and move the hard state on."""
+        """Truncate some uncommitted blocks, append others, and advance the hard state."""
         keep = max(self.hard_state.commit_index, len(self.blocks) - 1 - cut)
         truncate_from = keep + 1 if keep < len(self.blocks) - 1 else None
         del self.blocks[keep + 1 :], self.tips[keep + 1 :]
@@ -65,13 +65,12 @@ class ChainMachine(RuleBasedStateMachine):
 
     @rule()
     def reopen(self):
-        """What was saved is there after the process has ended."""
         self.store.close()
         self.store = ChainStore.open(self._path, reserve_bytes=RESERVE_BYTES)
 
     @rule(count=st.integers(1, 3))
     def crash_before_sync(self, count):
-        """A save that has begun is neither seen nor, after a crash, remembered."""
+        """An unfinished save is neither visible nor kept after a crash."""
         branch = Author(seed=8, genesis=self.author.genesis)
         branch.back_to(self.tips[-1])
         self.memory.begin_save(
@@ -85,7 +84,7 @@ class ChainMachine(RuleBasedStateMachine):
     @precondition(lambda self: len(self.blocks) > 1)
     @rule(data=st.data())
     def prove(self, data):
-        """Proofs are those of the list of leaves."""
+        """Proofs equal the proofs computed from the list of leaves."""
         leaves = [leaf_hash(block.hash) for block in self.blocks]
         size = data.draw(st.integers(1, len(leaves)))
         index = data.draw(st.integers(0, size - 1))
@@ -110,7 +109,6 @@ class ChainMachine(RuleBasedStateMachine):
             assert self.tips == [chain.tip(index) for index in range(len(self.tips))]
 
     def teardown(self):
-        """Let go of the files."""
         self.store.close()
         self._folder.cleanup()
 

@@ -28,7 +28,6 @@ SMALLEST_MAP_BYTES = 16 * 4096
 
 
 def test_saved_state_survives_reopening(stored, path, opened):
-    """Blocks, hard state, terms and history outlive the process."""
     store = opened(path)
 
     assert stored == store.blocks(0, max_blocks=100, max_bytes=MIB)
@@ -37,8 +36,8 @@ def test_saved_state_survives_reopening(stored, path, opened):
     assert store.tip(7).history.size == 8
 
 
-def test_a_restored_chain_says_so_until_it_is_taken_up(path, author, opened):
-    """Durably, whatever is saved meanwhile; other chains never were restored."""
+def test_chain_is_marked_as_restored_until_it_has_an_owner(path, author, opened):
+    """The mark survives saves and reopening, and other chains never have it."""
     store = ChainStore.open(path, genesis=author.genesis, reserve_bytes=0, restored=True)
     append(store, author.seal())
     store.close()
@@ -54,19 +53,18 @@ def test_a_restored_chain_says_so_until_it_is_taken_up(path, author, opened):
 
 
 def test_the_same_genesis_opens_and_another_does_not(stored, path):
-    """A data folder of another cluster is named as such."""
     open_store(path, genesis=stored[0]).close()
     with pytest.raises(WrongClusterError) as caught:
         open_store(path, genesis=make_genesis(name="other"))
 
     assert stored[0].hash == caught.value.found
     assert make_genesis(name="other").hash == caught.value.expected
-    open_store(path).close()  # the refusal has let go of the files
+    open_store(path).close()  # the failed open released the files
 
 
 @pytest.mark.parametrize("readonly", [False, True])
 def test_without_a_store_and_a_genesis_there_is_nothing_to_open(path, author, readonly):
-    """A folder that is missing or empty is no store, and reading makes none."""
+    """A missing or empty directory is not a store, and a read-only open creates none."""
     genesis = author.genesis if readonly else None
     with pytest.raises(StoreMissingError):
         open_store(path, genesis=genesis, readonly=readonly)
@@ -76,16 +74,15 @@ def test_without_a_store_and_a_genesis_there_is_nothing_to_open(path, author, re
     assert [] == list(path.iterdir())
 
 
-def test_an_empty_folder_becomes_a_store(path, author):
-    """Somebody may have made the folder already."""
+def test_empty_directory_becomes_a_store(path, author):
     path.mkdir(parents=True)
     open_store(path, genesis=author.genesis).close()
 
     assert ["data.mdb", "lock.mdb"] == sorted(file.name for file in path.iterdir())
 
 
-def test_a_half_made_store_is_made_anew(path, author):
-    """A crash while the store is made leaves it beside its place; the next start begins again."""
+def test_partly_created_store_is_recreated(path, author):
+    """A crash during creation leaves `chain.new`, which the next start discards."""
     building = path.with_name("chain.new")
     building.mkdir(parents=True)
     (building / "data.mdb").write_bytes(b"half")
@@ -96,25 +93,24 @@ def test_a_half_made_store_is_made_anew(path, author):
     store.close()
 
 
-def test_a_folder_that_cannot_be_made_is_named(tmp_path, author):
-    """Where the parent is a file, or may not be written, the error says which path failed."""
+def test_error_names_a_directory_that_cannot_be_created(tmp_path, author):
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageFailedError, match=r"file/chain: storage failed: .*Not a directory"):
         open_store(tmp_path / "file" / "chain", genesis=author.genesis)
 
 
-def say_version(version, _):
-    """What a store of that version says."""
+def format_marker(version, _):
+    """Return the format marker of a chain store with this version."""
     return b"chain/%d" % version
 
 
 def test_another_format_version_is_refused_in_one_line(stored, path):
-    """The error names the folder, both versions, and what to do; nothing is changed."""
+    """The error states the directory, both versions and the remedy, and nothing is changed."""
     for version, advice in (
         (3, "a newer release wrote it, so use that release"),
         (0, "start the node to migrate the store, if its version is supported"),
     ):
-        edit(path, "meta", b"format", partial(say_version, version))
+        edit(path, "meta", b"format", partial(format_marker, version))
         content = (path / "data.mdb").read_bytes()
         with pytest.raises(FormatVersionError) as caught:
             open_store(path, genesis=stored[0])
@@ -124,14 +120,14 @@ def test_another_format_version_is_refused_in_one_line(stored, path):
 
 
 def test_a_store_is_open_once_in_a_process(stored, path, opened):
-    """LMDB cannot open one file twice in a process, and says so."""
+    """LMDB cannot open a file twice in one process."""
     opened(path)
     with pytest.raises(StorageFailedError, match="already open"):
         open_store(path)
 
 
 def test_durability_is_lmdbs_default(stored, path, opened):
-    """Data and meta page are both synced: with either left out, a power cut loses saves."""
+    """A power cut loses saves unless both the data and the meta page are synced."""
     flags = opened(path)._environment._lmdb.flags()
 
     assert (flags["sync"], flags["metasync"]) == (True, True)
@@ -139,7 +135,7 @@ def test_durability_is_lmdbs_default(stored, path, opened):
 
 
 def test_a_truncation_leaves_nothing_behind(tmp_path, author):
-    """A store that had another branch holds the same rows as one that never had it."""
+    """A store that had another branch has the same rows as a store that never had it."""
     start = author.tip
     for name, branches in (("plain", (5,)), ("truncated", (13, 2, 8, 5))):
         store = open_store(tmp_path / name, genesis=author.genesis)
@@ -152,21 +148,20 @@ def test_a_truncation_leaves_nothing_behind(tmp_path, author):
         store.close()
 
     plain, truncated = rows_of(tmp_path / "plain"), rows_of(tmp_path / "truncated")
-    for rows in (plain, truncated):  # but for the number of the last write
+    for rows in (plain, truncated):  # ignore the write marker
         rows[b"meta"] = [row for row in rows[b"meta"] if row[0] != WRITE_MARKER_KEY]
     assert plain == truncated
 
 
-# Room
+# Free space
 
 
 def test_the_map_grows_before_it_is_full(path, author):
-    """From the smallest map, any number of saves goes through, and all of it is there."""
     store = open_store(path, genesis=author.genesis, map_bytes=SMALLEST_MAP_BYTES)
     blocks = author.blocks(40, memo="m" * 20_000)
     for first in range(0, 40, 4):
         append(store, *blocks[first : first + 4])
-        # Less than full: it was grown before the save, rather than in the middle of it.
+        # The map is not full, so it grew before the save and not during it.
         assert (path / "data.mdb").stat().st_size < store._environment.map_bytes * 0.91
     store.close()
     assert (path / "data.mdb").stat().st_size > 10 * SMALLEST_MAP_BYTES
@@ -176,8 +171,8 @@ def test_the_map_grows_before_it_is_full(path, author):
     store.close()
 
 
-def test_a_map_that_is_full_all_the_same_grows_and_the_save_is_redone(path, author, monkeypatch):
-    """The guess of what a save needs may be too low; the save still goes through, once."""
+def test_save_is_retried_after_growing_a_full_map(path, author, monkeypatch):
+    """The estimate of a save's size may be too low."""
     monkeypatch.setattr("bitnexus.storage.lmdb.environment.Environment._grow_for", lambda *_: None)
     store = open_store(path, genesis=author.genesis, map_bytes=SMALLEST_MAP_BYTES)
     blocks = author.blocks(20, memo="m" * 20_000)
@@ -187,8 +182,8 @@ def test_a_map_that_is_full_all_the_same_grows_and_the_save_is_redone(path, auth
     store.close()
 
 
-def test_near_the_end_of_the_disk_nothing_is_written(path, author):
-    """Blocks are refused while the reserve is not free; when room returns the same save works."""
+def test_blocks_are_refused_on_a_nearly_full_disk(path, author):
+    """Blocks are refused while the reserve is not free, and the same save succeeds later."""
     block = author.seal_for("alice")
     store = open_store(path, genesis=author.genesis, reserve_bytes=1 << 62)
     store.save(hard_state=HardState(1, None, 0), truncate_from=None, blocks=())
@@ -209,7 +204,7 @@ def test_near_the_end_of_the_disk_nothing_is_written(path, author):
 
 
 def test_the_reserve_is_for_votes(path, author):
-    """A member whose disk is nearly full still votes and follows: a hard state may use it."""
+    """A hard state may use the reserve, so a member with a nearly full disk can still vote."""
     store = open_store(path, genesis=author.genesis, reserve_bytes=1 << 62)
     store.save(hard_state=HardState(1, b"v" * 32, 0), truncate_from=None, blocks=())
 
@@ -219,7 +214,7 @@ def test_the_reserve_is_for_votes(path, author):
 
 @pytest.mark.parametrize(("of_free", "is_saved"), [(1.5, True), (3.0, False)])
 def test_half_of_the_reserve_is_for_what_a_new_leader_needs(path, author, of_free, *, is_saved):
-    """Its first block, and those of users before it; the other half stays for votes."""
+    """A new leader's first block and the blocks before it may use half. The rest is for votes."""
     reserve_bytes = int(of_free * shutil.disk_usage(path.parent).free)
     store = open_store(path, genesis=author.genesis, reserve_bytes=reserve_bytes)
     blocks = [author.seal_for("alice"), author.seal()]
@@ -256,7 +251,7 @@ print(store.last_index)
 
 
 def test_a_failed_save_is_never_tried_again(path, author):
-    """The error names path and cause, stays, and what was there before is there after."""
+    """The error names the path and cause, is returned again, and leaves the store unchanged."""
     child = start_python(FAILING_DISK, str(path))
     said, errors = child.communicate(timeout=20)
 
@@ -269,7 +264,7 @@ def test_a_failed_save_is_never_tried_again(path, author):
     store.close()
 
 
-# Several readers, and the end of the process
+# Concurrent readers and process exit
 
 
 WRITER = """
@@ -295,7 +290,6 @@ for line in sys.stdin:
 
 
 def test_acknowledged_saves_survive_sigkill(path):
-    """A process killed between and within saves loses nothing that it said was saved."""
     child = start_python(WRITER, str(path))
     child.stdin.write("1000000\n")
     child.stdin.flush()
@@ -315,7 +309,7 @@ def test_acknowledged_saves_survive_sigkill(path):
 
 
 def test_a_reader_in_another_process_sees_a_chain_that_grows(path):
-    """The writer's map doubles several times under a reader, who follows it."""
+    """The writer's map doubles several times while the reader has the store open."""
     child = start_python(WRITER, str(path))
     assert child.stdout.readline() == "opened\n"
     reader = open_store(path, readonly=True)
@@ -334,7 +328,7 @@ def test_a_reader_in_another_process_sees_a_chain_that_grows(path):
 
 
 def test_threads_read_while_another_saves_truncates_and_grows(path, author):
-    """Readers always see a linked chain of whole blocks, whatever the writer does meanwhile."""
+    """Readers always see complete, linked blocks during concurrent writes."""
     store = open_store(path, genesis=author.genesis, map_bytes=SMALLEST_MAP_BYTES)
     stop = threading.Event()
     faults = []
@@ -366,7 +360,7 @@ def test_threads_read_while_another_saves_truncates_and_grows(path, author):
 
 
 def test_blocks_that_were_verified_are_not_read_again(stored, path, opened):
-    """The second reader of a block gets the very object the first one verified."""
+    """The second read returns the same object as the first."""
     store = opened(path)
 
     assert store.block(3) is store.block(3)
@@ -374,8 +368,7 @@ def test_blocks_that_were_verified_are_not_read_again(stored, path, opened):
     assert stored[3] == store.block(3)
 
 
-def test_a_copied_folder_is_the_same_chain(stored, path, tmp_path, opened):
-    """A folder that is copied while nobody writes needs nothing from its old place."""
+def test_copied_directory_opens_as_the_same_chain(stored, path, tmp_path, opened):
     shutil.copytree(path, tmp_path / "copy")
 
     assert stored == opened(tmp_path / "copy").blocks(0, max_blocks=100, max_bytes=MIB)

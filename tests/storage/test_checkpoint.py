@@ -47,8 +47,8 @@ async def counts(store):
 
 
 @pytest.mark.asyncio
-async def test_every_table_and_column_says_what_it_is(store):
-    """A reader with nothing but psql finds a comment on each, on partitions made later too."""
+async def test_every_table_and_column_has_a_comment(store):
+    """This includes partitions that are created later."""
     await fetch(store, "SELECT bitnexus.make_partitions(4096)")
     query = """
         SELECT c.relname, a.attname, obj_description(c.oid), col_description(c.oid, a.attnum)
@@ -65,21 +65,19 @@ async def test_every_table_and_column_says_what_it_is(store):
 
 @pytest.mark.asyncio
 async def test_there_is_no_progress_before_the_first_block(store):
-    """Tables without blocks are no progress, and making them again changes nothing."""
     await store.ensure_schema()
     assert await store.progress() is None
 
 
 @pytest.mark.asyncio
 async def test_there_is_no_progress_without_tables(database, chain):
-    """A stand-by may look before any writer has made the tables."""
+    """A standby may poll before any writer has created the tables."""
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         assert await store.progress() is None
 
 
 @pytest.mark.asyncio
 async def test_append_stores_every_field_and_moves_the_progress(store, chain):
-    """The columns hold the header, hash, signature, and each transaction with its raw bytes."""
     block = chain.add([chain.transaction({"amount": 5}, user_id="Zoë")])
     await store.append(chain.blocks)
 
@@ -106,7 +104,7 @@ async def test_append_stores_every_field_and_moves_the_progress(store, chain):
 
 @pytest.mark.asyncio
 async def test_appending_the_same_blocks_again_changes_nothing(store, chain):
-    """A writer that does not know that its commit went through copies nothing twice."""
+    """A writer may repeat an append because it did not see its commit succeed."""
     chain.grow(blocks=3)
     await store.append(chain.blocks)
     with pytest.raises(CheckpointMovedError):
@@ -116,7 +114,6 @@ async def test_appending_the_same_blocks_again_changes_nothing(store, chain):
 
 @pytest.mark.asyncio
 async def test_a_gap_is_refused(store, chain):
-    """Blocks that do not follow the progress are not stored."""
     chain.grow(blocks=3)
     await store.append(chain.blocks[:2])
     with pytest.raises(CheckpointMovedError):
@@ -126,7 +123,7 @@ async def test_a_gap_is_refused(store, chain):
 
 @pytest.mark.asyncio
 async def test_another_chain_is_refused(store, chain):
-    """A block whose parent is not the last one stored is a mismatch, and nothing is changed."""
+    """A block that does not link to the last stored block is a mismatch, and changes nothing."""
     other = Chain(seed=8)
     chain.grow(blocks=1)
     other.grow(blocks=2)
@@ -139,7 +136,7 @@ async def test_another_chain_is_refused(store, chain):
 
 @pytest.mark.asyncio
 async def test_rows_beyond_the_progress_are_never_overwritten(store, chain):
-    """A planted row in the way is a mismatch; the whole append is undone."""
+    """A conflicting row is a mismatch, and the whole append is rolled back."""
     chain.grow(blocks=2)
     await store.append(chain.blocks[:2])
     await store.connection.execute(
@@ -154,8 +151,8 @@ async def test_rows_beyond_the_progress_are_never_overwritten(store, chain):
 
 
 @pytest.mark.asyncio
-async def test_of_two_writers_at_once_one_wins(store, database, chain, monkeypatch):
-    """Even without the lock, the guarded move lets one writer through and stores nothing twice."""
+async def test_only_one_of_two_concurrent_writers_succeeds(store, database, chain, monkeypatch):
+    """Even without the lock, the conditional update of the progress admits only one writer."""
     monkeypatch.setattr(CheckpointStore, "try_lock", AsyncMock(return_value=True))
     chain.grow(blocks=20)
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as other:
@@ -168,7 +165,7 @@ async def test_of_two_writers_at_once_one_wins(store, database, chain, monkeypat
 
 @pytest.mark.asyncio
 async def test_the_lock_has_one_holder_and_ends_with_its_transaction(store, database, chain):
-    """Whoever comes meanwhile changes nothing, and is told why."""
+    """A second writer gets an error and changes nothing."""
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as other:
         async with other.connection.transaction():
             assert await other.try_lock()
@@ -179,8 +176,8 @@ async def test_the_lock_has_one_holder_and_ends_with_its_transaction(store, data
 
 
 @pytest.mark.asyncio
-async def test_nodes_of_the_release_before_share_the_lock(store, database, chain):
-    """They hold it for a session: during an upgrade neither copies while the other does."""
+async def test_nodes_of_the_previous_release_share_the_lock(store, database, chain):
+    """Older nodes take the lock per session, and must exclude newer nodes during an upgrade."""
     take = "SELECT pg_try_advisory_lock(%s, %s)"
     async with await psycopg.AsyncConnection.connect(database, autocommit=True) as older:
         async with store.connection.transaction():
@@ -195,7 +192,6 @@ async def test_nodes_of_the_release_before_share_the_lock(store, database, chain
 
 @pytest.mark.asyncio
 async def test_a_database_of_another_cluster_is_refused(store, database, chain):
-    """One database holds one cluster."""
     other = Chain("other")
     async with await CheckpointStore.connect(database, cluster_id=other.cluster_id) as wrong:
         with pytest.raises(CheckpointClusterError, match="belongs to cluster"):
@@ -206,7 +202,6 @@ async def test_a_database_of_another_cluster_is_refused(store, database, chain):
 
 @pytest.mark.asyncio
 async def test_tables_of_another_version_are_refused(store):
-    """A newer program's tables are left alone."""
     newer = SCHEMA_VERSION + 1
     await store.connection.execute(
         "INSERT INTO bitnexus.schema_version (version) VALUES (%s)", (newer,)
@@ -217,7 +212,7 @@ async def test_tables_of_another_version_are_refused(store):
 
 @pytest.mark.asyncio
 async def test_a_database_in_another_encoding_is_refused(postgres, chain):
-    """Only UTF-8 holds every text that a transaction may have; the SQL it tells makes one."""
+    """Only UTF-8 can store every transaction. The SQL in the error creates such a database."""
     cluster_id = chain.cluster_id
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute("CREATE DATABASE ascii ENCODING SQL_ASCII TEMPLATE template0")
@@ -234,8 +229,8 @@ async def test_a_database_in_another_encoding_is_refused(postgres, chain):
 
 
 @pytest.mark.asyncio
-async def test_a_missing_right_is_told_with_its_remedy(database, chain):
-    """What an administrator types as it stands is all that was missing."""
+async def test_missing_privilege_is_reported_with_its_remedy(database, chain):
+    """Running the SQL in the error unchanged fixes the problem."""
     cluster_id = chain.cluster_id
     with psycopg.connect(database, autocommit=True) as connection:
         for role in ("maker", "Late-comer"):
@@ -262,14 +257,14 @@ async def test_a_missing_right_is_told_with_its_remedy(database, chain):
 
 
 def sql_in(error):
-    """The statements that an error tells to type."""
+    """Return the SQL statements that an error suggests."""
     found = re.search(r"(CREATE|GRANT) .*;", str(error))
     return found[0].encode()
 
 
 @pytest.mark.asyncio
 async def test_a_connection_lost_in_the_middle_leaves_nothing(store, database, chain):
-    """What a broken append had copied is gone, and the same append then goes through."""
+    """The partial append is rolled back, and the same append then succeeds."""
     chain.grow(blocks=100, transactions=20)
     append = asyncio.create_task(store.append(chain.blocks))
     pid = store.connection.info.backend_pid
@@ -284,7 +279,7 @@ async def test_a_connection_lost_in_the_middle_leaves_nothing(store, database, c
 
 @pytest.mark.asyncio
 async def test_a_block_that_the_tables_cannot_hold_is_named(store, chain):
-    """A term beyond 63 bits cannot be stored; it fails before anything is changed."""
+    """A term beyond 63 bits cannot be stored, and nothing is changed."""
     header = msgspec.structs.replace(chain.blocks[0].header, term=1 << 63)
     block = assemble_block(header, bytes(64), chain.blocks[0].transactions)
     with pytest.raises(UnstorableBlockError, match="batch that starts at block 0"):
@@ -293,19 +288,18 @@ async def test_a_block_that_the_tables_cannot_hold_is_named(store, chain):
 
 
 def test_rows_come_in_slices_of_bounded_work(chain):
-    """Neither many small transactions nor few large ones make a slice that stalls the loop."""
+    """Neither many small nor a few large transactions make a slice that stalls the loop."""
     chain.add([chain.transaction(n) for n in range(1_000)])
     chain.add([chain.transaction("x" * 60_000) for _ in range(10)])
     slices = list(transaction_slices(chain.blocks[1:2]))
     assert 4 == len(slices)
     large = list(transaction_slices(chain.blocks[2:]))
     assert max(map(len, large)) < 3 * 2 * 61_000
-    # Slices are cut from the same rows, however they are cut.
+    # The slices together contain every row.
     assert 1_000 == b"".join(slices).count(b"\x00\x07\x00\x00\x00\x10")
 
 
-def test_json_is_what_the_payload_says(chain):
-    """Numbers stay numbers: no float becomes text, no integer a float."""
+def test_payload_json_preserves_number_types(chain):
     raw = chain.transaction({"b": 1.0, "a": (1 << 64) - 1, "c": "ü"})
     expected = '{"a":18446744073709551615,"b":1.0,"c":"ü"}'.encode()
     assert expected == payload_json(decode_transaction(raw).payload)

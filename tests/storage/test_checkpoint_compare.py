@@ -1,4 +1,4 @@
-"""The comparison of PostgreSQL with the chain finds what was planted, and nothing else."""
+"""Comparing PostgreSQL with the chain finds planted differences, and no others."""
 
 from math import inf, isfinite, ldexp, nextafter
 from random import Random
@@ -30,7 +30,7 @@ ODD_PAYLOADS = [
     1e18,
     1e19,
     1e22,
-    1.2345678901234568e18,  # jsonb writes 1234567890123456800, which no float is
+    1.2345678901234568e18,  # jsonb writes 1234567890123456800, which is not a float
     2.0**63,
     1e300,
     1.7976931348623157e308,
@@ -49,7 +49,7 @@ ODD_PAYLOADS = [
 
 @pytest.mark.asyncio
 async def test_every_payload_a_transaction_may_hold_is_stored(store, chain):
-    """Limits of numbers, odd text and deep nesting reach jsonb and compare equal."""
+    """Extreme numbers, unusual text and deep nesting are stored as jsonb and compare equal."""
     chain.add([chain.transaction(payload) for payload in ODD_PAYLOADS])
     await store.append(chain.blocks)
     expected = Comparison(1, 1, 2, 1 + len(ODD_PAYLOADS), None)
@@ -77,7 +77,7 @@ async def test_every_payload_a_transaction_may_hold_is_stored(store, chain):
     ],
 )
 async def test_a_changed_column_of_a_transaction_is_named(store, chain, column, changed):
-    """Each column is derived anew from the bytes in the chain."""
+    """Each column is recomputed from the bytes in the chain."""
     chain.grow(blocks=4)
     await store.append(chain.blocks)
     query = SQL("UPDATE bitnexus.transactions SET {} = {} WHERE block_index = 2 AND position = 1")
@@ -97,7 +97,9 @@ async def test_a_changed_column_of_a_transaction_is_named(store, chain, column, 
         (0.0, "1e-400"),
     ],
 )
-async def test_numbers_that_are_one_float_are_told_apart(store, chain, payload, changed):
+async def test_numbers_that_round_to_the_same_float_are_distinguished(
+    store, chain, payload, changed
+):
     """Large integers and decimals are compared digit by digit."""
     chain.add([chain.transaction(payload)])
     await store.append(chain.blocks)
@@ -110,7 +112,7 @@ async def test_numbers_that_are_one_float_are_told_apart(store, chain, payload, 
 
 
 def floats_at_random():
-    """Any bits that are a finite float, amounts as people write them, and binary fractions."""
+    """Yield finite floats with random bits, decimal amounts, and binary fractions."""
     random = Random(1)
     for _ in range(2_000):
         (number,) = unpack(">d", random.randbytes(8))
@@ -121,7 +123,7 @@ def floats_at_random():
 
 
 def powers_of_two():
-    """Every one that is a float, with its neighbours: there the fewest digits are hardest."""
+    """Yield each power of two and its neighbours, the hardest cases for shortest printing."""
     for exponent in range(-1074, 1024):
         power = ldexp(1.0, exponent)
         yield from (nextafter(power, 0.0), power, nextafter(power, inf))
@@ -129,8 +131,8 @@ def powers_of_two():
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("numbers", [floats_at_random, powers_of_two])
-async def test_no_float_is_taken_for_another(store, chain, numbers):
-    """However jsonb writes its digits; a false alarm would have somebody look for a forger."""
+async def test_every_float_compares_equal_to_its_jsonb(store, chain, numbers):
+    """The way that jsonb prints digits must not cause a false report of tampering."""
     chain.add([chain.transaction(list(numbers()))])
     await store.append(chain.blocks)
     assert (await compare(store, chain, through=1)).difference is None
@@ -143,7 +145,6 @@ HASHES = ("cluster_id", "previous_hash", "transactions_root", "history_root", "s
 @pytest.mark.asyncio
 @pytest.mark.parametrize("column", [*NUMBERS, *HASHES, "signature"])
 async def test_a_changed_column_of_a_block_is_named(store, chain, column):
-    """Every field of the header, the hash and the signature."""
     chain.grow(blocks=4)
     await store.append(chain.blocks)
     changed = SQL("{0} + 1") if column in NUMBERS else SQL("{0} || '\\x00'")
@@ -157,7 +158,7 @@ async def test_a_changed_column_of_a_block_is_named(store, chain, column):
 
 @pytest.mark.asyncio
 async def test_a_derived_time_is_compared_too(store, chain):
-    """No UPDATE reaches it, but whoever owns the tables may derive it in another way."""
+    """An UPDATE cannot change this generated column, but the owner can change its expression."""
     chain.grow(blocks=2)
     await store.append(chain.blocks)
     await store.connection.execute(
@@ -180,7 +181,7 @@ COPY_OF_A_ROW = """
     ("block_index", "position"), [(2, 3), (2, -1), (4, 3), (5, 0), (7, 0), (-1, 0)]
 )
 async def test_an_extra_transaction_is_named(store, chain, block_index, position):
-    """In the middle, at the end of a block, and where no block is."""
+    """The row is planted within a block, at its end, or at an index without a block."""
     chain.grow(blocks=4)
     await store.append(chain.blocks)
     await store.connection.execute(SQL(COPY_OF_A_ROW).format(block_index, position))
@@ -225,7 +226,7 @@ async def test_an_extra_transaction_is_named(store, chain, block_index, position
     ],
 )
 async def test_the_first_wrong_row_is_named(store, chain, plant, difference):
-    """Missing and extra rows, and a progress that is not where the rows end."""
+    """The cases are missing rows, extra rows, and a progress that does not match the rows."""
     chain.grow(blocks=4)
     await store.append(chain.blocks)
     assert (await compare(store, chain, through=4)).difference is None
@@ -235,7 +236,7 @@ async def test_the_first_wrong_row_is_named(store, chain, plant, difference):
 
 @pytest.mark.asyncio
 async def test_compare_covers_what_both_sides_have(store, chain):
-    """A chain that is behind, or ahead of PostgreSQL, is compared as far as both go."""
+    """The chain may be behind or ahead of PostgreSQL."""
     chain.grow(blocks=4)
     await store.append(chain.blocks)
     heard = []
@@ -247,8 +248,7 @@ async def test_compare_covers_what_both_sides_have(store, chain):
 
 
 @pytest.mark.asyncio
-async def test_compare_reads_more_rows_than_it_holds(store, chain):
-    """Rows come in several fetches, and blocks in several reads, without a seam."""
+async def test_compare_spans_several_fetches(store, chain):
     chain.grow(blocks=5, transactions=400)
     await store.append(chain.blocks)
     assert Comparison(5, 5, 6, 2001, None) == await compare(store, chain, through=5)
@@ -256,7 +256,7 @@ async def test_compare_reads_more_rows_than_it_holds(store, chain):
 
 @pytest.mark.asyncio
 async def test_compare_without_tables_is_an_error(database, chain):
-    """No checkpoints at all are not the same as equal ones."""
+    """Missing tables must not be reported as equal to the chain."""
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         with pytest.raises(CheckpointSchemaError, match="no checkpoints"):
             await compare(store, chain, through=0)
@@ -264,7 +264,6 @@ async def test_compare_without_tables_is_an_error(database, chain):
 
 @pytest.mark.asyncio
 async def test_rows_without_any_progress_are_extra(store, chain):
-    """Whatever stands in tables that nothing was copied to was planted."""
     await store.append(chain.blocks)
     await store.connection.execute("UPDATE bitnexus.checkpoint SET index = -1")
     difference = (await compare(store, chain, through=0)).difference
@@ -273,10 +272,10 @@ async def test_rows_without_any_progress_are_extra(store, chain):
 
 
 class BusyStore(CheckpointStore):
-    """A store beside which another writer commits between any two reads."""
+    """A store whose tables another writer extends between any two reads."""
 
     async def progress(self):
-        """Let the writer go on as soon as the progress is read."""
+        """Append a block immediately after the progress is read."""
         found = await super().progress()
         self.chain.grow(blocks=1)
         await self.writer.append(self.chain.blocks[-1:])
@@ -284,8 +283,7 @@ class BusyStore(CheckpointStore):
 
 
 @pytest.mark.asyncio
-async def test_compare_sees_one_moment(store, database, chain):
-    """What is copied meanwhile is neither missing nor extra."""
+async def test_compare_uses_one_snapshot(store, database, chain):
     chain.grow(blocks=3)
     await store.append(chain.blocks)
     async with await BusyStore.connect(database, cluster_id=chain.cluster_id) as busy:

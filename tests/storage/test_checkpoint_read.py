@@ -1,4 +1,4 @@
-"""A block read back from PostgreSQL: whatever its row holds, it is a block or named as damaged."""
+"""A row read back from PostgreSQL yields a block or is reported as damaged."""
 
 import pytest
 from psycopg.sql import SQL, Identifier
@@ -13,8 +13,8 @@ pytestmark = pytest.mark.postgres
 @pytest.mark.parametrize(
     ("column", "value"), [("nonce", "'NaN'"), *((column, "NULL") for column in BLOCK_COLUMNS[1:])]
 )
-async def test_a_value_that_no_block_has_is_named(store, chain, column, value):
-    """Also one that only an altered table or a rotten page can hold."""
+async def test_invalid_column_value_is_reported(store, chain, column, value):
+    """This includes values that only an altered table or a corrupt page can contain."""
     chain.grow(blocks=1)
     await store.append(chain.blocks)
     assert chain.blocks[1] == await stored_block(store, 1)

@@ -1,4 +1,4 @@
-"""The tables of the checkpoints on a real PostgreSQL: steps, partitions, indexes and grants."""
+"""The checkpoint schema on a real PostgreSQL: migrations, partitions, indexes and grants."""
 
 import asyncio
 import re
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.postgres
 START_US = 1_759_276_800_000_000
 """The first of October 2025."""
 NARROWEST, WIDEST = 4096, 262144
-"""Blocks of a partition, as `make_partitions` has them."""
+"""The minimum and maximum blocks per partition, as in `make_partitions`."""
 RANGES = "SELECT first_index, end_index FROM bitnexus.partitions ORDER BY 1"
 
 
@@ -45,11 +45,11 @@ async def fetch(store, query):
     return await (await store.connection.execute(query)).fetchall()
 
 
-# Steps
+# Migrations
 
 
 async def install_version_1(store, chain):
-    """Make the tables as the first version had them, and copy the chain as that did."""
+    """Create the tables of schema version 1, and copy the chain into them."""
     connection, tip = store.connection, chain.blocks[-1]
     async with connection.transaction(), connection.cursor() as cursor:
         await cursor.execute(STEPS[0].read_bytes())
@@ -63,7 +63,7 @@ async def install_version_1(store, chain):
 
 @pytest.mark.asyncio
 async def test_version_1_becomes_the_newest_with_its_rows(database, chain):
-    """They stand in the first partition, equal to the chain; what follows goes into the next."""
+    """Existing rows form the first partition, and new rows go into the next partition."""
     chain.grow(blocks=NARROWEST + 3, transactions=1)
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         await install_version_1(store, chain)
@@ -84,7 +84,7 @@ async def test_version_1_becomes_the_newest_with_its_rows(database, chain):
 
 @pytest.mark.asyncio
 async def test_a_row_planted_in_version_1_is_found_in_the_newest(database, chain):
-    """Rows that should not be there stand in no step's way, and are not taken for the chain's."""
+    """An extra row does not block the migration, and is still reported afterwards."""
     chain.grow(blocks=2)
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         await install_version_1(store, chain)
@@ -99,7 +99,7 @@ async def test_a_row_planted_in_version_1_is_found_in_the_newest(database, chain
 
 @pytest.mark.asyncio
 async def test_a_step_that_fails_changes_nothing(database, chain):
-    """All that are due are one transaction: the version before stays as it was."""
+    """All pending migrations run in one transaction."""
     chain.grow(blocks=2)
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         await install_version_1(store, chain)
@@ -111,8 +111,7 @@ async def test_a_step_that_fails_changes_nothing(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_of_two_that_migrate_at_once_one_does_it(database, chain):
-    """The second waits for the lock and finds it done; neither fails."""
+async def test_concurrent_migrations_are_applied_once(database, chain):
     chain.grow(blocks=2)
     async with (
         await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as first,
@@ -127,8 +126,7 @@ async def test_of_two_that_migrate_at_once_one_does_it(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_nobody_migrates_while_another_has_the_lock(database, chain):
-    """Whoever copies is not disturbed in the middle."""
+async def test_migration_is_refused_while_a_writer_has_the_lock(database, chain):
     async with (
         await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as writer,
         await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as second,
@@ -145,7 +143,7 @@ async def test_nobody_migrates_while_another_has_the_lock(database, chain):
 
 @pytest.mark.asyncio
 async def test_rows_find_a_partition_made_in_their_own_transaction(store, chain):
-    """Where the rows are undone so is the partition, and the same append then goes through."""
+    """A failed append also rolls back its new partition, and succeeds when repeated."""
     chain.grow(blocks=NARROWEST + 1, transactions=1)
     await store.append(chain.blocks[:NARROWEST])
     await store.connection.execute(
@@ -164,7 +162,7 @@ async def test_rows_find_a_partition_made_in_their_own_transaction(store, chain)
 
 @pytest.mark.asyncio
 async def test_a_partition_is_as_wide_as_the_blocks_before_suggest(store):
-    """About ten million rows each, however full the blocks are, within bounds."""
+    """A partition is sized for about ten million rows, within the bounds on its blocks."""
     zeros = "decode(repeat('00', 32), 'hex')"
     values = {"index": "n", "nonce": "0", "timestamp_us": "n", "transaction_count": "500"}
     numbers = {"version": "1", "term": "1"}
@@ -178,8 +176,8 @@ async def test_a_partition_is_as_wide_as_the_blocks_before_suggest(store):
 
 
 @pytest.mark.asyncio
-async def test_a_reader_holds_up_no_partition(store, database, chain):
-    """A long query, or `verify`, has every table open while the next partition is made."""
+async def test_reader_does_not_block_a_new_partition(store, database, chain):
+    """A long query or `verify` may have every table open while a partition is created."""
     await store.append(chain.blocks)
     async with await AsyncConnection.connect(database) as reader:
         await reader.execute("SELECT * FROM bitnexus.blocks, bitnexus.transactions")
@@ -190,7 +188,7 @@ async def test_a_reader_holds_up_no_partition(store, database, chain):
 
 @pytest.mark.asyncio
 async def test_no_partition_is_made_far_beyond_the_last(store):
-    """Whoever may call it cannot fill the database with empty tables by one call."""
+    """Otherwise a single call could fill the database with empty tables."""
     with pytest.raises(errors.RaiseException, match="too far beyond"):
         await fetch(store, f"SELECT bitnexus.make_partitions({NARROWEST + WIDEST})")
 
@@ -199,7 +197,7 @@ async def test_no_partition_is_made_far_beyond_the_last(store):
 
 
 def documented_queries():
-    """The queries that people are told to use."""
+    """Return the queries for plain records in docs/postgresql.md."""
     text = (
         (ROOT / "docs" / "postgresql.md")
         .read_text(encoding="utf-8")
@@ -209,9 +207,9 @@ def documented_queries():
 
 
 async def fill(store):
-    """A block an hour with one transaction of one of 50 users, in the first two of three ranges.
+    """Insert one block per hour, with one transaction each, into two of three partitions.
 
-    One of the users is Alice. The second range begins in the second half of March 2026.
+    One transaction in 50 is Alice's. The second partition begins in the second half of March 2026.
     """
     zeros = "decode(repeat('00', 32), 'hex')"
     values = {"index": "n", "timestamp_us": f"{START_US} + n * 3600000000::bigint", "nonce": "0"}
@@ -232,7 +230,7 @@ async def fill(store):
 
 
 def scans(plan):
-    """Each table that was read in carrying out a plan, with the index it was read by."""
+    """Yield each table that a plan read, with the index that it used."""
     if plan["Actual Loops"] == 0:
         return
     if "Relation Name" in plan:
@@ -244,7 +242,7 @@ def scans(plan):
 
 
 async def read_by(store, query):
-    """Carry out a query; the indexes it used, as those over all partitions, and its tables."""
+    """Run a query, and return the parent indexes and the tables that it used."""
     parents = dict(
         await fetch(
             store,
@@ -259,8 +257,8 @@ async def read_by(store, query):
 
 
 @pytest.mark.asyncio
-async def test_the_documented_queries_use_an_index_and_no_partition_in_vain(store):
-    """A page of a history ends before the older ranges; a bounded time reads no other range."""
+async def test_documented_queries_use_indexes_and_prune_partitions(store):
+    """A history page skips older partitions, and a time range reads only its own partition."""
     await fill(store)
     found = [await read_by(store, query) for query in documented_queries()]
     every = {"transactions_0", "transactions_4096", "transactions_266240"}
@@ -291,7 +289,7 @@ async def test_documented_totals_query_reads_the_same_amounts_as_the_node(store)
 
 @pytest.mark.asyncio
 async def test_a_block_is_found_by_its_time(store):
-    """The first of that time or later, in whichever partition; beyond all where there is none."""
+    """The result is the first block at or after that time, or the maximum if there is none."""
     await fill(store)
     query = """
         SELECT bitnexus.block_at(to_timestamp(0)), bitnexus.block_at(sealed_at),
@@ -310,7 +308,7 @@ async def test_a_block_is_found_by_its_time(store):
 
 @asynccontextmanager
 async def as_node(database):
-    """A role that may copy and nothing else, while it lasts; its DSN."""
+    """Yield the DSN of a temporary role that may only copy blocks."""
     with psycopg.connect(database, autocommit=True) as owner:
         owner.execute('CREATE ROLE "a node\'s" LOGIN')
         try:
@@ -322,12 +320,11 @@ async def as_node(database):
 
 
 async def copy_all(dsn, chain):
-    """Run a checkpointer until all is copied, or an alarm is raised."""
+    """Run a checkpointer until it has copied every block or raises an alarm."""
     checkpointer = Checkpointer(dsn, chain, cluster_id=chain.cluster_id, random=Random(1))
     task = asyncio.create_task(checkpointer.run())
     async with asyncio.timeout(60):
-        # Its attributes tell no event.
-        while checkpointer.lag > 0 and checkpointer.alarm is None:  # noqa: ASYNC110 - nobody tells of it
+        while checkpointer.lag > 0 and checkpointer.alarm is None:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.001)
     task.cancel()
     await asyncio.wait([task])
@@ -336,7 +333,7 @@ async def copy_all(dsn, chain):
 
 @pytest.mark.asyncio
 async def test_a_role_that_may_only_add_rows_is_enough(database, chain):
-    """It copies from genesis on, over the end of a partition, and reads all for a comparison."""
+    """The role can copy across a partition boundary, and read everything for a comparison."""
     chain.grow(blocks=NARROWEST + 1, transactions=1)
     last = chain.commit_index
     async with as_node(database) as dsn:
@@ -350,8 +347,8 @@ async def test_a_role_that_may_only_add_rows_is_enough(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_such_a_role_changes_and_deletes_nothing(database, chain):
-    """Neither in the tables nor in a partition, and it makes, changes and drops no table."""
+async def test_append_only_role_cannot_change_or_delete(database, chain):
+    """The role cannot modify tables or partitions, or create, alter or drop a table."""
     chain.grow(blocks=2)
     tables = ("blocks", "blocks_0", "transactions", "transactions_0", "partitions")
     forbidden = [
@@ -392,8 +389,8 @@ async def test_such_a_role_changes_and_deletes_nothing(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_such_a_role_is_told_who_must_make_the_tables(database, chain):
-    """Absent or of an older version: the alarm names the command."""
+async def test_append_only_role_gets_an_alarm_if_the_tables_are_missing(database, chain):
+    """The alarm names the command that creates or migrates the tables."""
     async with as_node(database) as dsn:
         with psycopg.connect(database, autocommit=True) as owner:
             owner.execute("DROP SCHEMA bitnexus CASCADE")
@@ -403,8 +400,8 @@ async def test_such_a_role_is_told_who_must_make_the_tables(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_grants_need_a_role_that_they_can_bound(database):
-    """An owner may do everything whatever is granted, and who is not there is made by a person."""
+async def test_grants_are_refused_for_the_owner_and_for_a_missing_role(database):
+    """Grants cannot restrict the owner, and an administrator must create a missing role."""
     with pytest.raises(CheckpointSchemaError, match="there is no role 'nobody'"):
         await prepare(database, role="nobody")
     with pytest.raises(CheckpointSchemaError, match="'postgres' owns the tables"):

@@ -1,7 +1,7 @@
-"""SIGKILL at every boundary of saves, commits, index batches and restarts loses nothing durable.
+"""SIGKILL at any boundary of saves, commits, index batches and restarts loses no durable state.
 
-A thorough run tries every boundary, any other one in 17; see `crash_course` for what counts as
-one.
+A thorough run tries every boundary, and a default run one in 17. `crash_workload.py` defines the
+boundaries.
 """
 
 import os
@@ -18,29 +18,28 @@ import pytest
 
 from bitnexus.storage.errors import StorageError
 from tests.storage.builders import ROOT
-from tests.storage.course_model import Durability, check
-from tests.storage.crash_course import STATES
+from tests.storage.crash_model import Durability, check
+from tests.storage.crash_workload import STATES
 
 LEAST_BOUNDARIES = 250
-"""Fewer would mean that what counts them has lost sight of some."""
+"""A lower count would mean that the instrumentation misses some boundaries."""
 
 
 SECOND_BOUNDARIES = 37
-"""More than a start has: the second kill falls on each of them, and on the first steps after it."""
+"""More boundaries than startup has, so the second kill also hits the first steps after it."""
 
 
 STEPS = [17, pytest.param(1, marks=pytest.mark.thorough)]
 SECOND_STEPS = [71, pytest.param(8, marks=pytest.mark.thorough)]
-"""From one first boundary to the next that is tried with a second kill."""
+"""The stride between the first boundaries that are followed by a second kill."""
 
 
-class Courses:
-    """The program that forks a child for each boundary."""
+class WorkloadRunner:
+    """A handle to the program that forks a child for each boundary."""
 
     def __init__(self):
-        """Start it."""
         self._program = subprocess.Popen(
-            [sys.executable, "-m", "tests.storage.crash_course"],
+            [sys.executable, "-m", "tests.storage.crash_workload"],
             cwd=ROOT,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -48,7 +47,7 @@ class Courses:
         )
 
     def run(self, folder, kill_at, durable):
-        """Take the course until that boundary, note what is durable; the signal it ended by."""
+        """Run the workload to `kill_at`, record what is durable, and return the wait status."""
         self._program.stdin.write(f"{kill_at} {folder}\n")
         self._program.stdin.flush()
         while not (line := self._program.stdout.readline()).startswith("end "):
@@ -57,22 +56,20 @@ class Courses:
         return int(line.split()[1])
 
     def close(self):
-        """End it."""
         self._program.communicate(timeout=20)
 
 
 @pytest.fixture
-def courses():
-    """The program, ended with the test."""
-    program = Courses()
+def runner():
+    program = WorkloadRunner()
     yield program
     program.close()
 
 
 @pytest.fixture
 def memory(tmp_path):
-    """A folder in memory, where there is such a thing: a killed process leaves its files whole."""
-    shared = Path("/dev/shm")  # noqa: S108 - a fresh folder in it, for this test alone
+    """A directory in tmpfs if there is one. A killed process loses no writes even there."""
+    shared = Path("/dev/shm")  # noqa: S108 - the test creates its own directory in it
     if not os.access(shared, os.W_OK):
         yield tmp_path
         return
@@ -81,15 +78,15 @@ def memory(tmp_path):
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_a_kill_at_every_boundary_loses_nothing_durable(memory, courses, step):
-    """What was durable is there; what was not is there as a whole or not at all; all goes on."""
+def test_a_kill_at_every_boundary_loses_nothing_durable(memory, runner, step):
+    """Durable state survives, other writes are atomic, and the stores remain usable."""
     boundary, status, durable = -step, int(signal.SIGKILL), Durability()
     while status == signal.SIGKILL:
         boundary += step
         folder, durable = memory / str(boundary), Durability()
         folder.mkdir()
-        status = courses.run(folder, boundary, durable)
-        with telling(boundary):
+        status = runner.run(folder, boundary, durable)
+        with naming_boundary(boundary):
             check(folder, durable)
         shutil.rmtree(folder)
     assert (0, len(STATES) - 1) == (status, durable.step)
@@ -97,14 +94,14 @@ def test_a_kill_at_every_boundary_loses_nothing_durable(memory, courses, step):
 
 
 @pytest.mark.parametrize("step", SECOND_STEPS)
-def test_a_second_kill_in_recovery_loses_nothing_either(memory, courses, step):
-    """The course goes on from what the first kill left, and is killed on its way once more."""
+def test_a_second_kill_in_recovery_loses_nothing_either(memory, runner, step):
+    """The workload resumes after the first kill, and is killed again."""
     for boundary in count(step=step):
         folder, durable = memory / str(boundary), Durability()
         folder.mkdir()
-        first = courses.run(folder, boundary, durable)
-        courses.run(folder, boundary % SECOND_BOUNDARIES, durable)
-        with telling(boundary):
+        first = runner.run(folder, boundary, durable)
+        runner.run(folder, boundary % SECOND_BOUNDARIES, durable)
+        with naming_boundary(boundary):
             check(folder, durable)
         shutil.rmtree(folder)
         if first != signal.SIGKILL:
@@ -112,8 +109,8 @@ def test_a_second_kill_in_recovery_loses_nothing_either(memory, courses, step):
 
 
 @contextmanager
-def telling(boundary):
-    """Name the boundary where a check fails."""
+def naming_boundary(boundary):
+    """Add the boundary's number to the error of a failed check."""
     try:
         yield
     except (AssertionError, StorageError) as error:

@@ -1,4 +1,4 @@
-"""Filters are on disk: what one version of the program marks, each later one must find."""
+"""Filters are stored on disk, so every later version must find the keys that they contain."""
 
 from hashlib import sha256
 from unittest.mock import Mock
@@ -17,16 +17,16 @@ from bitnexus.storage.sorted_runs.filters import (
 KEYS = [sha256(b"%d" % number).digest()[:16] for number in range(MANY_KEYS)]
 
 
-def test_keys_set_the_same_bits_for_ever():
-    """With any version of Python. Other bits need another version of the index's format."""
+def test_filter_bits_are_stable():
+    """The bits must not depend on Python's version. Changing them needs a new index format."""
     cells = new_filter(len(KEYS))
     mark(cells, columns_at(KEYS, [range(len(KEYS))]))
     digest = sha256(cells.astype("<u8").tobytes()).hexdigest()
     assert digest[:16] == "8de1cc0a2653eaa5"
 
 
-def test_few_keys_and_many_are_looked_for_alike():
-    """One by one, and by single calls of C, in a filter of three parts."""
+def test_single_and_bulk_lookups_agree():
+    """Lookups key by key and in bulk agree, in a filter of three parts."""
     cells = new_filter(2 * 4 * PART_CELLS)
     mark(cells, columns_at(KEYS[::2], [range(len(KEYS) // 2)]))
     parts = [memoryview(part) for part in parts_of(cells)]
@@ -36,8 +36,8 @@ def test_few_keys_and_many_are_looked_for_alike():
     assert many == KEYS[::2]
 
 
-def test_nobody_waits_until_numpy_is_imported(monkeypatch):
-    """An event loop would stand still for it: many keys are looked for one by one meanwhile."""
+def test_lookups_do_not_wait_for_the_numpy_import(monkeypatch):
+    """The import would stall the event loop, so keys are looked up one by one until it ends."""
     ways = Mock()
     monkeypatch.setattr(filters, "_sieve_few", ways.few)
     monkeypatch.setattr(filters, "_sieve_many", ways.many)

@@ -1,4 +1,4 @@
-"""A block that fits itself and not the chain: never read, always named, repaired by its hash."""
+"""A forged but self-consistent block is never served, is reported, and is repaired by hash."""
 
 from contextlib import closing
 
@@ -18,7 +18,6 @@ COUNT = 45
 
 @pytest.fixture
 def blocks(path, author):
-    """A closed chain of some length."""
     sealed = author.blocks(COUNT)
     with closing(open_store(path, genesis=author.genesis)) as store:
         store.save(hard_state=HardState(1, None, COUNT), truncate_from=None, blocks=sealed)
@@ -27,14 +26,14 @@ def blocks(path, author):
 
 @pytest.fixture(params=[False, True], ids=["node", "reader"])
 def chain(request, path):
-    """Opens the chain as its node does, or as another process does."""
+    """A function that opens the chain for writing, like its node, or read-only."""
     return lambda: open_store(path, readonly=request.param)
 
 
-def open_beside(path):
-    """The store as another process reads it, and what lets that one see the node's last write.
+def open_reader_copy(path):
+    """Return a read-only view of the store, and a function that shows it the latest write.
 
-    LMDB opens a file once in a process, so it is a copy, written over in its place.
+    LMDB opens a file only once per process, so the view is of a copy that is overwritten in place.
     """
     file, copied = path / "data.mdb", path.with_name("beside") / "data.mdb"
     copied.parent.mkdir()
@@ -48,7 +47,7 @@ def open_beside(path):
 
 
 def repair_all(store, damaged, blocks):
-    """Repair what a read has named as a node does, by the hashes that are known; what that was."""
+    """Repair damaged blocks by their expected hashes, as a node does. Return their indexes."""
     repaired = []
     while True:
         try:
@@ -117,7 +116,7 @@ def test_damaged_node_of_the_tree_harms_no_block(path, blocks, chain, level, cha
 
 
 def test_links_are_followed_in_slices(path, blocks, monkeypatch):
-    """Where no node of the tree is left; what was walked once is known from then on."""
+    """Without tree nodes the links are followed, and the verified range is remembered."""
     monkeypatch.setattr("bitnexus.storage.chain.proven.SLICE_HEADERS", 4)
     for position in range(16):
         edit(path, "history", NODE.pack(1, position), drop)
@@ -167,7 +166,7 @@ def test_forged_block_makes_no_proof(path, blocks):
 def test_reader_follows_what_a_node_appends_and_cuts_off(path, author):
     start = author.tip
     with closing(open_store(path, genesis=author.genesis)) as store:
-        reader, show = open_beside(path)
+        reader, show = open_reader_copy(path)
         with closing(reader):
             for length in (3, 1, 5, 2):
                 author.back_to(start)
@@ -183,7 +182,7 @@ def test_reader_follows_what_a_node_appends_and_cuts_off(path, author):
 
 def test_reader_trusts_no_appended_block_without_a_signature(path, author):
     with closing(open_store(path, genesis=author.genesis)) as store:
-        reader, show = open_beside(path)
+        reader, show = open_reader_copy(path)
         with closing(reader):
             sealed = author.blocks(4)
             store.save(hard_state=None, truncate_from=None, blocks=sealed)

@@ -1,4 +1,4 @@
-"""The history tree read from stored nodes gives what the plain list of leaves gives."""
+"""The history tree gives the same results from stored nodes as from the list of leaves."""
 
 import pytest
 from hypothesis import given
@@ -11,7 +11,7 @@ LEAVES = [leaf_hash(bytes([number])) for number in range(150)]
 
 
 class Nodes:
-    """The complete nodes of a tree over the first leaves, and how often they were read."""
+    """The complete nodes of a tree over the first `size` leaves, with a count of reads."""
 
     def __init__(self, size):
         self.stored = {}
@@ -26,14 +26,12 @@ class Nodes:
         self.history = history
 
     def read(self, level, position):
-        """Return a node, counting."""
         self.reads += 1
         return self.stored[level, position]
 
 
 @given(size=st.integers(0, len(LEAVES)))
 def test_the_compact_range_is_read_from_complete_nodes(size):
-    """Peaks read back are the peaks that appending leaves makes."""
     nodes = Nodes(size)
 
     assert nodes.history == compact_range(size, nodes.read)
@@ -42,7 +40,7 @@ def test_the_compact_range_is_read_from_complete_nodes(size):
 
 @given(size=st.integers(1, len(LEAVES)), data=st.data())
 def test_inclusion_proofs_are_those_of_the_leaves(size, data):
-    """A proof from nodes equals the one from all leaves, at a logarithmic number of reads."""
+    """The proof takes a logarithmic number of reads."""
     nodes = Nodes(size)
     index = data.draw(st.integers(0, size - 1))
 
@@ -52,7 +50,7 @@ def test_inclusion_proofs_are_those_of_the_leaves(size, data):
 
 @given(new_size=st.integers(0, len(LEAVES)), data=st.data())
 def test_consistency_proofs_are_those_of_the_leaves(new_size, data):
-    """A proof from nodes equals the one from all leaves, at a logarithmic number of reads."""
+    """The proof takes a logarithmic number of reads."""
     nodes = Nodes(new_size)
     old_size = data.draw(st.integers(0, new_size))
 
@@ -62,8 +60,8 @@ def test_consistency_proofs_are_those_of_the_leaves(new_size, data):
     assert nodes.reads <= 2 * new_size.bit_length()
 
 
-def test_impossible_questions_are_faults_of_the_caller():
-    """There is no proof for a leaf beyond the tree, nor from a larger tree to a smaller."""
+def test_invalid_proof_requests_fail_an_assertion():
+    """There is no proof for a leaf beyond the tree, or from a larger tree to a smaller tree."""
     nodes = Nodes(3)
     with pytest.raises(AssertionError):
         inclusion(3, 3, nodes.read)

@@ -1,4 +1,4 @@
-"""The look-ups in LMDB: against a dict, across reopening, and what makes an index unusable."""
+"""The index in LMDB: comparison with a dict, reopening, and unusable indexes."""
 
 import struct
 import tempfile
@@ -28,25 +28,22 @@ from bitnexus.storage.index.store import IndexStore
 from tests.storage.builders import RESERVE_BYTES, Author, make_transaction
 
 SMALLEST_MAP_BYTES = 16 * 4096
-# Ids whose keys could run into each other: prefixes, the byte after NUL, the longest.
+# User ids whose keys could collide: prefixes, the byte after NUL, and the maximum length.
 USERS = ("a", "aa", "a\x01", "b" * 256, "日本")
 
 
 @pytest.fixture
 def author():
-    """Who seals the blocks of the test."""
     return Author()
 
 
 @pytest.fixture
 def path(tmp_path):
-    """Where the index is."""
     return tmp_path / "index"
 
 
 @pytest.fixture
 def index(path, author):
-    """An index of genesis."""
     store = open_index(path, author)
     store.apply([author.genesis])
     yield store
@@ -54,7 +51,7 @@ def index(path, author):
 
 
 def open_index(path, author, *, map_bytes=1 << 20, reserve_bytes=RESERVE_BYTES, readonly=False):
-    """Open an index that does not mind a full disk."""
+    """Open an index without a disk reserve."""
     return IndexStore.open(
         path,
         cluster_id=author.genesis.hash,
@@ -69,8 +66,7 @@ def ids_in(*blocks):
     return [transaction_id(raw) for block in blocks for raw in block.transactions]
 
 
-def test_a_new_index_has_not_even_genesis(path, author):
-    """It reaches nowhere, and takes genesis first."""
+def test_new_index_is_empty_and_starts_with_genesis(path, author):
     store = open_index(path, author)
     assert (store.applied_index, store.applied_hash) == (-1, ZERO_HASH)
     store.apply([author.genesis])
@@ -82,7 +78,6 @@ def test_a_new_index_has_not_even_genesis(path, author):
 
 
 def test_applied_blocks_are_there_after_reopening(index, path, author):
-    """Rows and how far they reach are written together."""
     blocks = [author.seal_for("alice", "bob"), author.seal(), author.seal_for("alice")]
     index.apply(blocks)
     index.close()
@@ -99,7 +94,6 @@ def test_applied_blocks_are_there_after_reopening(index, path, author):
 
 
 def test_blocks_are_applied_in_order_and_once(index, author):
-    """Neither a gap nor a repetition nor a disorder within a batch is taken."""
     blocks = author.blocks(3)
     index.apply([])
     index.apply(blocks[:1])
@@ -111,8 +105,8 @@ def test_blocks_are_applied_in_order_and_once(index, author):
     assert [None] == index.places(ids_in(blocks[2]))
 
 
-def test_an_id_that_is_there_twice_is_named_with_both_places(index, author):
-    """Across commits or within one; nothing of the batch is written."""
+def test_duplicate_id_is_reported_with_both_places(index, author):
+    """The duplicate may be in the same or an earlier commit, and the batch is not written."""
     raw = make_transaction(author.random, user_id="alice")
     first = author.seal([make_transaction(author.random), raw])
     second = author.seal([raw])
@@ -137,8 +131,8 @@ def test_an_id_that_is_there_twice_is_named_with_both_places(index, author):
     batches=st.lists(st.integers(1, 4), min_size=8, max_size=8),
     data=st.data(),
 )
-def test_an_index_answers_as_a_dict_does(users, batches, data):
-    """Any blocks in any batches; both directions, any cursor, any limit."""
+def test_index_agrees_with_a_dict(users, batches, data):
+    """The test varies the blocks, batches, direction, cursor and limit."""
     author = Author()
     blocks = [author.genesis, *(author.seal_for(*names) for names in users)]
     rows = {user_id: [] for user_id in USERS}
@@ -169,7 +163,6 @@ def test_an_index_answers_as_a_dict_does(users, batches, data):
 
 
 def test_the_map_grows_under_many_puts(path, author):
-    """From the smallest map, batches of any size go through."""
     index = open_index(path, author, map_bytes=SMALLEST_MAP_BYTES)
     index.apply([author.genesis])
     blocks = [author.seal_for(*(f"user-{number}" for number in range(600))) for _ in range(6)]
@@ -181,7 +174,7 @@ def test_the_map_grows_under_many_puts(path, author):
 
 
 def test_look_ups_merge_the_real_store_and_the_window(index, author):
-    """While the store is already ahead of what was dropped, each row is given once."""
+    """Each row is returned once, even if it is in both the store and the window."""
     blocks = [author.seal_for("alice", "bob", "alice") for _ in range(6)]
     recent = RecentIndex()
     for block in blocks:
@@ -200,21 +193,19 @@ def test_look_ups_merge_the_real_store_and_the_window(index, author):
 
 
 def test_reading_makes_no_index(path, author):
-    """Only the writer begins one."""
     with pytest.raises(StoreMissingError):
         open_index(path, author, readonly=True)
 
 
 def test_an_index_of_another_cluster_is_unusable(index, path):
-    """Its owner deletes and rebuilds it; the refusal leaves it closed."""
+    """The failed open closes the index, so that its owner can delete and rebuild it."""
     index.close()
     for _ in range(2):
         with pytest.raises(IndexUnusableError, match="another cluster"):
             IndexStore.open(path, cluster_id=b"x" * 32)
 
 
-def test_a_chain_is_no_index(path, author):
-    """Another kind of store in the folder is unusable, not misread."""
+def test_chain_store_is_unusable_as_an_index(path, author):
     ChainStore.open(path, genesis=author.genesis, reserve_bytes=RESERVE_BYTES).close()
     with pytest.raises(IndexUnusableError, match="not a store of kind index"):
         open_index(path, author)
@@ -224,7 +215,7 @@ def test_a_chain_is_no_index(path, author):
     ("key", "value"), [(b"format", b"index/99"), (b"applied", b"short"), (b"applied", None)]
 )
 def test_an_index_in_another_format_is_unusable(index, path, author, key, value):
-    """An unknown version, or a reach that cannot be read, is for the owner to rebuild."""
+    """An unknown version or an unreadable applied index requires a rebuild."""
     index.close()
     environment = lmdb.open(str(path), max_dbs=3, map_size=0)
     database = environment.open_db(b"meta")
@@ -240,15 +231,13 @@ def test_an_index_in_another_format_is_unusable(index, path, author, key, value)
 
 @pytest.mark.parametrize("content", [b"", b"garbage" * 10_000])
 def test_a_damaged_index_is_unusable(index, path, author, content):
-    """Whatever cannot be opened is for the owner to rebuild."""
     index.close()
     (path / "data.mdb").write_bytes(content)
     with pytest.raises(IndexUnusableError):
         open_index(path, author)
 
 
-def test_near_the_end_of_the_disk_nothing_is_written(path, author):
-    """The same blocks may be applied when room returns."""
+def test_batch_is_refused_on_a_nearly_full_disk(path, author):
     index = open_index(path, author, reserve_bytes=1 << 62)
     with pytest.raises(NoSpaceError):
         index.apply([author.genesis])
@@ -258,14 +247,14 @@ def test_near_the_end_of_the_disk_nothing_is_written(path, author):
 
 
 def test_pages_that_turn_out_damaged_make_it_unusable(path, author):
-    """An index that opens, but whose trees cannot be walked, is for the owner to rebuild."""
+    """The index opens, but its trees cannot be traversed."""
     users = [f"user-{number}" for number in range(MAX_BLOCK_TRANSACTIONS)]
     index = open_index(path, author)
     index.apply([author.genesis, author.seal_for(*users)])
     index.close()
     data = bytearray((path / "data.mdb").read_bytes())
     for page in range(2 * 4096, len(data), 4096):
-        # LMDB 0.9: the page's flags (2 is a leaf), and the end of its entries of 2 bytes each.
+        # LMDB 0.9: the page's flags (2 is a leaf), and the end of its 2-byte entries.
         flags, lower = struct.unpack_from("=HH", data, page + 10)
         if flags == 2 and lower > 16 + 2 * 10:
             data[page + 10 : page + 16] = b"\xff" * 6
@@ -281,7 +270,7 @@ def test_pages_that_turn_out_damaged_make_it_unusable(path, author):
 
 @pytest.mark.parametrize("newest_first", [True, False])
 def test_a_kind_is_found_among_many_others(index, author, monkeypatch, *, newest_first):
-    """In calls that each look at some places only, whether memory or the store has the rows."""
+    """Each call scans a limited number of places, in memory or in the store."""
     monkeypatch.setattr("bitnexus.storage.index.store.SEARCHED_PLACES", 5)
     recent = RecentIndex()
     wanted = []

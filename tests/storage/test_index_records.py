@@ -1,4 +1,4 @@
-"""An index keeps the same of transactions, whether the compiled part reads them or Python."""
+"""The C library and Python extract the same index records from transactions."""
 
 import ctypes
 import mmap
@@ -16,7 +16,7 @@ from bitnexus.storage.index.records import FEW, read_columns, read_in_python, re
 from bitnexus.storage.index.row_offsets import starts_in_python
 from tests.storage.builders import Author, make_transaction
 
-# Texts around each length from which msgpack writes their size in another way.
+# Strings around each length at which msgpack changes its size prefix.
 SOUND = make_transaction(Random(1))
 texts = st.text(
     st.characters(exclude_characters="\0", exclude_categories=["Cs"]), min_size=1, max_size=20
@@ -35,7 +35,7 @@ compiled_only = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Py
 
 
 def comparable(heads):
-    """Columns as lists, which can be compared."""
+    """Return the columns as lists, which can be compared."""
     return (
         heads.ids,
         heads.id_keys.tolist(),
@@ -47,7 +47,7 @@ def comparable(heads):
 
 @compiled_only
 @given(st.lists(st.lists(transactions, max_size=20), min_size=1, max_size=4).filter(any))
-def test_both_ways_read_the_same(blocks):
+def test_c_and_python_read_the_same_records(blocks):
     some = [raw for block in blocks for raw in block]
     compiled = read_columns(read_heads(LIBRARY, list(map(ENCODER.encode, blocks)), len(some)))
     assert comparable(read_in_python(some)) == comparable(compiled)
@@ -55,21 +55,21 @@ def test_both_ways_read_the_same(blocks):
 
 @compiled_only
 @given(st.lists(st.sampled_from([0, 1, 90, 255, 256, 65_535, 65_536]), max_size=20))
-def test_both_ways_find_the_same_starts(sizes):
+def test_c_and_python_find_the_same_offsets(sizes):
     some = list(map(bytes, sizes))
     assert starts_in_python(some) == list(find_starts(LIBRARY, ENCODER.encode(some), len(some)))
 
 
 @compiled_only
 @pytest.mark.parametrize("raw", [b"", b"\x94", SOUND[:22], bytes(60)])
-def test_the_compiled_part_reads_nothing_that_is_no_transaction(raw):
+def test_c_library_rejects_invalid_transactions(raw):
     assert read_heads(LIBRARY, [ENCODER.encode([SOUND, raw])], 2) is None
 
 
 @compiled_only
 @pytest.mark.parametrize("count", [2, 17])
-def test_the_compiled_part_refuses_a_body_of_another_length_or_count(count):
-    """It would write beyond what it was given."""
+def test_c_library_rejects_a_body_of_another_length_or_count(count):
+    """Otherwise it would write beyond its buffers."""
     body = ENCODER.encode([SOUND] * count)
     wrong = [(body[:end], count) for end in range(len(body))]
     wrong += [(body + b"\0", count), (body, count - 1), (body, count + 1)]
@@ -80,8 +80,8 @@ def test_the_compiled_part_refuses_a_body_of_another_length_or_count(count):
 
 
 @compiled_only
-def test_the_compiled_part_reads_nothing_beyond_a_body():
-    """The page behind it cannot be read: to try would end this process."""
+def test_c_library_never_reads_beyond_a_body():
+    """The next page is protected, so an over-read would kill this process."""
     size, body = mmap.PAGESIZE, ENCODER.encode([SOUND] * 3)
     pages = mmap.mmap(-1, 2 * size)
     assert 0 == ctypes.CDLL(None).mprotect(

@@ -1,4 +1,4 @@
-"""The index writer as a real child process: flushes, rebuilding, a full disk, sudden ends."""
+"""The index writer as a real child process: flushes, rebuilds, a full disk and crashes."""
 
 from __future__ import annotations
 
@@ -28,44 +28,42 @@ from tests.storage.builders import RESERVE_BYTES, ROOT, Author, start_python
 
 
 @dataclass
-class Heard:
-    """What an indexer told its owner."""
+class IndexerEvents:
+    """Records the callbacks of an indexer."""
 
     applied: list[int] = field(default_factory=list)
     failures: list[BaseException] = field(default_factory=list)
     failed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def fail(self, error):
-        """Take a failure."""
         self.failures.append(error)
         self.failed.set()
 
 
 @pytest.fixture
 def chain(tmp_path, author):
-    """The chain of a data folder, open for writing as in a node."""
+    """The chain of a data directory, open for writing as in a node."""
     store = ChainStore.open(tmp_path / "chain", genesis=author.genesis, reserve_bytes=RESERVE_BYTES)
     yield store
     store.close()
 
 
 @pytest_asyncio.fixture
-async def heard():
-    """What the indexer of the test says."""
-    return Heard()
+async def events():
+    return IndexerEvents()
 
 
 @pytest_asyncio.fixture
-async def indexer(heard):
+async def indexer(events):
     """An indexer that is not started yet and does not pause."""
-    made = make_indexer(heard)
+    made = make_indexer(events)
     yield made
     await made.close()
 
 
 @pytest.mark.asyncio
-async def test_users_are_listed_beside_a_node_that_has_started(tmp_path, author, chain, indexer):
-    """A long chain is indexed without them first, since the start waits for that."""
+async def test_user_list_is_built_after_startup(tmp_path, author, chain, indexer):
+    """A long chain is first indexed without the user list, because startup waits for the index."""
     blocks = [author.seal() for _ in range(index_process.MANY_BLOCKS)]
     blocks.append(author.seal_for("ada", "bob"))
     chain.save(hard_state=None, truncate_from=None, blocks=blocks)
@@ -79,7 +77,7 @@ async def test_users_are_listed_beside_a_node_that_has_started(tmp_path, author,
 
 
 def test_a_damaged_block_keeps_the_list_of_users_waiting(tmp_path, author, chain, monkeypatch):
-    """It is told, so that the node repairs it, and tried again later."""
+    """The block is reported so that the node repairs it, and is retried later."""
     blocks = [author.seal_for("ada"), author.seal_for("bob")]
     chain.save(hard_state=None, truncate_from=None, blocks=blocks)
     told = []
@@ -105,7 +103,7 @@ def test_a_damaged_block_keeps_the_list_of_users_waiting(tmp_path, author, chain
 
         with monkeypatch.context() as patch:
             patch.setattr(ChainStore, "block", damaged)
-            names.step(100.0, report=report)  # what comes before it
+            names.step(100.0, report=report)  # the blocks before the damaged one
             assert 0 == index.named_index
             names.step(100.0, report=report)
         assert [("damaged", 1)] == told
@@ -115,18 +113,17 @@ def test_a_damaged_block_keeps_the_list_of_users_waiting(tmp_path, author, chain
         assert ["ada", "bob"] == index.users("", after="", limit=2)
 
 
-def make_indexer(heard, *, pause_s=0):
-    """Return an indexer that tells `heard`."""
-    return Indexer(on_applied=heard.applied.append, on_failure=heard.fail, pause_s=pause_s)
+def make_indexer(events, *, pause_s=0):
+    """Return an indexer that reports to `events`."""
+    return Indexer(on_applied=events.applied.append, on_failure=events.fail, pause_s=pause_s)
 
 
 def append(chain, *blocks):
-    """Save blocks and nothing else."""
     chain.save(hard_state=None, truncate_from=None, blocks=blocks)
 
 
 def read_index(folder, chain):
-    """Open the index beside its writer, as the node does."""
+    """Open the index read-only while its writer runs, as the node does."""
     return IndexStore.open(folder / "index", cluster_id=chain.cluster_id, readonly=True)
 
 
@@ -140,8 +137,8 @@ def build_index(folder, author, blocks):
 
 
 @pytest.mark.asyncio
-async def test_blocks_reach_the_index_through_the_child(tmp_path, chain, author, indexer, heard):
-    """The child makes the index, applies what is asked for, and the node reads it meanwhile."""
+async def test_blocks_reach_the_index_through_the_child(tmp_path, chain, author, indexer, events):
+    """The child creates the index and applies the requested blocks while the node reads it."""
     await indexer.start(tmp_path)
     assert indexer.applied_index == -1
     index = read_index(tmp_path, chain)
@@ -155,42 +152,41 @@ async def test_blocks_reach_the_index_through_the_child(tmp_path, chain, author,
     assert index.applied_index == indexer.applied_index == 30
     assert [Place(1, 1)] == index.places([transaction_id(first.transactions[1])])
     assert len(index.history("alice", after=None, limit=99, newest_first=True)) == 60
-    assert [-1, 1, 30] == heard.applied
-    assert [] == heard.failures
+    assert [-1, 1, 30] == events.applied
+    assert [] == events.failures
     index.close()
 
 
 @pytest.mark.asyncio
-async def test_many_requests_become_few_flushes(tmp_path, chain, author, heard):
-    """A request never waits; those that come during a flush or its pause become one."""
-    indexer = make_indexer(heard, pause_s=3_600)
+async def test_many_requests_become_few_flushes(tmp_path, chain, author, events):
+    """Requests never block, and those made during a flush or the pause after it are merged."""
+    indexer = make_indexer(events, pause_s=3_600)
     await indexer.start(tmp_path)
     for block in author.blocks(20):
         append(chain, block)
         indexer.request(block.index)
     await indexer.catch_up(20)
-    assert len(heard.applied) <= 3
+    assert len(events.applied) <= 3
 
     append(chain, *author.blocks(2))
     indexer.request(21)
     indexer.request(22)
     assert indexer._asked is None
     await indexer.close()
-    assert heard.applied[-1] == 22
+    assert events.applied[-1] == 22
     with closing(read_index(tmp_path, chain)) as index:
         assert index.applied_index == 22
 
 
 @pytest.mark.asyncio
-async def test_a_flush_follows_by_itself_when_the_pause_is_over(tmp_path, chain, author, heard):
-    """What was asked for during a pause is not forgotten."""
+async def test_request_during_the_pause_is_flushed_afterwards(tmp_path, chain, author, events):
     done = asyncio.Event()
 
     def on_applied(index):
         if index == 2:
             done.set()
 
-    indexer = Indexer(on_applied=on_applied, on_failure=heard.fail, pause_s=0.01)
+    indexer = Indexer(on_applied=on_applied, on_failure=events.fail, pause_s=0.01)
     await indexer.start(tmp_path)
     blocks = author.blocks(2)
     append(chain, *blocks)
@@ -202,7 +198,7 @@ async def test_a_flush_follows_by_itself_when_the_pause_is_over(tmp_path, chain,
 
 
 class Clock:
-    """A loop's clock that is moved by hand, and the orders that a child would get."""
+    """A fake event loop with a manual clock, which also records the commands for the child."""
 
     def __init__(self):
         self.now = 0.0
@@ -227,10 +223,10 @@ class Clock:
     ("busy_s", "flushed_s"), [(0.0, 0.25), (0.48, 0.55), (9.0, 1.0)], ids=["calm", "busy", "always"]
 )
 def test_while_blocks_keep_coming_a_flush_waits_for_more(monkeypatch, busy_s, flushed_s):
-    """Until none has come for a moment, or a second is over."""
+    """The flush starts when no block has arrived for a moment, or after one second."""
     clock = Clock()
     monkeypatch.setattr(asyncio, "get_running_loop", lambda: clock)
-    indexer = make_indexer(Heard(), pause_s=0.2)
+    indexer = make_indexer(IndexerEvents(), pause_s=0.2)
     indexer._process, indexer._applied = Mock(stdin=clock), 1
     indexer._finish(0.2)
     indexer.request(2)
@@ -243,23 +239,22 @@ def test_while_blocks_keep_coming_a_flush_waits_for_more(monkeypatch, busy_s, fl
 
 
 @pytest.mark.asyncio
-async def test_an_index_goes_on_where_it_ended(tmp_path, chain, author, heard):
-    """After a restart only what is missing is applied."""
+async def test_indexing_resumes_after_a_restart(tmp_path, chain, author, events):
     blocks = author.blocks(4)
     append(chain, *blocks)
     build_index(tmp_path, author, blocks[:2])
-    indexer = make_indexer(heard)
+    indexer = make_indexer(events)
     await indexer.start(tmp_path)
     assert indexer.applied_index == 2
     await indexer.catch_up(4)
     await indexer.close()
 
-    assert [2, 4] == heard.applied
+    assert [2, 4] == events.applied
 
 
 @pytest.mark.parametrize("fault", ["cluster", "beyond", "branch", "garbage", "cut short", "file"])
-def test_an_unusable_index_is_begun_anew(tmp_path, chain, author, capsys, fault):
-    """One that is of another cluster or chain, or cannot be read, is deleted, and it says so."""
+def test_unusable_index_is_rebuilt(tmp_path, chain, author, capsys, fault):
+    """An index that is unreadable or of another cluster or chain is deleted, with a message."""
     start = author.tip
     append(chain, *author.blocks(3))
     other = Author(seed=8, genesis=author.genesis)
@@ -287,25 +282,23 @@ def test_an_unusable_index_is_begun_anew(tmp_path, chain, author, capsys, fault)
 
 @pytest.mark.asyncio
 async def test_the_child_rebuilds_an_index_of_another_branch(
-    tmp_path, chain, author, heard, capsys
+    tmp_path, chain, author, events, capsys
 ):
-    """What it says is passed on, and the index is that of the chain."""
     append(chain, *author.blocks(3))
     build_index(tmp_path, author, Author(seed=8, genesis=author.genesis).blocks(2))
-    indexer = make_indexer(heard)
+    indexer = make_indexer(events)
     await indexer.start(tmp_path)
     await indexer.catch_up(3)
     await indexer.close()
 
-    assert [-1, 3] == heard.applied
+    assert [-1, 3] == events.applied
     assert "its hash of block 2 differs from the chain's" in capsys.readouterr().err
     with closing(read_index(tmp_path, chain)) as index:
         assert chain.block(3).hash == index.applied_hash
 
 
 @pytest.mark.asyncio
-async def test_a_killed_child_is_reported(tmp_path, chain, author, indexer, heard):
-    """Whoever waits for it hears at once, and so does the owner."""
+async def test_a_killed_child_is_reported(tmp_path, chain, author, indexer, events):
     await indexer.start(tmp_path)
     assert indexer.process_id is not None
     os.kill(indexer.process_id, signal.SIGSTOP)
@@ -316,20 +309,20 @@ async def test_a_killed_child_is_reported(tmp_path, chain, author, indexer, hear
     with pytest.raises(IndexerFailedError):
         await waiting
     async with asyncio.timeout(10):
-        await heard.failed.wait()
+        await events.failed.wait()
 
-    assert [IndexerFailedError] == [type(error) for error in heard.failures]
+    assert [IndexerFailedError] == [type(error) for error in events.failures]
     with pytest.raises(IndexerFailedError):
         await indexer.catch_up(1)
 
 
 @pytest.mark.asyncio
-async def test_a_damaged_block_is_reported_and_waited_for(tmp_path, chain, author, heard):
-    """What stands before it is indexed; once it is repaired, the rest is, when asked again."""
+async def test_a_damaged_block_is_reported_and_waited_for(tmp_path, chain, author, events):
+    """Earlier blocks are indexed, and the rest follows on the next request after the repair."""
     damaged = []
     indexer = Indexer(
-        on_applied=heard.applied.append,
-        on_failure=heard.fail,
+        on_applied=events.applied.append,
+        on_failure=events.fail,
         on_damage=damaged.append,
         pause_s=0,
     )
@@ -348,44 +341,42 @@ async def test_a_damaged_block_is_reported_and_waited_for(tmp_path, chain, autho
     assert "block 3 is damaged on disk" in str(error)
     assert chain.repair(blocks[2])
     await indexer.catch_up(4)
-    assert ("", []) == (indexer.wait_reason, heard.failures)
+    assert ("", []) == (indexer.wait_reason, events.failures)
     await indexer.close()
 
 
 @pytest.mark.asyncio
-async def test_a_folder_without_a_chain_fails_the_start(tmp_path, heard):
-    """`start` raises what the child said, and nobody else is told."""
-    indexer = make_indexer(heard)
+async def test_directory_without_a_chain_fails_the_start(tmp_path, events):
+    """`start` raises the child's error, and the failure callback is not called."""
+    indexer = make_indexer(events)
     with pytest.raises(IndexerFailedError, match="no store found"):
         await indexer.start(tmp_path)
     await indexer.close()
 
-    assert [] == heard.failures
+    assert [] == events.failures
 
 
 @pytest.mark.asyncio
 async def test_a_callback_that_raises_is_a_failure(tmp_path, chain):
-    """An error in the node's own callback is not swallowed."""
-    heard = Heard()
+    events = IndexerEvents()
 
     def on_applied(index):
         if index >= 0:
             raise ZeroDivisionError
 
-    indexer = Indexer(on_applied=on_applied, on_failure=heard.fail, pause_s=0)
+    indexer = Indexer(on_applied=on_applied, on_failure=events.fail, pause_s=0)
     await indexer.start(tmp_path)
     indexer.request(0)
     async with asyncio.timeout(10):
-        await heard.failed.wait()
+        await events.failed.wait()
     await indexer.close()
 
-    assert [ExceptionGroup] == [type(error) for error in heard.failures]
+    assert [ExceptionGroup] == [type(error) for error in events.failures]
 
 
 @pytest.mark.asyncio
-async def test_a_child_that_does_not_end_is_killed(tmp_path, chain, heard):
-    """Closing waits for the last flush as long as it is told, and not longer."""
-    indexer = make_indexer(heard)
+async def test_a_child_that_does_not_end_is_killed(tmp_path, chain, events):
+    indexer = make_indexer(events)
     await indexer.start(tmp_path)
     assert indexer.process_id is not None
     os.kill(indexer.process_id, signal.SIGSTOP)
@@ -394,18 +385,18 @@ async def test_a_child_that_does_not_end_is_killed(tmp_path, chain, heard):
 
     with pytest.raises(ProcessLookupError):
         os.kill(indexer.process_id, 0)
-    assert [] == heard.failures
+    assert [] == events.failures
 
 
 @pytest.mark.asyncio
-async def test_closing_before_the_start_is_harmless(heard):
-    """A node that failed to start closes what it has."""
-    await make_indexer(heard).close()
+async def test_closing_before_the_start_is_harmless(events):
+    """A node that failed to start still closes its indexer."""
+    await make_indexer(events).close()
 
-    assert [] == heard.failures
+    assert [] == events.failures
 
 
-# The child by itself
+# The child process alone
 
 
 FULL_DISK = """
@@ -417,7 +408,7 @@ sys.exit(bitnexus.node.index.process.main(Path(sys.argv[1]), 1 << 62))
 
 
 def start_child(folder):
-    """Start the child as the node does, with pipes of our own."""
+    """Start the child as the node does, with pipes to the test."""
     return subprocess.Popen(
         [sys.executable, "-m", "bitnexus.node.index.process", str(folder), str(RESERVE_BYTES)],
         cwd=ROOT,
@@ -429,7 +420,7 @@ def start_child(folder):
 
 
 def test_the_child_ignores_signals_and_ends_with_its_input(tmp_path, chain):
-    """SIGINT and SIGTERM reach whole groups; only the end of its input is meant for the child."""
+    """SIGINT and SIGTERM are sent to the whole process group, so the child stops only on EOF."""
     child = start_child(tmp_path)
     assert child.stdout.readline().split() == ["applied", "-1"]
     child.send_signal(signal.SIGINT)
@@ -442,8 +433,8 @@ def test_the_child_ignores_signals_and_ends_with_its_input(tmp_path, chain):
     assert (0, "", "") == (child.returncode, said, errors)
 
 
-def test_a_child_whose_node_is_gone_ends_in_silence(tmp_path, chain, author):
-    """A report that nobody can read any more is no error."""
+def test_child_exits_quietly_when_its_node_is_gone(tmp_path, chain, author):
+    """A broken pipe is not an error."""
     append(chain, *author.blocks(1))
     child = start_child(tmp_path)
     child.stdout.readline()
@@ -457,7 +448,7 @@ def test_a_child_whose_node_is_gone_ends_in_silence(tmp_path, chain, author):
 
 
 def test_the_next_child_waits_for_the_last_one(tmp_path, chain):
-    """After a node was killed and started again, two children never write at once."""
+    """Two children never write at once, even after a node is killed and restarted."""
     first = start_child(tmp_path)
     first.stdout.readline()
     with (tmp_path / "index.lock").open() as lock, pytest.raises(BlockingIOError):
@@ -473,7 +464,7 @@ def test_the_next_child_waits_for_the_last_one(tmp_path, chain):
 
 
 def test_a_full_disk_is_reported_and_survived(tmp_path, chain):
-    """The child says how far it came, and can be asked again."""
+    """The child reports its progress, and accepts further requests."""
     child = start_python(FULL_DISK, str(tmp_path))
     child.stdout.readline()
     for _ in range(2):
@@ -489,11 +480,11 @@ def test_a_full_disk_is_reported_and_survived(tmp_path, chain):
 
 @pytest.mark.asyncio
 async def test_waiting_for_a_full_disk_ends_and_its_reason_stays(
-    tmp_path, chain, heard, monkeypatch
+    tmp_path, chain, events, monkeypatch
 ):
-    """A start goes on with the index as it is; a running node asks again by itself."""
+    """Startup continues with the current index, and a running node retries automatically."""
     monkeypatch.setattr("bitnexus.node.index.process_handle.RETRY_S", 0)
-    indexer = make_indexer(heard)
+    indexer = make_indexer(events)
     real_exec = asyncio.create_subprocess_exec
     monkeypatch.setattr(
         asyncio,
@@ -507,4 +498,4 @@ async def test_waiting_for_a_full_disk_ends_and_its_reason_stays(
         assert "NOSPACE for the index" in indexer.wait_reason
     await indexer.close()
 
-    assert [] == heard.failures
+    assert [] == events.failures

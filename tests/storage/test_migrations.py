@@ -1,4 +1,4 @@
-"""Stores of older versions are brought up to date: each step whole, whatever happens in between."""
+"""Older stores are migrated in atomic steps, even if the process is killed."""
 
 import os
 import signal
@@ -30,7 +30,7 @@ KILL = "KILL_IN_STEP"
 
 
 def squares(txn, database):
-    """Version 1 to 2: the squares stand beside the numbers."""
+    """Migrate version 1 to 2 by adding the square of each number."""
     with txn.cursor(database("numbers")) as cursor:
         for key, value in cursor:
             square = int.from_bytes(value, "big") ** 2
@@ -39,7 +39,7 @@ def squares(txn, database):
 
 
 def no_numbers(txn, database):
-    """Version 2 to 3: the numbers are gone."""
+    """Migrate version 2 to 3 by deleting the numbers."""
     txn.drop(database("numbers"))
     die_if_asked("2")
 
@@ -48,13 +48,13 @@ NEW = Layout("test", 3, ("squares",), migrations={1: squares, 2: no_numbers})
 
 
 def die_if_asked(step):
-    """End as a crash does, with everything of a step written and nothing of it committed."""
+    """Kill the process after a step has written everything but before it commits."""
     if os.environ.get(KILL) == step:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 def fill(txn, databases):
-    """Version 1: numbers."""
+    """Write the numbers of version 1."""
     for number in range(COUNT):
         raw = number.to_bytes(8, "big")
         txn.put(raw, raw, db=databases["numbers"])
@@ -62,32 +62,31 @@ def fill(txn, databases):
 
 @pytest.fixture
 def old(tmp_path):
-    """A store of version 1, with a map that is too small for more."""
+    """A store of version 1 whose map must grow during the migration."""
     path = tmp_path / "store"
     create_environment(path, OLD, map_bytes=1 << 18, fill=fill)
     return path
 
 
 def open_new(path, layout=NEW):
-    """Open it to be written."""
+    """Open the store for writing."""
     return Environment(path, layout, readonly=False, reserve_bytes=0)
 
 
 def check_new(environment):
-    """Everything is as version 3 has it."""
+    """Assert that the store has the content of version 3."""
     database = environment.databases["squares"]
     stored = environment.read(lambda txn: [bytes(value) for _, value in txn.cursor(database)])
     assert [(number**2).to_bytes(8, "big") for number in range(COUNT)] == stored
 
 
 def version_of(path):
-    """What the store says that it is."""
+    """Return the store's format marker."""
     with lmdb.open(str(path), max_dbs=4) as handle, handle.begin() as txn:
         return txn.get(b"format", db=handle.open_db(b"meta", txn=txn, create=False))
 
 
 def test_an_old_store_is_brought_up_to_date_step_by_step(old):
-    """Over two versions, and once only."""
     with closing(open_new(old)) as environment:
         check_new(environment)
         assert environment.migrated_from == 1
@@ -98,7 +97,7 @@ def test_an_old_store_is_brought_up_to_date_step_by_step(old):
 
 @pytest.mark.parametrize(("step", "version"), [("1", b"test/1"), ("2", b"test/2")])
 def test_a_kill_in_the_middle_leaves_a_whole_version(old, step, version):
-    """A process that dies within a step has done the steps before it; the next goes on there."""
+    """Earlier steps are kept, and the next open resumes with the interrupted step."""
     code = (
         "import sys; from pathlib import Path;"
         "from tests.storage.test_migrations import open_new; open_new(Path(sys.argv[1]))"
@@ -116,7 +115,7 @@ def test_a_kill_in_the_middle_leaves_a_whole_version(old, step, version):
 
 
 def test_store_that_cannot_be_migrated_is_left_unchanged(old):
-    """A step is missing, it is opened to be read only, or it is of a later version."""
+    """The cases are a missing step, a read-only open, and a store of a newer version."""
     content = (old / "data.mdb").read_bytes()
     with pytest.raises(FormatVersionError, match="has format version 1, but this release reads 3"):
         open_new(old, replace(NEW, migrations={2: no_numbers}))
@@ -127,8 +126,8 @@ def test_store_that_cannot_be_migrated_is_left_unchanged(old):
     assert content == (old / "data.mdb").read_bytes()
 
 
-def test_a_newer_chain_is_refused_before_any_row_of_it_is_judged(tmp_path):
-    """Pages are looked at first; what every write leaves behind may have more fields there."""
+def test_newer_chain_is_refused_before_its_rows_are_checked(tmp_path):
+    """Pages are checked first, and a newer write marker may have more fields."""
 
     def lengthen(raw):
         value = msgspec.msgpack.encode([*msgspec.msgpack.decode(raw[32:]), "new"])
@@ -143,8 +142,8 @@ def test_a_newer_chain_is_refused_before_any_row_of_it_is_judged(tmp_path):
         check_pages(path, everything=False)
 
 
-def test_a_node_says_that_it_has_brought_its_chain_up_to_date(tmp_path, monkeypatch, capsys):
-    """One line of its log names the folder and the version; the blocks are the same."""
+def test_node_logs_the_migration_of_its_chain(tmp_path, monkeypatch, capsys):
+    """One log line names the directory and the version, and the blocks are unchanged."""
     author = Author()
     blocks = author.blocks(3)
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:

@@ -1,4 +1,4 @@
-"""The list of users in the index: against a set, across merges, behind, and changed on disk."""
+"""The index's user list: comparison with a set, merges, late building, and tampering."""
 
 import tempfile
 from contextlib import closing
@@ -35,8 +35,8 @@ def opened(path, author, **options):
     after=st.just("") | NAMES,
     limit=st.integers(0, 9),
 )
-def test_users_are_listed_as_a_set_is(batches, prefix, after, limit):
-    """Through small runs, merges in slices, and a reopening that interrupts them."""
+def test_user_list_agrees_with_a_set(batches, prefix, after, limit):
+    """The test covers small runs, incremental merges, and reopening during a merge."""
     author = Author()
     with pytest.MonkeyPatch.context() as patch, tempfile.TemporaryDirectory() as folder:
         patch.setattr(names_of_runs, "SMALL_RUN", 2)
@@ -70,7 +70,7 @@ def test_runs_are_merged_and_their_rows_deleted(tmp_path, monkeypatch):
     assert len(runs) <= 12
 
 
-def test_a_list_that_was_left_is_made_later(tmp_path):
+def test_skipped_user_list_is_built_later(tmp_path):
     author = Author()
     blocks = [author.genesis, *(author.seal_for(f"user-{number}") for number in range(9))]
     index = opened(tmp_path / "index", author)
@@ -94,7 +94,7 @@ def test_a_list_that_was_left_is_made_later(tmp_path):
 
 @pytest.mark.parametrize("change", [flip(2), lambda _: None])
 def test_no_user_can_be_hidden(tmp_path, change):
-    """Whoever changes or deletes rows has no key to make their sums."""
+    """An attacker who changes or deletes rows lacks the key for their MACs."""
     author = Author()
     index = opened(tmp_path / "index", author)
     index.apply([author.genesis, author.seal_for("ada", "bob", "eve")])

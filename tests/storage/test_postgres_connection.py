@@ -1,4 +1,4 @@
-"""What is said of connections to PostgreSQL: useful words, and nothing of a password."""
+"""PostgreSQL connection errors are useful, and never contain any part of a password."""
 
 import asyncio
 import socket
@@ -35,16 +35,16 @@ TEMPLATES = (
     "{}",
 )
 PASSWORDS = st.text("QXZ789 '\"\\@:/?#%&=[],;+é\t\n\0\udc80", min_size=4, max_size=12)
-"""Letters that none of our words have, and everything that means something in such a string."""
+"""Characters that no message contains, and all that are special in a connection string."""
 
 
-def runs_of(password):
-    """Each four characters in a row."""
+def substrings_of(password):
+    """Return every substring of four characters."""
     return {password[start : start + 4] for start in range(len(password) - 3)}
 
 
-def said_of(dsn):
-    """All that a log could have of the failure: the message, and the trace with its causes."""
+def failure_text(dsn):
+    """Return everything that a log could contain about the failed connection."""
     with pytest.raises(psycopg.Error) as caught:
         asyncio.run(connect(dsn))
     assert str(caught.value)
@@ -55,7 +55,7 @@ def said_of(dsn):
 
 @pytest.fixture
 def no_resolver(monkeypatch):
-    """Names are asked of nobody: no host has one. Returns those that were to be asked for."""
+    """Makes every name lookup fail without a query. Returns the list of requested names."""
     asked = []
 
     def refuse(host, *_arguments, **_options):
@@ -68,21 +68,21 @@ def no_resolver(monkeypatch):
 
 @pytest.fixture
 def nowhere(tmp_path, monkeypatch):
-    """A folder without a socket, which is also where PostgreSQL is when nothing else is said."""
+    """A directory without a socket, which is also set as the default PostgreSQL host."""
     monkeypatch.setenv("PGHOST", str(tmp_path))
     return str(tmp_path)
 
 
-def test_no_part_of_a_password_is_told(nowhere, no_resolver):
-    """Wherever in the string it stands, and whatever it breaks there."""
+def test_errors_contain_no_part_of_a_password(nowhere, no_resolver):
+    """The password may be anywhere in the string, and may make the string invalid."""
 
     @settings(max_examples=200, deadline=None)
     @given(st.sampled_from(TEMPLATES), PASSWORDS, st.booleans())
     def check(template, password, is_encoded):
         written = quote(password, safe="", errors="replace") if is_encoded else password
         dsn = template.replace("{host}", nowhere).replace("{uri_host}", quote(nowhere, safe=""))
-        said = said_of(dsn.replace("{}", written))
-        assert not {run for run in runs_of(password) | runs_of(written) if run in said}
+        said = failure_text(dsn.replace("{}", written))
+        assert not {run for run in substrings_of(password) | substrings_of(written) if run in said}
 
     check()
     assert set(no_resolver) <= {"db.example.org"}
@@ -109,8 +109,8 @@ def test_no_part_of_a_password_is_told(nowhere, no_resolver):
         ("host=a;b", "the host is not a valid name, address or socket directory"),
     ],
 )
-def test_a_string_that_cannot_be_read_is_told_how_to_be_written(dsn, words):
-    """Without a connection, and without a word of it."""
+def test_unparsable_string_is_reported_with_the_expected_syntax(dsn, words):
+    """The error quotes nothing from the string."""
     with pytest.raises(ConnectionStringError) as caught:
         parameters_of(dsn)
     assert words in str(caught.value)
@@ -137,7 +137,7 @@ def test_a_string_that_cannot_be_read_is_told_how_to_be_written(dsn, words):
     ],
 )
 def test_password_inside_another_value_is_refused_and_not_quoted(dsn, nowhere, no_resolver):
-    assert "Q7Z9" not in said_of(dsn)
+    assert "Q7Z9" not in failure_text(dsn)
     with pytest.raises(ConnectionStringError) as caught:
         without_passwords(dsn)
     assert "Q7Z9" not in str(caught.value)
@@ -145,10 +145,10 @@ def test_password_inside_another_value_is_refused_and_not_quoted(dsn, nowhere, n
 
 def test_password_inside_a_value_from_the_environment_is_not_quoted(nowhere, monkeypatch):
     monkeypatch.setenv("PGSSLMODE", "require password=Q7Z9secret")
-    assert "Q7Z9" not in said_of("dbname=ledger")
+    assert "Q7Z9" not in failure_text("dbname=ledger")
     monkeypatch.delenv("PGSSLMODE")
     monkeypatch.setenv("PGHOST", f"{nowhere} password=Q7Z9secret")
-    assert "Q7Z9" not in said_of("dbname=ledger")
+    assert "Q7Z9" not in failure_text("dbname=ledger")
 
 
 def test_values_that_only_resemble_a_password_are_accepted():
@@ -156,17 +156,17 @@ def test_values_that_only_resemble_a_password_are_accepted():
     assert "password=://a:b@" == parameters_of(dsn)["password"]
 
 
-def test_a_failure_names_each_place_and_its_cause(nowhere, no_resolver):
-    """Of several hosts every one; of a name that is unknown the name."""
-    said = said_of(f"host={nowhere}/a,{nowhere}/b port=6001,6002 password=secret")
+def test_error_names_each_host_and_its_cause(nowhere, no_resolver):
+    """The error lists every host, and names a host that cannot be resolved."""
+    said = failure_text(f"host={nowhere}/a,{nowhere}/b port=6001,6002 password=secret")
     for place in ("a/.s.PGSQL.6001", "b/.s.PGSQL.6002"):
         assert f'{place}" failed: No such file or directory' in said
-    said = said_of("postgresql://ada:secret@db.example.org:6003/ledger")
+    said = failure_text("postgresql://ada:secret@db.example.org:6003/ledger")
     assert "host db.example.org, port 6003: failed to resolve host" in said
 
 
 def test_valid_connection_strings_are_accepted():
-    """Socket folders, zones, user names with an @, several hosts, passwords with everything."""
+    """The cases are socket directories, zones, @ in names, several hosts and odd passwords."""
     password = "p@ss/w?rd:#[]%'\\ é"
     written = quote(password, safe="")
     parameters = parameters_of(
@@ -185,7 +185,7 @@ def test_valid_connection_strings_are_accepted():
 
 @asynccontextmanager
 async def answering(folder, answer):
-    """A server on a socket in `folder` that asks for a password and refuses it in these words."""
+    """Serve a socket in `folder` that requests a password and rejects it with `answer`."""
 
     async def serve(reader, writer):
         (size,) = struct.unpack(">i", await reader.readexactly(4))
@@ -205,7 +205,7 @@ async def answering(folder, answer):
     "source", ["password=Q7Z9secret", "passfile={}", "service=ledger", "env:DSN", ""]
 )
 def test_a_server_that_repeats_the_password_is_not_quoted(tmp_path, monkeypatch, source):
-    """Wherever libpq had it from; what else a server says is told as it is."""
+    """The password may come from any source, and other server messages are quoted unchanged."""
     passfile = tmp_path / "passfile"
     passfile.write_text("*:*:*:*:Q7Z9secret\n")
     passfile.chmod(0o600)
@@ -229,8 +229,8 @@ def test_a_server_that_repeats_the_password_is_not_quoted(tmp_path, monkeypatch,
     assert said.endswith('FATAL:  role "ada" may not log in')
 
 
-def test_a_string_may_stand_in_a_file_or_in_the_environment(tmp_path, monkeypatch):
-    """It is read anew each time; what is wrong with the place is said."""
+def test_connection_string_can_come_from_a_file_or_the_environment(tmp_path, monkeypatch):
+    """The string is read again each time, and errors state what is wrong with its source."""
     file = tmp_path / "dsn"
     monkeypatch.setenv("LEDGER", "host=h password='a b'")
     file.write_text("postgresql://ada:secret@h/db\n")
@@ -254,7 +254,7 @@ def test_a_string_may_stand_in_a_file_or_in_the_environment(tmp_path, monkeypatc
 
 
 def test_a_string_is_shown_without_its_passwords():
-    """The rest is as it was where there is none."""
+    """A string without a password is shown unchanged."""
     assert "host=/tmp  user=ada" == without_passwords("host=/tmp  user=ada")
     shown = without_passwords("postgresql://ada:secret@h:7/db?sslpassword=other&sslmode=require")
     expected = {"user": "ada", "host": "h", "port": "7", "dbname": "db", "sslmode": "require"}
@@ -263,6 +263,6 @@ def test_a_string_is_shown_without_its_passwords():
 
 
 def test_invalid_host_name_is_never_resolved():
-    """The resolver cannot even write it down."""
+    """The resolver cannot even encode such a name."""
     expected = "host a..b, port 5432: the host name is invalid"
-    assert said_of("host=a..b password=secret").startswith(expected)
+    assert failure_text("host=a..b password=secret").startswith(expected)

@@ -1,9 +1,9 @@
-"""A power cut at any moment loses nothing durable, whichever of the unsynced pages reach the disk.
+"""A power cut at any moment loses no durable state, whichever unsynced pages reach the disk.
 
-The course of `crash_course` is watched by strace once; then the files are rebuilt as they might be
-after a cut between any two calls, or in one of three such places where the run is no thorough one,
-with unsynced pages dropped one by one, kept one by one, and at random, opened by the shipped
-stores, and compared with what had been reported as durable by then.
+`crash_workload.py` runs once under strace. The files are then rebuilt as they could be after a cut
+between any two calls, or at every third call without --thorough. Unsynced pages are dropped one by
+one, kept one by one, and kept at random. The production stores open each result, which is compared
+with the state that was reported as durable by then.
 """
 
 import hashlib
@@ -14,33 +14,33 @@ from random import Random
 import pytest
 
 from bitnexus.storage.errors import StorageError
-from tests.storage.course_model import Durability, check
-from tests.storage.crash_course import STATES
-from tests.storage.power_cut import Disk, Said, TracingError, record
+from tests.storage.crash_model import Durability, check
+from tests.storage.crash_workload import STATES
+from tests.storage.power_cut import Disk, Printed, TracingError, record
 from tests.storage.test_crash_points import memory
 
 __all__ = ["memory"]
 
 AT_RANDOM = 4
 LEAST_CUTS = 250
-"""Fewer different disks would mean that writes or syncs were overlooked."""
+"""Fewer distinct disk states would mean that the trace misses writes or syncs."""
 
 
 @pytest.fixture
 def traced(tmp_path):
-    """What the course does to its files."""
+    """The file events of the crash workload."""
     if shutil.which("strace") is None:
         pytest.skip("needs strace, to see in which order files are written and synced")
     folder = tmp_path / "course"
     folder.mkdir()
     try:
-        return record("tests.storage.crash_course", folder)
+        return record("tests.storage.crash_workload", folder)
     except TracingError as error:
         pytest.skip(f"strace does not work here: {error}")
 
 
 def cuts(count, random):
-    """Which of so many unsynced pages reach the disk."""
+    """Yield selections of the `count` unsynced pages that reach the disk."""
     yield [True] * count
     yield [False] * count
     for number in range(count):
@@ -51,7 +51,7 @@ def cuts(count, random):
 
 
 def lay_out(folder, files):
-    """Make a folder what a disk holds, but for what was not yet moved to its place."""
+    """Write `files` to a directory, except for stores that were not yet renamed into place."""
     shutil.rmtree(folder, ignore_errors=True)
     for path, data in files.items():
         place = Path(path)
@@ -69,7 +69,7 @@ def test_a_power_cut_at_any_moment_loses_nothing_durable(traced, memory, step):
     tried = set()
     for number, event in enumerate(traced):
         disk.take(event)
-        if isinstance(event, Said):
+        if isinstance(event, Printed):
             durable.take(event.text)
         if durable.step < 0 or number % step:
             continue

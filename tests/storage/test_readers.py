@@ -1,4 +1,4 @@
-"""Readers that stay open: killed ones are cleared, live ones are told, and neither is forgotten."""
+"""Long-lived readers: the slots of killed readers are cleared, and live readers are reported."""
 
 import signal
 import subprocess
@@ -15,9 +15,9 @@ LAYOUT = Layout("test", 1, ("values",))
 VALUE_BYTES = 64 << 10
 WRITES = 400
 FEW_BYTES = 12 << 20
-"""What the file may come to while pages are used again: 64 writes pass between two checks."""
+"""The file's maximum size while pages are reused, given 64 writes between two checks."""
 MANY_BYTES = 20 << 20
-"""What 400 writes take where they are not."""
+"""The file's minimum size after 400 writes if pages are not reused."""
 READ_AND_WAIT = """
 import sys, lmdb
 transaction = lmdb.open(sys.argv[1], max_dbs=2, readonly=True, map_size=1 << 28).begin()
@@ -28,19 +28,19 @@ sys.stdin.read()
 
 @pytest.fixture
 def environment(tmp_path):
-    """An environment in which one value is written again and again."""
+    """An environment in which one value is overwritten repeatedly."""
     create_environment(tmp_path / "store", LAYOUT, map_bytes=1 << 28, fill=fill_nothing)
     with closing(Environment(tmp_path / "store", LAYOUT, readonly=False, reserve_bytes=0)) as made:
         yield made
 
 
 def fill_nothing(txn, databases):
-    """There is nothing in it at first."""
+    """Leave the store empty."""
 
 
 @contextmanager
 def reading_process(environment):
-    """A process that has begun to read, and does so until its input ends or it is killed."""
+    """Yield a process that holds a read transaction until its input ends or it is killed."""
     with subprocess.Popen(
         [sys.executable, "-c", READ_AND_WAIT, str(environment.path)],
         stdin=subprocess.PIPE,
@@ -52,7 +52,6 @@ def reading_process(environment):
 
 
 def write(environment, value):
-    """Write the value."""
     environment.write(
         lambda txn: txn.put(b"key", value, db=environment.databases["values"]),
         needed_bytes=len(value),
@@ -61,14 +60,14 @@ def write(environment, value):
 
 
 def write_many(environment):
-    """Write one value 400 times; returns the size of the file after that."""
+    """Overwrite one value 400 times, and return the size of the file."""
     for number in range(WRITES):
         write(environment, number.to_bytes(4, "big") * (VALUE_BYTES // 4))
     return (environment.path / "data.mdb").stat().st_size
 
 
 def test_a_reader_that_was_killed_does_not_make_the_file_grow(environment):
-    """Its slot stays behind; the writer clears it while it writes on."""
+    """The writer clears the slot that the reader left behind."""
     with reading_process(environment) as process:
         process.send_signal(signal.SIGKILL)
         process.wait()
@@ -76,8 +75,8 @@ def test_a_reader_that_was_killed_does_not_make_the_file_grow(environment):
     assert [] == environment.old_readers()
 
 
-def test_a_live_reader_is_named_while_the_file_grows_and_no_longer(environment):
-    """Its process, the folder and the time; after its end the file grows no further."""
+def test_live_reader_is_reported_until_it_ends(environment):
+    """The alarm states the process, directory and duration. Growth stops when the reader ends."""
     alarms = ReaderAlarms(environment)
     with reading_process(environment) as process:
         grown = write_many(environment)
@@ -96,8 +95,8 @@ def test_a_live_reader_is_named_while_the_file_grows_and_no_longer(environment):
     assert write_many(environment) <= grown + (1 << 20)
 
 
-def test_a_reader_of_the_newest_commit_is_none_to_tell_of(environment):
-    """It keeps no old pages in use, however long it reads; its time begins with the next write."""
+def test_reader_of_the_newest_commit_is_not_reported(environment):
+    """Such a reader pins no old pages, so its time counts only from the next write."""
     watch = ReaderWatch(environment)
     with reading_process(environment) as process:
         assert [] == watch.look(0.0)
@@ -107,8 +106,8 @@ def test_a_reader_of_the_newest_commit_is_none_to_tell_of(environment):
         assert [LongReader(environment.path, process.pid, LONG_S)] == watch.look(4 * LONG_S)
 
 
-def test_readers_that_come_and_go_are_none_to_tell_of(environment):
-    """Each reads another old commit: nobody stays where he is."""
+def test_short_lived_readers_are_not_reported(environment):
+    """Each reader has a different snapshot, so none is long-lived."""
     watch = ReaderWatch(environment)
     for look in range(20):
         with environment._lmdb.begin():
@@ -118,7 +117,7 @@ def test_readers_that_come_and_go_are_none_to_tell_of(environment):
 
 
 def test_the_table_of_readers_is_read_as_lmdb_prints_it():
-    """Idle slots have no commit, and no readers are a line of words."""
+    """Idle slots have no transaction id, and an empty table is a line of text."""
     table = "    pid     thread     txnid\n   12 7f00a 5\n   13 7f00b -\n"
     assert [Reader(12, "7f00a", 5)] == parse_readers(table.splitlines())
     assert [] == parse_readers(["(no active readers)"])

@@ -1,4 +1,4 @@
-"""Look-ups over the window in memory, and over window and store while a flush is under way."""
+"""Lookups in the in-memory window, and in window and store together during a flush."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -25,12 +25,11 @@ chains_of_users = st.lists(st.lists(st.sampled_from(USERS), max_size=4), max_siz
 
 @dataclass
 class ListedRows:
-    """A store that is a plain list of rows, sorted anew for each question."""
+    """A reference store: a list of rows that is sorted for each query."""
 
     rows: list[tuple[Place, bytes, str]] = field(default_factory=list)
 
     def add(self, block):
-        """Take the rows of a block."""
         for position, raw in enumerate(block.transactions):
             place = Place(block.index, position)
             self.rows.append((place, transaction_id(raw), user_of(raw).decode()))
@@ -53,7 +52,6 @@ class ListedRows:
 
 
 def seal_all(users):
-    """Seal a block for each list of users, from index 1 on."""
     author = Author()
     return [author.seal_for(*names) for names in users]
 
@@ -63,7 +61,7 @@ def seal_all(users):
     ["a", "a" * 31, "a" * 32, "a" * 255, "a" * MAX_USER_ID_BYTES, "ü" * 16, "日" * 85],
 )
 def test_the_user_is_read_from_its_offset(user_id):
-    """Every length of a user id, which changes how msgpack begins it, is read back."""
+    """The lengths of the user ids cover each msgpack size prefix."""
     raw = make_transaction(Random(1), user_id=user_id)
 
     assert user_id == user_of(raw).decode()
@@ -72,14 +70,12 @@ def test_the_user_is_read_from_its_offset(user_id):
 
 
 def test_ids_are_those_of_the_transactions():
-    """In the order of positions."""
     block = Author().seal_for("alice", "bob")
 
     assert [transaction_id(raw) for raw in block.transactions] == ids_of(block)
 
 
-def test_an_empty_window_knows_nothing():
-    """Before the first block there is no place and no border."""
+def test_empty_window_finds_nothing():
     recent = RecentIndex()
 
     assert (recent.first_index, recent.last_index, recent.transactions) == (None, None, 0)
@@ -88,8 +84,7 @@ def test_an_empty_window_knows_nothing():
     assert [] == recent.history("alice", after=None, limit=10, newest_first=True)
 
 
-def test_a_window_knows_its_blocks_and_no_others():
-    """What is added is found until it is dropped."""
+def test_window_finds_blocks_until_they_are_dropped():
     blocks = seal_all([["alice", "bob"], [], ["alice"]])
     recent = RecentIndex()
     for block in blocks:
@@ -111,7 +106,7 @@ def test_a_window_knows_its_blocks_and_no_others():
 
 
 def test_a_window_is_dropped_in_slices():
-    """What ten blocks held takes the loop's time in parts; those that are left are still found."""
+    """Dropping is split so that it does not stall the loop, and remaining blocks are found."""
     blocks = seal_all([["alice", "bob"]] * 4)
     recent = RecentIndex(dropped_at_once=3)
     for block in blocks:
@@ -124,7 +119,7 @@ def test_a_window_is_dropped_in_slices():
 
 @pytest.mark.parametrize("newest_first", [True, False])
 def test_a_history_is_whole_between_two_slices(*, newest_first):
-    """The store has everything already, and memory still answers for the blocks it has left."""
+    """The store already has every block, and memory still serves its remaining blocks."""
     recent, store = RecentIndex(dropped_at_once=3), ListedRows()
     for block in seal_all([["alice", "bob", "alice"]] * 6):
         recent.add(block)
@@ -143,7 +138,6 @@ def test_a_history_is_whole_between_two_slices(*, newest_first):
 
 
 def test_a_window_has_no_gaps():
-    """The block after the last one is the only one it takes."""
     blocks = seal_all([["alice"], ["alice"], ["alice"]])
     recent = RecentIndex()
     recent.add(blocks[0])
@@ -152,8 +146,8 @@ def test_a_window_has_no_gaps():
             recent.add(wrong)
 
 
-def test_an_id_that_is_there_twice_is_named_with_both_places():
-    """In two blocks of the window, or twice in one; its first place is the answer."""
+def test_duplicate_id_is_reported_with_both_places():
+    """The duplicate may be in the same or another block, and lookups return its first place."""
     author = Author()
     raw, other, fresh = (make_transaction(author.random) for _ in range(3))
     recent = RecentIndex()
@@ -175,8 +169,8 @@ def test_an_id_that_is_there_twice_is_named_with_both_places():
 
 
 @given(users=chains_of_users, data=st.data())
-def test_a_window_answers_as_a_list_does(users, data):
-    """Both directions, any cursor, any limit, any part of the chain dropped."""
+def test_window_agrees_with_a_list(users, data):
+    """The test varies the direction, cursor, limit and number of dropped blocks."""
     blocks = seal_all(users)
     recent, rows = RecentIndex(), ListedRows()
     dropped = data.draw(st.integers(0, len(blocks)))
@@ -191,7 +185,7 @@ def test_a_window_answers_as_a_list_does(users, data):
 
 @given(users=chains_of_users, data=st.data())
 def test_look_ups_during_a_flush_miss_nothing_and_repeat_nothing(users, data):
-    """However far the store is ahead of what was dropped from the window."""
+    """The store may be any distance ahead of the blocks dropped from the window."""
     blocks = seal_all(users)
     recent, flushed, rows = RecentIndex(), ListedRows(), ListedRows()
     dropped = data.draw(st.integers(0, len(blocks)))
@@ -207,7 +201,6 @@ def test_look_ups_during_a_flush_miss_nothing_and_repeat_nothing(users, data):
 
 
 def assert_same_answers(asked, rows, blocks, data):
-    """Ask both the same questions."""
     ids = [transaction_id(raw) for block in blocks for raw in block.transactions]
     ids.append(b"unknown-id-16byt")
     assert rows.places(ids) == asked.places(ids)
@@ -222,7 +215,7 @@ def assert_same_answers(asked, rows, blocks, data):
 
 
 def test_pages_follow_each_other_while_blocks_move_to_the_store():
-    """A reader who pages through a history sees each row once, though a flush ends in between."""
+    """A reader sees each row once, even if a flush ends between two pages."""
     blocks = seal_all([["alice", "bob", "alice"]] * 6)
     for newest_first in (False, True):
         recent, flushed, rows = RecentIndex(), ListedRows(), ListedRows()

@@ -1,4 +1,4 @@
-"""Single transactions read without their block: the right bytes, or no answer."""
+"""Reading a single transaction without its block returns the right bytes or nothing."""
 
 from contextlib import closing
 
@@ -20,18 +20,17 @@ from tests.storage.builders import RESERVE_BYTES, Author, make_transaction
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store
 
 LARGE = 300
-"""Transactions of a block that has several pieces."""
+"""Enough transactions for a block with several pieces."""
 
 
 def table_of(block):
-    """The table of a block that has one."""
     table = row_offsets_of(block)
     assert table is not None
     return table
 
 
 def rows_by_table(chain, block, table):
-    """What is read at each position of a block."""
+    """Return the row that is read at each position of a block."""
     return [
         chain.stored_row(Place(block.index, position), table)
         for position in range(len(block.transactions))
@@ -39,13 +38,12 @@ def rows_by_table(chain, block, table):
 
 
 def expected_rows(block):
-    """What should be."""
     return [StoredRow(raw, block.hash, block.timestamp_us) for raw in block.transactions]
 
 
 @pytest.fixture
 def two(tmp_path):
-    """A chain of two large blocks of transactions of the same sizes."""
+    """A chain of two large blocks whose transactions have the same sizes."""
     author = Author()
     raws = [make_transaction(author.random) for _ in range(LARGE)]
     blocks = author.seal(raws), author.seal(raws[::-1])
@@ -82,7 +80,7 @@ def test_rows_of_a_large_block_bypass_lmdb_unless_the_direct_read_is_wrong(tmp_p
     copies=st.integers(1, 3),
 )
 def test_every_transaction_is_found(tmp_path_factory, memos, copies):
-    """Whatever their sizes, at every position; none behind the last one."""
+    """Any size is found at any position, and nothing is found after the last position."""
     author = Author()
     raws = [make_transaction(author.random, memo="m" * size) for size in memos * copies]
     while sum(map(len, raws)) > 1_000_000:
@@ -97,7 +95,7 @@ def test_every_transaction_is_found(tmp_path_factory, memos, copies):
 
 
 def test_the_largest_transactions_and_the_most_of_them(tmp_path):
-    """Each length prefix of msgpack, and the most entries."""
+    """The test covers each msgpack length prefix and the maximum number of entries."""
     author = Author()
     empty = len(encode_transaction(transaction_id=bytes(16), user_id="a", kind="k", payload=""))
     room = MAX_TRANSACTION_BYTES - empty - 2  # a long text has a longer prefix
@@ -115,8 +113,8 @@ def test_the_largest_transactions_and_the_most_of_them(tmp_path):
             assert expected_rows(block) == rows_by_table(chain, block, table_of(block))
 
 
-def test_no_bit_of_a_table_can_lie(two):
-    """A changed byte of it hides rows, and tells no other ones; a missing end hides all."""
+def test_damaged_table_never_yields_a_wrong_row(two):
+    """A changed byte hides rows but never yields wrong rows, and truncation hides all rows."""
     chain, block, _ = two
     table = table_of(block)
     expected = expected_rows(block)
@@ -128,15 +126,15 @@ def test_no_bit_of_a_table_can_lie(two):
         assert chain.stored_row(Place(1, 5), table[:size]) is None
 
 
-def test_the_table_of_another_block_says_nothing(two):
-    """Its pieces have the same places; its rows are other ones."""
+def test_table_of_another_block_yields_no_rows(two):
+    """The other block's pieces have the same offsets, but its rows differ."""
     chain, block, other = two
     assert {None} == set(rows_by_table(chain, block, table_of(other)))
 
 
 @pytest.mark.parametrize("database", ["headers", "bodies"])
-def test_no_damaged_byte_is_given_out(tmp_path, database):
-    """One of a body hides the rows of its piece; what is told of the header is in the table."""
+def test_damaged_bytes_are_never_returned(tmp_path, database):
+    """A damaged body hides the rows of that piece. Header fields come from the table."""
     author = Author()
     block = author.seal_for(*["ada"] * LARGE)
     path = tmp_path / "chain"
@@ -150,8 +148,8 @@ def test_no_damaged_byte_is_given_out(tmp_path, database):
     assert hidden == 0 if database == "headers" else 0 < hidden < LARGE // 2
 
 
-def test_a_block_in_quarantine_gives_out_nothing(two):
-    """Its other rows might be sound: whoever asks hears of the damage in any case."""
+def test_quarantined_block_yields_no_rows(two):
+    """Some rows may be intact, but every reader must learn of the damage."""
     chain, block, _ = two
     chain.quarantine(1)
     assert {None} == set(rows_by_table(chain, block, table_of(block)))

@@ -1,4 +1,4 @@
-"""Sorted runs against a dict: merges, interruptions, small commits, and what a commit costs."""
+"""Sorted runs compared with a dict: merges, interruptions, small commits and commit cost."""
 
 from contextlib import closing
 from itertools import product
@@ -25,7 +25,7 @@ PLACE_BYTES = 8
 
 
 class Table:
-    """A table on disk, and a writer that can be lost as though its process were killed."""
+    """A table on disk whose writer can be discarded, as if its process were killed."""
 
     def __init__(self, path, *, filtered=True):
         create_environment(path, LAYOUT, map_bytes=1 << 20, fill=lambda _txn, _databases: None)
@@ -35,24 +35,22 @@ class Table:
         self.write(self.writer.begin)
 
     def restart(self):
-        """Forget what is in memory."""
+        """Discard the in-memory state."""
         databases = self.environment.databases
         self.writer = RunWriter(TABLE, databases, filtered=self.filtered)
         self.reader = RunReader(TABLE, databases)
 
     def add(self, records):
-        """Commit records; returns how many bytes that put."""
+        """Commit records, and return the number of bytes written."""
         columns = columns_of(b"".join(records))
         plan = self.environment.read(lambda txn: self.writer.plan(txn, columns))
         self.write(lambda txn: self.writer.write(txn, plan))
         return plan.size_bytes
 
     def write(self, work):
-        """Write whatever it is, however full the disk."""
         self.environment.write(work, needed_bytes=0, may_use_reserve=True)
 
     def find(self, keys):
-        """Look keys up."""
         return self.environment.read_buffers(lambda txn: self.reader.find(txn, keys))
 
     def scan(self, key, *, after, newest_first):
@@ -67,20 +65,17 @@ class Table:
 
     @property
     def manifest(self):
-        """The manifest as it is on the disk."""
         return self.environment.read(self.reader.manifest)
 
 
 @pytest.fixture(params=[True, False], ids=["filtered", "unfiltered"])
 def table(tmp_path, request):
-    """An empty table."""
     made = Table(tmp_path / "runs", filtered=request.param)
     with closing(made.environment):
         yield made
 
 
 def place(number):
-    """Encode a place."""
     return number.to_bytes(PLACE_BYTES, "big")
 
 
@@ -90,7 +85,7 @@ def new_records(random, first, count):
 
 
 def test_every_key_is_found_at_its_place_whatever_was_merged_or_interrupted(table, monkeypatch):
-    """Against a dict over 300 commits, some of nothing, with writers lost between any two."""
+    """The test makes 300 commits, some empty, and restarts the writer at random."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.filters, "PART_CELLS", 100)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 8)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_MERGED_AT_LEAST", 1)
@@ -116,7 +111,7 @@ def test_every_key_is_found_at_its_place_whatever_was_merged_or_interrupted(tabl
 
 
 def test_keys_in_order_are_found_in_the_runs_that_may_hold_them(table, monkeypatch):
-    """Runs of ascending keys do not overlap; the first and the last key of each are found."""
+    """Runs of ascending keys do not overlap, and the first and last key of each are found."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 0)
     keys = [number.to_bytes(16, "big") for number in range(0, 2_000, 2)]
     for start in range(0, len(keys), 50):
@@ -128,7 +123,7 @@ def test_keys_in_order_are_found_in_the_runs_that_may_hold_them(table, monkeypat
 
 
 def test_many_keys_are_sieved_only_where_a_run_has_a_key_between_them(table, monkeypatch):
-    """One id out of order, as that of genesis is, makes a run reach beyond all ids to come."""
+    """One out-of-order id, such as that of genesis, extends a run's range over all later ids."""
     sieved = []
     make_sieve = bitnexus.storage.sorted_runs.runs.make_sieve
     monkeypatch.setattr(
@@ -154,7 +149,7 @@ def test_records_are_counted_through_any_border():
 
 
 def test_bytes_across_two_records_are_no_key(table):
-    """The end of one record and the start of the next may look like what is asked for."""
+    """The end of one record and the start of the next may together equal the key."""
     key = b"\x09" * 8 + b"\x05" * 8
     before = [b"\x01" * 16 + key[:8], key[8:] + bytes(16), b"\xff" * 24]
     table.add(before)
@@ -164,7 +159,7 @@ def test_bytes_across_two_records_are_no_key(table):
 
 
 def test_the_places_of_a_key_come_in_order_from_all_runs(table, monkeypatch):
-    """Both ways, from any place on, for keys with none, one, and more than a chunk holds."""
+    """The test covers both directions, any cursor, and keys with more rows than a chunk holds."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 8)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_MERGED_AT_LEAST", 1)
     table.filtered = False  # with filters keys are unique
@@ -194,7 +189,7 @@ def test_the_places_of_a_key_come_in_order_from_all_runs(table, monkeypatch):
 
 
 def test_runs_stay_few_and_nothing_is_left_over(table, monkeypatch):
-    """After 500 commits of a level's runs, and the scrap of interrupted merges is gone."""
+    """After 500 commits there are few runs, and no chunks of interrupted merges remain."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 0)
     random = Random(7)
     for commit in range(500):
@@ -211,7 +206,7 @@ def test_runs_stay_few_and_nothing_is_left_over(table, monkeypatch):
 
 
 def test_single_transactions_make_no_run_each(table):
-    """A small last run is written anew with what comes."""
+    """A small last run is rewritten together with the new records."""
     random = Random(8)
     for commit in range(SMALL_RUN - 1):
         table.add(new_records(random, commit, 1))
@@ -219,7 +214,7 @@ def test_single_transactions_make_no_run_each(table):
 
 
 def test_no_commit_waits_for_a_whole_merge(table, monkeypatch):
-    """What a commit puts is bounded by what it adds and the levels, however much there is."""
+    """A commit's size depends on its records and the number of levels, not on the table's size."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_MERGED_PER_RECORD", 2)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_MERGED_AT_LEAST", 0)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_SOURCE_CHUNKS", 1)
@@ -235,7 +230,7 @@ def test_no_commit_waits_for_a_whole_merge(table, monkeypatch):
 
 
 def test_a_key_that_was_added_twice_is_found_when_its_runs_are_merged(tmp_path, monkeypatch):
-    """Within a chunk or across two, in whichever runs it stands."""
+    """The duplicates may be in one chunk or two, and in any runs."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 0)
     for position in (0, 77, 2 * CHUNK_RECORDS - 1):
         random = Random(position)
@@ -253,8 +248,7 @@ def test_a_key_that_was_added_twice_is_found_when_its_runs_are_merged(tmp_path, 
 
 
 @pytest.mark.parametrize("value", [b"", b"short", bytes(24)])
-def test_a_chunk_that_is_not_that_of_its_key_is_refused(table, value):
-    """Whatever stands there, no place is taken from it."""
+def test_chunk_that_does_not_match_its_key_is_refused(table, value):
     records = new_records(Random(1), 0, CHUNK_RECORDS)
     table.add(records)
     (key,) = chunks_of(table)
@@ -265,8 +259,8 @@ def test_a_chunk_that_is_not_that_of_its_key_is_refused(table, value):
         table.scan(records[0][:16], after=None, newest_first=True)
 
 
-def rot(table, database, key, offset):
-    """Flip a bit of what stands there."""
+def flip_bit(table, database, key, offset):
+    """Flip one bit of a stored value."""
     found = table.environment.databases[database]
 
     def work(txn):
@@ -288,22 +282,21 @@ def chunks_of(table):
 
 
 @pytest.mark.parametrize("table", [True], indirect=True)
-def test_a_filter_that_rotted_hides_no_key(table):
-    """Whatever bit it is: what it would hide might be sealed a second time."""
+def test_corrupt_filter_is_detected(table):
+    """An id hidden by a flipped bit could be sealed a second time."""
     records = new_records(Random(1), 0, CHUNK_RECORDS)
     table.add(records)
     for offset in range(0, CHUNK_RECORDS * 2, 7):
         table.restart()
-        rot(table, TABLE + "-filters", bytes(8), offset)
+        flip_bit(table, TABLE + "-filters", bytes(8), offset)
         with pytest.raises(CorruptRunError, match="filter"):
             table.find([records[0][:16]])
-        rot(table, TABLE + "-filters", bytes(8), offset)
+        flip_bit(table, TABLE + "-filters", bytes(8), offset)
     assert table.find([records[0][:16]]) == {records[0][:16]: records[0][16:]}
 
 
 @pytest.mark.parametrize("table", [True], indirect=True)
 def test_a_filter_that_is_gone_or_cut_off_is_damage(table):
-    """It was written with its run."""
     records = new_records(Random(1), 0, CHUNK_RECORDS)
     table.add(records)
     for value in (b"", b"odd"):
@@ -313,24 +306,24 @@ def test_a_filter_that_is_gone_or_cut_off_is_damage(table):
             table.find([records[0][:16]])
 
 
-def test_a_byte_of_a_chunk_that_rotted_hides_no_key(table):
-    """Neither the key that it belongs to nor, where a run is merged or read on, any other."""
+def test_corrupt_byte_in_a_chunk_is_detected(table):
+    """A lookup reports the damage instead of missing the key."""
     records = new_records(Random(1), 0, CHUNK_RECORDS)
     table.add(records)
     (key,) = chunks_of(table)
     for number, record in enumerate(records[:-1]):
-        rot(table, TABLE, key, 24 * number + number % 24)
+        flip_bit(table, TABLE, key, 24 * number + number % 24)
         with pytest.raises(CorruptRunError):
             table.find([record[:16]])
-        rot(table, TABLE, key, 24 * number + number % 24)
+        flip_bit(table, TABLE, key, 24 * number + number % 24)
 
 
 @pytest.mark.parametrize("offset", [0, 5, 12, 40, 60])
-def test_a_list_of_runs_that_rotted_is_not_believed(table, offset):
-    """A run that seems to end before a key would hide it."""
+def test_corrupt_list_of_runs_is_detected(table, offset):
+    """A run that appears to end before a key would hide that key."""
     records = new_records(Random(1), 0, CHUNK_RECORDS)
     table.add(records)
-    rot(table, "meta", TABLE.encode(), offset)
+    flip_bit(table, "meta", TABLE.encode(), offset)
     with pytest.raises(CorruptRunError, match="list of runs"):
         table.find([records[0][:16]])
 
@@ -340,10 +333,10 @@ def test_a_list_of_runs_that_rotted_is_not_believed(table, offset):
     [(0, MERGED_RUNS, 0), (SMALL_RUN, 1, 1)],
     ids=["merged", "small, and written anew"],
 )
-def test_a_chunk_that_is_gone_is_missed_when_its_run_is_copied(
+def test_missing_chunk_is_detected_when_its_run_is_copied(
     table, monkeypatch, small_run, runs, added
 ):
-    """The new run would be whole in itself, and nothing would ever tell."""
+    """Otherwise the new run would be self-consistent, and the loss would never be detected."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", small_run)
     random = Random(1)
     for run in range(runs):
@@ -355,7 +348,7 @@ def test_a_chunk_that_is_gone_is_missed_when_its_run_is_copied(
 
 
 def numbers_stored(table):
-    """The numbers of all runs of which there is a chunk."""
+    """Return the numbers of all runs that have a stored chunk."""
 
     def work(txn):
         with txn.cursor(table.environment.databases[TABLE]) as cursor:

@@ -1,4 +1,4 @@
-"""Damage to LMDB's own pages: found before the file is mapped, and all that verifies is kept."""
+"""Damaged LMDB pages are detected before the file is mapped, and salvage keeps all valid data."""
 
 import os
 import shutil
@@ -32,12 +32,12 @@ from tests.storage.chain_folder import MIB, open_store
 
 STATE = HardState(3, b"v" * 32, 150)
 SAMPLE = 4
-"""So many pages of each kind: a chain is rebuilt for each, with its fsyncs."""
+"""Pages to try of each kind. Each needs a rebuild of the chain with its fsyncs."""
 
 
 @pytest.fixture
 def blocks(path, author):
-    """A closed chain that has pages of every kind: large blocks and small ones, in many saves."""
+    """A closed chain with every kind of page, from many saves of large and small blocks."""
     made = [author.genesis]
     store = open_store(path, genesis=author.genesis)
     for number in range(40):
@@ -52,7 +52,7 @@ def blocks(path, author):
 
 
 def pages_of(path, kind):
-    """The pages of one kind, also those that are free."""
+    """Return the pages of one kind, including free pages."""
     pages = PageFile(path)
     return [number for number in range(pages.count) if pages.flags(number) == kind]
 
@@ -67,7 +67,7 @@ def damage(path, page, offsets):
 
 
 def repair(path, blocks):
-    """Salvage with the help of somebody who has every block; what was fetched of headers."""
+    """Salvage with a peer that has every block. Return the store and the number of fetches."""
     salvage = Salvage(path, blocks[0])
     fetched = 0
     while (missing := salvage.missing()) is not None:
@@ -81,7 +81,7 @@ def repair(path, blocks):
 
 
 def expect_whole(store, blocks):
-    """The durable state is kept, and what is not there can be put back."""
+    """Assert that the durable state was kept, and that missing blocks can be repaired."""
     assert STATE == store.hard_state
     assert blocks[-1].hash == store.tip(store.last_index).hash
     for block in blocks:
@@ -93,7 +93,6 @@ def expect_whole(store, blocks):
 
 
 def test_a_sound_file_passes(path, blocks):
-    """The pages of a store, closed after any write, are as they should be."""
     check_pages(path, everything=True)
     assert {BRANCH, LEAF, OVERFLOW, META_PAGE} == {
         kind for kind in (BRANCH, LEAF, OVERFLOW, META_PAGE) if pages_of(path, kind)
@@ -104,7 +103,7 @@ def test_a_sound_file_passes(path, blocks):
 @pytest.mark.parametrize("kind", [BRANCH, LEAF, META_PAGE])
 @pytest.mark.parametrize("offsets", [range(4096), range(8, 16), range(16, 40)])
 def test_any_page_can_be_lost(path, blocks, kind, offsets):
-    """Each page of a kind in turn: it is found, and all comes back, or nobody may vote."""
+    """Damage is harmless, is repaired completely, or is reported as a loss of durable state."""
     sound = (path / "data.mdb").read_bytes()
     lost = repaired = harmless = 0
     pages = pages_of(path, kind)
@@ -132,7 +131,7 @@ def test_any_page_can_be_lost(path, blocks, kind, offsets):
 
 
 def test_the_rows_of_a_long_chain_are_not_all_in_memory(path, blocks, monkeypatch):
-    """What is more than so many is found again in a temporary folder, stale rows and all."""
+    """Rows beyond the limit, including stale rows, spill to a temporary directory."""
     monkeypatch.setattr(bitnexus.storage.chain.salvage, "PLACES_IN_MEMORY", 15)
     in_memory = []
     note = _Places.note
@@ -151,8 +150,8 @@ def test_the_rows_of_a_long_chain_are_not_all_in_memory(path, blocks, monkeypatc
 
 @pytest.mark.parametrize("page", [0, 1])
 @pytest.mark.parametrize("bit", range(16))
-def test_no_write_is_hidden_by_a_wrong_number(path, blocks, page, bit):
-    """A bit in a meta page's number of its write would make LMDB go back by one, in silence."""
+def test_corrupt_transaction_id_hides_no_write(path, blocks, page, bit):
+    """A flipped bit in a meta page's transaction id would make LMDB silently lose a commit."""
     file = path / "data.mdb"
     raw = bytearray(file.read_bytes())
     raw[page * 4096 + 144 + bit // 8] ^= 1 << bit % 8
@@ -165,7 +164,7 @@ def test_no_write_is_hidden_by_a_wrong_number(path, blocks, page, bit):
 
 
 def test_an_old_vote_is_never_taken_for_the_last(path, blocks):
-    """Pages of earlier writes lie in the file with markers of their own, each with its digest."""
+    """Pages of earlier writes remain in the file, with valid write markers of their own."""
     pages = PageFile(path)
     newest = max(meta.transaction for meta in (pages.meta(0), pages.meta(1)) if meta)
     salvage = Salvage(path, blocks[0])
@@ -174,7 +173,7 @@ def test_an_old_vote_is_never_taken_for_the_last(path, blocks):
 
 
 def changes(author, count):
-    """So many blocks that each change the membership."""
+    """Return `count` blocks that each change the membership."""
     change = Change(ChangeKind.RECOVER, genesis_of(author.genesis).members[0])
     latest = Roster(author.genesis).latest
     return [
@@ -185,7 +184,7 @@ def changes(author, count):
 
 @pytest.mark.parametrize("first", [300, 900])
 def test_a_long_list_of_changes_hides_no_durable_state(path, author, first):
-    """A marker that names hundreds of changes stands in overflow pages, and is found there."""
+    """A write marker with hundreds of changes is stored in overflow pages, and found there."""
     with closing(open_store(path, genesis=author.genesis)) as store:
         for count in (first, 900 - first):
             made = changes(author, count)
@@ -198,7 +197,7 @@ def test_a_long_list_of_changes_hides_no_durable_state(path, author, first):
 
 
 def test_a_damaged_size_takes_no_memory(path, blocks):
-    """What is said to be larger than any row, or to stand beyond the file, is not read."""
+    """A value is not read if its size exceeds any row or its offset is beyond the file."""
     pages = PageFile(path)
     for page, size_bytes in ((2, (1 << 32) - 1), ((1 << 64) - 1, 4096)):
         item = Item(WRITE_MARKER_KEY, page.to_bytes(8, "little"), size_bytes, flags=1)
@@ -206,8 +205,8 @@ def test_a_damaged_size_takes_no_memory(path, blocks):
     assert blocks
 
 
-def test_a_vote_that_was_cut_short_never_takes_the_place_of_one_that_was_sent(path, author):
-    """After a crash LMDB gives its next write the same number, and both markers may be there."""
+def test_interrupted_vote_never_replaces_a_sent_vote(path, author):
+    """After a crash LMDB reuses the transaction id, so the file may contain both markers."""
     file = path / "data.mdb"
     with closing(open_store(path, genesis=author.genesis)) as store:
         store.save(hard_state=None, truncate_from=None, blocks=author.blocks(9))
@@ -225,15 +224,15 @@ def test_a_vote_that_was_cut_short_never_takes_the_place_of_one_that_was_sent(pa
         Salvage(path, author.genesis)
 
 
-def test_of_two_write_markers_of_one_number_the_one_in_use_counts(path, blocks):
-    """The other one is of a write that was cut short, and its blocks may be nowhere."""
+def test_live_write_marker_wins_over_a_stale_one_with_the_same_id(path, blocks):
+    """The other marker belongs to an interrupted write, whose blocks may be missing."""
     salvage = Salvage(path, blocks[0])
     cut_short = msgspec.structs.replace(salvage.marker, last_hash=b"x" * 32)
     assert salvage.marker == salvage._last([cut_short, salvage.marker])
 
 
 def test_a_save_that_was_refused_halfway_leaves_no_write_marker(path, author, monkeypatch):
-    """The map was full, and there was no room to grow it: what is written next tells the truth."""
+    """The map is full and cannot grow, and the next write must store a correct marker."""
     store = open_store(path, genesis=author.genesis)
     store.save(hard_state=HardState(1, None, 0), truncate_from=None, blocks=author.blocks(1))
 
@@ -259,7 +258,7 @@ def test_a_save_that_was_refused_halfway_leaves_no_write_marker(path, author, mo
 
 
 def fail_second_write(monkeypatch, error):
-    """The first write of all stores succeeds, and no other."""
+    """Make every write after the first, to any store, raise `error`."""
     write = Environment.write
     writes = iter([True])
 
@@ -272,7 +271,7 @@ def fail_second_write(monkeypatch, error):
 
 
 def test_half_rebuilt_store_has_no_owner(path, blocks, monkeypatch):
-    """Without durable state it would vote again, even if somebody removes the damaged store."""
+    """Without its durable state the node could vote twice, even after the damaged store is gone."""
     salvage = Salvage(path, blocks[0])
     fail_second_write(monkeypatch, KeyboardInterrupt())
     with pytest.raises(KeyboardInterrupt):
@@ -286,8 +285,8 @@ def test_half_rebuilt_store_has_no_owner(path, blocks, monkeypatch):
     shutil.rmtree(path)
 
 
-def test_a_rebuild_that_runs_out_of_room_leaves_nothing_behind(path, blocks, monkeypatch):
-    """Others may need the disk, and the next start would fill it again."""
+def test_rebuild_that_runs_out_of_space_leaves_nothing_behind(path, blocks, monkeypatch):
+    """Other programs may need the space, and the next start would fill the disk again."""
     salvage = Salvage(path, blocks[0])
     fail_second_write(monkeypatch, NoSpaceError(path, free_bytes=0, needed_bytes=1))
     with pytest.raises(NoSpaceError):
@@ -298,8 +297,8 @@ def test_a_rebuild_that_runs_out_of_room_leaves_nothing_behind(path, blocks, mon
     expect_whole(store, blocks)
 
 
-def test_no_rebuild_begins_without_room_for_all_of_it(path, blocks, monkeypatch):
-    """The reserve stays free for votes; an earlier damaged store is the first to go."""
+def test_rebuild_does_not_start_without_enough_space(path, blocks, monkeypatch):
+    """The reserve stays free for votes, and an earlier damaged store is deleted first."""
     path.with_name("chain.damaged").mkdir()
     salvage = Salvage(path, blocks[0])
     assert salvage.missing() is None
@@ -310,7 +309,7 @@ def test_no_rebuild_begins_without_room_for_all_of_it(path, blocks, monkeypatch)
 
 
 def test_large_blocks_are_rebuilt_in_several_writes(path, author, monkeypatch):
-    """One write holds all its pages in memory."""
+    """A write keeps all its pages in memory."""
     large = [make_transaction(author.random, memo="m" * 60_000) for _ in range(17)]
     made = [author.seal(large) for _ in range(20)]
     with closing(open_store(path, genesis=author.genesis)) as store:
@@ -330,15 +329,14 @@ def test_large_blocks_are_rebuilt_in_several_writes(path, author, monkeypatch):
     assert max(needed) < 10 << 20
 
 
-def test_a_rebuilt_store_is_its_nodes_own(path, blocks):
-    """It keeps the durable state."""
+def test_rebuilt_store_is_not_marked_as_restored(path, blocks):
     store, _ = repair(path, blocks)
     assert not store.is_restored
     store.close()
 
 
-def test_a_rebuilt_store_has_its_name_for_good(path, blocks, monkeypatch):
-    """If a power cut brought back the damaged one, the state saved since would be lost."""
+def test_rename_of_a_rebuilt_store_is_durable(path, blocks, monkeypatch):
+    """If a power cut brought back the damaged store, the state saved since would be lost."""
     calls = []
     rename, fsync = Path.rename, os.fsync
 
@@ -355,14 +353,14 @@ def test_a_rebuilt_store_has_its_name_for_good(path, blocks, monkeypatch):
     repair(path, blocks)[0].close()
     parent = path.parent.stat().st_ino
     assert [("chain", "chain.damaged"), ("chain.rebuilt", "chain"), parent] == calls[-3:]
-    # The process may have been killed before it came to that.
+    # The process may have been killed before the sync.
     calls.clear()
     finish_rebuild(path)
     assert [parent] == calls
 
 
 def test_a_crash_between_the_renames_leaves_a_whole_store(path, blocks, monkeypatch):
-    """The next start finds none by the name, and takes up the new one with its durable state."""
+    """The next start finds no store under the name, and adopts the rebuilt store."""
     salvage = Salvage(path, blocks[0])
     assert salvage.missing() is None
     rename = Path.rename
@@ -382,7 +380,7 @@ def test_a_crash_between_the_renames_leaves_a_whole_store(path, blocks, monkeypa
 
 
 def test_a_restored_store_stays_so_when_it_is_rebuilt(path, author):
-    """No node has taken it up: it remembers nobody's votes."""
+    """No node owns the store yet, so it has no record of votes."""
     store = ChainStore.open(
         path, genesis=author.genesis, reserve_bytes=RESERVE_BYTES, restored=True
     )

@@ -1,15 +1,16 @@
-"""A course of saves, cuts, index batches and restarts on real stores, and its sudden end anywhere.
+"""A workload of saves, truncations, index batches and restarts that can be killed at any point.
 
-Run as a program it waits for lines `BOUNDARY FOLDER`, and for each forks a child that takes the
-course in that folder, or goes on with it there, and kills itself with SIGKILL at that boundary,
-counted from 0. A boundary is each side of a transaction's end, of a change of a map's size, of a
-folder's making, syncing, renaming and removal, and of a report; and before each put and delete.
-What is durable goes to standard output before anything else happens: `step N` once N steps are
-durable, `applied N` when the index says so; then `end STATUS` from whoever forked. With one
-argument, a folder, it takes the course there once, to be watched by others.
+Run as a program, it reads lines `BOUNDARY DIRECTORY`. For each line it forks a child that starts or
+resumes the workload in that directory, and kills itself with SIGKILL at that boundary, counted from
+0. There is a boundary before each put and delete, and on both sides of a commit, a map resize, a
+report, and the creation, sync, renaming and removal of a directory.
 
-The steps are the same in every run, so `states` can say what each must leave behind, and children
-inherit them made.
+The child prints `step N` as soon as N steps are durable, and `applied N` when the index reports it.
+The parent then prints `end STATUS`. With a directory as its argument, the program runs the workload
+once, so that it can be traced.
+
+The steps are the same in every run, so `states` can compute the expected state after each step, and
+the children inherit them.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
 
 MAP_BYTES = 1 << 18
-"""Small enough to grow twice on the way."""
+"""Small enough that the map grows twice during the workload."""
 BATCH_TRANSACTIONS = 2
 NEVER = -1
 VOTE = b"v" * 32
@@ -54,12 +55,12 @@ class Save:
 
 @dataclass(frozen=True)
 class Index:
-    """Index what is committed."""
+    """A step that indexes the committed blocks."""
 
 
 @dataclass(frozen=True)
 class Restart:
-    """Close both stores and open them again; the index may have been lost meanwhile."""
+    """A step that closes and reopens both stores, optionally after deleting the index."""
 
     loses_index: bool
 
@@ -69,7 +70,7 @@ Step = Save | Index | Restart
 
 @dataclass(frozen=True)
 class State:
-    """What the chain is after some step."""
+    """The chain's state after a step."""
 
     hard_state: HardState
     hashes: tuple[bytes, ...]
@@ -77,7 +78,6 @@ class State:
 
 
 def steps():
-    """The course."""
     author = Author()
     first = author.blocks(3)
     kept = author.tip
@@ -107,7 +107,7 @@ STEPS = steps()
 
 
 def states():
-    """What the chain is before the first step, and after each."""
+    """Return the chain's state before the first step and after each step."""
     chain = MemoryChain(GENESIS)
     found = [_state_of(chain)]
     for step in STEPS:
@@ -125,24 +125,24 @@ def _state_of(chain):
 
 
 STATES = states()
-"""The course goes on from the first of them that its chain is in."""
+"""The workload resumes from the first of these states that matches its chain."""
 
 
 class Boundaries:
-    """Counts them, and ends the process at one."""
+    """Counts boundaries, and kills the process at the chosen boundary."""
 
     def __init__(self, kill_at):
         self._kill_at = kill_at
         self._count = 0
 
     def cross(self):
-        """Here is one."""
+        """Pass one boundary."""
         if self._count == self._kill_at:
             os.kill(os.getpid(), signal.SIGKILL)
         self._count += 1
 
     def around(self, work):
-        """The same work, with a boundary on both sides."""
+        """Wrap `work` with a boundary on each side."""
 
         def bounded(*given, **named):
             self.cross()
@@ -154,7 +154,7 @@ class Boundaries:
 
 
 class Bounded:
-    """Stands before an object of LMDB: what changes anything has boundaries."""
+    """A proxy for an LMDB object that adds boundaries to its modifying calls."""
 
     PUTS = frozenset({"put", "delete", "putmulti"})
     MAKERS = frozenset({"begin", "cursor"})
@@ -164,20 +164,18 @@ class Bounded:
         self._boundaries = boundaries
 
     def __enter__(self):
-        """As the object itself."""
         self._inner.__enter__()
         return self
 
     def __exit__(self, *fault):
-        """A transaction commits here."""
+        """Commit the transaction between two boundaries."""
         self._boundaries.around(self._inner.__exit__)(*fault)
 
     def __iter__(self):
-        """As the object itself."""
         return iter(self._inner)
 
     def __getattr__(self, name):
-        """As the object itself, with boundaries."""
+        """Delegate to the wrapped object, and add boundaries."""
         found = getattr(self._inner, name)
         if name in self.PUTS:
             self._boundaries.cross()
@@ -189,7 +187,7 @@ class Bounded:
 
 
 class BoundedLmdb:
-    """Stands for the module."""
+    """A proxy for the `lmdb` module."""
 
     def __init__(self, boundaries):
         self._boundaries = boundaries
@@ -200,19 +198,18 @@ class BoundedLmdb:
         return Bounded(opened, self._boundaries)
 
     def __getattr__(self, name):
-        """As the module itself."""
         return getattr(lmdb, name)
 
 
-class Course:
-    """One run over the steps, in one folder."""
+class Workload:
+    """One run of the steps in one directory."""
 
     def __init__(self, folder, boundaries):
         self._folder = folder
         self._cross = boundaries.cross
 
     def run(self):
-        """Take every step that is not done yet, and report what is durable."""
+        """Run the remaining steps, and report each when it is durable."""
         chain, index = self._open()
         done = STATES.index(_state_of(chain))
         self._report(f"step {done}")
@@ -238,7 +235,7 @@ class Course:
         chain.close()
 
     def _open(self):
-        """As a node does, and its index process."""
+        """Open both stores as a node and its index process do."""
         chain = ChainStore.open(
             self._folder / "chain",
             genesis=GENESIS,
@@ -259,8 +256,8 @@ class Course:
         self._cross()
 
 
-def take(folder, kill_at):
-    """The course, with boundaries that can be died on."""
+def run_workload(folder, kill_at):
+    """Run the workload, and kill the process at boundary `kill_at`."""
     boundaries = Boundaries(kill_at)
     around = boundaries.around
     for place, name, stand_in in (
@@ -272,19 +269,19 @@ def take(folder, kill_at):
         (bitnexus.node.index.batches, "BATCH_TRANSACTIONS", BATCH_TRANSACTIONS),
     ):
         setattr(place, name, stand_in)
-    Course(folder, boundaries).run()
+    Workload(folder, boundaries).run()
 
 
 def main():
-    """Fork a child for each line, and say how it ended."""
+    """Fork a child for each input line, and report its exit status."""
     if len(sys.argv) > 1:
-        take(Path(sys.argv[1]), NEVER)
+        run_workload(Path(sys.argv[1]), NEVER)
         return
     for line in sys.stdin:
         number, folder = line.rstrip("\n").split(" ", 1)
         child = os.fork()
         if child == 0:
-            take(Path(folder), int(number))
+            run_workload(Path(folder), int(number))
             os._exit(0)
         _, status = os.waitpid(child, 0)
         os.write(1, f"end {status}\n".encode())

@@ -1,4 +1,4 @@
-"""The index process compares bodies with the sums that its node tells, and hashes the others."""
+"""The index process checks bodies against the node's checksums, and hashes the other bodies."""
 
 import asyncio
 from contextlib import closing
@@ -18,8 +18,8 @@ from tests.storage.test_indexer import chain
 __all__ = ["chain"]
 
 
-def indexer_that_knows(*verified):
-    """The handle of a node that has these blocks in memory, from genesis on."""
+def indexer_with_blocks(*verified):
+    """Return the indexer of a node that has these blocks in memory, starting with genesis."""
     indexer = Indexer(on_applied=lambda _index: None, on_failure=lambda _error: None, pause_s=0)
     indexer.block_in_memory = dict(enumerate(verified)).get
     return indexer
@@ -27,7 +27,7 @@ def indexer_that_knows(*verified):
 
 @pytest.mark.asyncio
 async def test_a_body_that_is_not_what_the_node_verified_is_never_indexed(tmp_path, chain, author):
-    """Where the sum differs all of the block is verified: damage ends the child, as ever."""
+    """If the checksum differs, the whole block is verified, and the damage is reported."""
     block = author.seal_for("alice", "bob")
     chain.save(hard_state=None, truncate_from=None, blocks=[block])
     rotten = block.body[:-1] + bytes([block.body[-1] ^ 1])
@@ -36,7 +36,7 @@ async def test_a_body_that_is_not_what_the_node_verified_is_never_indexed(tmp_pa
         needed_bytes=0,
         may_use_reserve=True,
     )
-    indexer = indexer_that_knows(author.genesis, block)
+    indexer = indexer_with_blocks(author.genesis, block)
     await indexer.start(tmp_path)
     with pytest.raises(IndexerFailedError, match="transactions_root"):
         await indexer.catch_up(1)
@@ -44,12 +44,12 @@ async def test_a_body_that_is_not_what_the_node_verified_is_never_indexed(tmp_pa
 
 
 @pytest.mark.asyncio
-async def test_a_body_with_its_sum_is_indexed_without_being_hashed(tmp_path, chain, author):
-    """The header's digest and the sum of the body tell that it is the block."""
+async def test_body_with_a_matching_checksum_is_not_hashed(tmp_path, chain, author):
+    """The header's digest and the body's checksum identify the block."""
     block = author.seal_for("alice", "bob")
     chain.save(hard_state=None, truncate_from=None, blocks=[block])
     assert block == chain.stored_block(1, body_sum=sum_of(block.body))
-    indexer = indexer_that_knows(author.genesis, block)
+    indexer = indexer_with_blocks(author.genesis, block)
     await indexer.start(tmp_path)
     await indexer.catch_up(1)
     await indexer.close()
@@ -60,13 +60,13 @@ async def test_a_body_with_its_sum_is_indexed_without_being_hashed(tmp_path, cha
 
 
 def three_blocks(chain, author):
-    """Saved after genesis, with the sums of their bodies."""
+    """Save three blocks after genesis, and return them with the checksums of their bodies."""
     blocks = [author.seal_for(user) for user in ("alice", "bob", "carol")]
     chain.save(hard_state=None, truncate_from=None, blocks=blocks)
     return blocks, [sum_of(block.body, 77) for block in blocks]
 
 
-def test_bodies_with_their_sums_are_read_together(chain, author):
+def test_bodies_with_matching_checksums_are_read_together(chain, author):
     blocks, sums = three_blocks(chain, author)
     fields = attrgetter("index", "hash", "timestamp_us", "size_bytes", "transactions")
     bodies = chain.stored_bodies(1, sums)
@@ -82,7 +82,7 @@ def test_bodies_with_their_sums_are_read_together(chain, author):
 def test_no_body_is_read_with_a_header_that_the_chain_does_not_name(
     chain, author, index, has_digest
 ):
-    """The index would tell that header's hash and time with each row."""
+    """Otherwise the index would return that header's hash and time with each row."""
     blocks, sums = three_blocks(chain, author)
     block = blocks[index - 1]
     header = msgspec.structs.replace(block.header, timestamp_us=block.timestamp_us + 1)
@@ -118,7 +118,7 @@ async def test_enough_transactions_end_the_pause_between_flushes(
 async def test_enough_transactions_do_not_end_the_pause_after_damage(
     tmp_path, chain, author, monkeypatch
 ):
-    """Each flush would meet the same block again."""
+    """Each flush would hit the same damaged block again."""
     monkeypatch.setattr(process_handle, "ENOUGH_TRANSACTIONS", 1)
     monkeypatch.setattr(process_handle, "RETRY_S", 3_600)
     blocks, _ = three_blocks(chain, author)
@@ -127,7 +127,7 @@ async def test_enough_transactions_do_not_end_the_pause_after_damage(
         needed_bytes=0,
         may_use_reserve=True,
     )
-    indexer = indexer_that_knows(author.genesis, *blocks)
+    indexer = indexer_with_blocks(author.genesis, *blocks)
     await indexer.start(tmp_path)
     await indexer.catch_up(0)
     indexer.request(1)

@@ -1,7 +1,4 @@
-"""What a crash course may leave behind, given what it had reported as durable.
-
-Relies on `crash_course`, whose steps are the same in every run.
-"""
+"""Checks the stores after a crash against the state that was reported as durable."""
 
 from contextlib import closing
 
@@ -10,7 +7,7 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.index.recent import Place, ids_of
 from bitnexus.storage.index.store import IndexStore
 from tests.storage.builders import RESERVE_BYTES
-from tests.storage.crash_course import GENESIS, STATES, State
+from tests.storage.crash_workload import GENESIS, STATES, State
 
 NOTHING = -1
 EVERY_ID = [
@@ -21,15 +18,14 @@ EVERY_ID = [
 
 
 class Durability:
-    """What a course has said so far."""
+    """The progress that the crash workload has reported as durable."""
 
     def __init__(self):
-        """Nothing yet."""
         self.step = NOTHING
         self.applied = NOTHING
 
     def take(self, line):
-        """One more line."""
+        """Record one line of the workload's output."""
         word, number = line.split()
         if word == "step":
             assert int(number) >= self.step, "a durable step is not done again"
@@ -40,7 +36,6 @@ class Durability:
 
     @classmethod
     def of(cls, lines):
-        """All of these."""
         durable = cls()
         for line in lines:
             durable.take(line)
@@ -48,7 +43,7 @@ class Durability:
 
 
 def check(folder, durable):
-    """The stores hold what was reported as durable, or was about to be, and remain usable."""
+    """Assert that the stores hold the durable state or the next state, and are usable."""
     chain_dir, index_dir = folder / "chain", folder / "index"
     if not chain_dir.exists():
         assert (NOTHING, NOTHING) == (durable.step, durable.applied), "the chain is gone"
@@ -69,7 +64,7 @@ def check(folder, durable):
 
 
 def check_chain(chain, step):
-    """The chain is what it was after the last durable step, or after the one that followed."""
+    """Assert that the chain is in the state after the last durable step or the next step."""
     blocks = chain.blocks(0, max_blocks=1_000, max_bytes=1 << 30)
     state = State(chain.hard_state, tuple(block.hash for block in blocks), tuple(blocks))
     allowed = STATES[max(0, step) : step + 2]
@@ -79,7 +74,7 @@ def check_chain(chain, step):
 
 
 def check_index(chain, index):
-    """It holds every id through its applied index, which is committed, and no other."""
+    """Assert that the index has exactly the ids through its applied index, a committed one."""
     applied = index.applied_index
     assert applied <= chain.hard_state.commit_index, "only committed blocks are indexed"
     blocks = chain.blocks(0, max_blocks=applied + 1, max_bytes=1 << 30) if applied >= 0 else []

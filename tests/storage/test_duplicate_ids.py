@@ -1,4 +1,4 @@
-"""An id that a chain has twice, which must never be: it is told, and ends no index process."""
+"""A duplicate id in the chain is reported, and does not stop the index process."""
 
 from contextlib import closing
 
@@ -16,14 +16,13 @@ from tests.storage.chain_folder import open_store
 
 @pytest.fixture
 def chain(tmp_path, author):
-    """The chain of a data folder, open for writing as in a node."""
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as store:
         yield store
 
 
 @pytest.mark.asyncio
-async def test_a_doubled_id_is_reported_and_ends_nothing(tmp_path, chain, author):
-    """The blocks before it are answered from the index, and the process lives on."""
+async def test_duplicate_id_is_reported_without_stopping_the_indexer(tmp_path, chain, author):
+    """The blocks before the duplicate are still served from the index."""
     mistakes = []
     failures = []
     indexer = Indexer(
@@ -44,12 +43,12 @@ async def test_a_doubled_id_is_reported_and_ends_nothing(tmp_path, chain, author
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_an_old_id_that_is_doubled_is_no_fault_of_the_index(
+def test_old_duplicate_id_is_not_reported_as_index_damage(
     tmp_path, chain, author, monkeypatch, *, is_damaged
 ):
-    """Only newer ids are looked for when a block is indexed: the scrubber comes upon others.
+    """Indexing checks only recent ids, so the scrubber finds older duplicates.
 
-    Where the other block is damaged, that is repaired first, and the process goes on.
+    If the other block is damaged, it is repaired first and the process continues.
     """
     monkeypatch.setattr(bitnexus.storage.index.store, "_CHECKED_LEVEL", -1)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 0)
