@@ -1,8 +1,8 @@
-"""Keys, blocks and disks for the tests of the Raft core, the same in every run.
+"""Deterministic keys, blocks and disks for the tests of the Raft core.
 
-Members have names of one letter, in the order of their public keys. `log_of_terms` builds the logs
-that the paper draws as rows of terms; `DurableChain` is the smallest thing that is a `ChainView`,
-and keeps what a member's disk keeps.
+Members have one-letter names, in the order of their public keys. `log_of_terms` builds the logs
+that the paper draws as rows of terms. `DurableChain` is a minimal `ChainView` that models a
+member's disk.
 """
 
 from functools import cache
@@ -21,7 +21,7 @@ NAMES = "abcdefghi"
 
 @cache
 def _signing_keys():
-    """Keys whose public halves are in the order of the names, for traces read in that order."""
+    """Returns keys whose public keys sort like the names, so that traces follow that order."""
     keys = [SigningKey(sha256(name.encode()).digest()) for name in NAMES]
     keys.sort(key=lambda key: bytes(key.verify_key))
     return dict(zip(NAMES, keys, strict=True))
@@ -55,7 +55,7 @@ def genesis_of_size(size):
 
 @cache
 def log_of_terms(size, terms):
-    """A chain whose blocks 1, 2, … have these terms; equal beginnings give equal blocks."""
+    """Returns a chain whose blocks 1, 2, … have these terms. Equal prefixes give equal blocks."""
     if not terms:
         return (genesis_of_size(size),)
     before = log_of_terms(size, terms[:-1])
@@ -64,7 +64,7 @@ def log_of_terms(size, terms):
 
 
 def append_of(terms, after, *, term, commit=0, size=3):
-    """What a leader of `term` with a log of these terms sends to follow block `after`."""
+    """Returns the Append for the blocks after `after`, from a leader with a log of `terms`."""
     log = log_of_terms(size, tuple(terms))
     previous = log[after]
     return Append(
@@ -78,12 +78,12 @@ def append_of(terms, after, *, term, commit=0, size=3):
 
 
 def sealer_of(name, size, *, seed):
-    """The sealer of a member, with nonces that repeat from run to run."""
+    """Returns a member's sealer, with deterministic nonces."""
     return Sealer(_signing_keys()[name], genesis_of_size(size).hash, Random(seed))
 
 
 def transaction(number, *, size_bytes=0):
-    """A transaction with an id of its own."""
+    """Returns a transaction whose id is `number`."""
     return encode_transaction(
         transaction_id=number.to_bytes(16),
         user_id="user",
@@ -100,7 +100,7 @@ def _tips_of(blocks):
 
 
 class DurableChain:
-    """What is on one member's disk: the smallest thing that is a `ChainView`."""
+    """One member's disk, as a minimal `ChainView`."""
 
     def __init__(self, blocks, hard_state):
         self._blocks = list(blocks)
@@ -134,7 +134,7 @@ class DurableChain:
         return self._tips[index].hash if index <= self.last_index else None
 
     def blocks(self, first, *, max_blocks, max_bytes):
-        """Saved blocks from `first`; at least one where it exists."""
+        """Returns saved blocks from `first` on, and at least one if it exists."""
         assert max_blocks > 0
         found = []
         for block in self._blocks[first : first + max_blocks]:
@@ -149,7 +149,7 @@ class DurableChain:
         return index <= self.last_index and self._tips[index].hash == digest
 
     def save(self, save):
-        """Does what `save` asks, all of it at once, and refuses what no store would take."""
+        """Applies a save atomically, and rejects a save that a real store would reject."""
         if save.truncate_from is not None:
             assert 0 < save.truncate_from <= self.last_index
             del self._blocks[save.truncate_from :]

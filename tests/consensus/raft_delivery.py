@@ -1,4 +1,4 @@
-"""Messages on their way between members in tests: how long they take, and how they read."""
+"""Messages in flight between test members: their delays and their text form."""
 
 from dataclasses import dataclass
 
@@ -24,7 +24,7 @@ SECOND_US = 1_000 * MILLISECOND_US
 
 @dataclass(slots=True)
 class Envelope:
-    """A message on its way. Messages travel as bytes, as they do between real nodes."""
+    """A message in flight. It is encoded as bytes, as between real nodes."""
 
     source: str
     target: str
@@ -33,22 +33,21 @@ class Envelope:
 
     @property
     def message(self):
-        """The message inside."""
         message = decode_message(self.raw)
         others = Forward | ForwardRefusal | BlocksRequest | BlocksReply | RepairRequest
         assert not isinstance(message, others), "the core sends no such thing"
         return message
 
 
-class Weather:
-    """How long things take. This one is calm: nothing is lost, nothing is repeated."""
+class Delays:
+    """Delays of messages and saves. This base class loses and duplicates nothing."""
 
     def __init__(self, *, delay_us=MILLISECOND_US, save_us=2 * MILLISECOND_US):
         self._delay_us = delay_us
         self._save_us = save_us
 
     def delays_us(self, source, target):
-        """How long each copy of a message takes: no copy if it is lost, two if repeated."""
+        """Returns the delay of each copy of a message: none if it is lost, two if duplicated."""
         return [self._delay_us]
 
     def save_us(self, name):
@@ -56,12 +55,12 @@ class Weather:
         return self._save_us
 
     def is_busy(self, name):
-        """Whether a member takes another input before it hands out what the last one led to."""
+        """Whether a member takes another input before its `Ready` is collected."""
         return False
 
 
-class SlowDisks(Weather):
-    """Every save of those members takes so long, and two milliseconds elsewhere."""
+class SlowDisks(Delays):
+    """Saves take `save_us` on the named members, and 2 ms on the others."""
 
     def __init__(self, save_us, names="abc"):
         super().__init__()
@@ -69,19 +68,18 @@ class SlowDisks(Weather):
         self.names = names
 
     def save_us(self, name):
-        """As it was said."""
         return self.slow_us if name in self.names else super().save_us(name)
 
 
 def without_time(message):
-    """The message as from a member whose clock shows the beginning of time."""
+    """Returns the message with its wall clock time set to 0."""
     if isinstance(message, VoteRequest | VoteReply | HeartbeatReply):
         return msgspec.structs.replace(message, wall_us=0)
     return message
 
 
 def describe(message):
-    """A message as a person reads it: hashes left out, blocks as index/term."""
+    """Formats a message without hashes, and with blocks as index/term."""
     parts = []
     for name in message.__struct_fields__:
         value = getattr(message, name)
@@ -89,9 +87,9 @@ def describe(message):
             blocks = [decode_block(raw) for raw in message.blocks]
             parts.append(f"[{' '.join(f'{block.index}/{block.term}' for block in blocks)}]")
         elif name in {"wall_us", "max_chain_format"}:
-            continue  # the same as the line's own
+            continue  # omitted to keep the trace short
         elif name in {"is_disk_full", "is_read_replica"} and not value:
-            continue  # a rare word, said where it is true
+            continue  # shown only if true
         elif not isinstance(value, bytes):
             parts.append(f"{name}={value}")
     return f"{type(message).__name__} {' '.join(parts)}"

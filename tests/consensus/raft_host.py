@@ -1,7 +1,7 @@
-"""One machine of a `Network`: its disk, the member that runs there, and what may leave it.
+"""One machine of a `Network`: its disk, its member, and the checks that need only this machine.
 
-Here is what can be checked at one machine alone: nothing that a member says may be forgotten by it
-in a crash, and an answered read misses nothing. Relies on `DurableChain` for the disk.
+A member may send only state that survives a crash, and a confirmed read must include every earlier
+commit.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ class Host:
 
     @property
     def running(self):
-        """The member itself; it must not be crashed."""
+        """The running member, which must not be crashed."""
         assert self.raft is not None, f"{self.name} is down"
         return self.raft
 
     @property
     def applied_index(self):
-        """How far this member's blocks were handed out to be applied."""
+        """The index of the last block that this member released to be applied."""
         return self.start_applied + len(self.applied)
 
     def check_before_send(self, message, target):
-        """Nothing that a member says may be forgotten by it in a crash (paper, figure 2)."""
+        """Asserts that a message reveals only durable state (paper, figure 2)."""
         durable = self.chain.hard_state
         match message:
             case PreVoteRequest():
@@ -73,7 +73,7 @@ class Host:
         assert message.term == durable.term, f"{describe(message)} speaks of an unsaved term"
 
     def check_read(self, token, read_index, *, commit_index):
-        """A read misses nothing that was committed when it was asked, and is not ahead."""
+        """Asserts that a read includes all earlier commits, and nothing uncommitted."""
         assert token not in self.reads, "a read is answered once"
         self.reads[token] = read_index
         if read_index is not None:
@@ -83,7 +83,7 @@ class Host:
 
 
 def describe_save(save):
-    """A save as a person reads it."""
+    """Formats a save for the trace."""
     state = save.hard_state
     vote = "nobody" if state.vote is None else name_of(state.vote)
     parts = [f"term {state.term}, vote {vote}, commit {state.commit_index}"]

@@ -1,11 +1,13 @@
-"""A cluster of Raft members in one process, for tests: no socket, no thread, no clock, no luck.
+"""A deterministic in-process cluster of Raft members, without sockets, threads or real time.
 
-A `Network` holds one `Host` for each member: a durable chain that survives a crash, and the `Raft`
-that does not. Messages lie in a bag until a test delivers, drops or repeats them, and a save is
-under way until a test finishes it; `run` does all of that by virtual time instead, under a
-`Weather` that says how long each message and each save takes. After *every* event the invariants of
-`consensus.invariants` are checked, and beyond them what only the whole network can see: nothing
-leaves before it is durable, and what is committed is durable on a majority and never changes.
+A `Network` has one `Host` per member, with a durable chain that survives a crash and a `Raft` that
+does not. Messages stay in `bag` until a test delivers, drops or duplicates them, and a save is in
+flight until a test finishes it. Alternatively, `run` does all this in virtual time, with the delays
+of a `Delays` object.
+
+After every event, the network checks `consensus.invariants` and the cluster-wide properties: no
+message is sent before its state is durable, and a committed block is durable on a majority and
+never changes.
 """
 
 from collections import Counter
@@ -29,26 +31,26 @@ from tests.consensus.raft_chains import (
     name_of,
     sealer_of,
 )
-from tests.consensus.raft_delivery import MILLISECOND_US, Envelope, Weather, describe, without_time
+from tests.consensus.raft_delivery import MILLISECOND_US, Delays, Envelope, describe, without_time
 from tests.consensus.raft_host import Host, describe_save
 
 WALL_US = 1_700_000_000_000_000
 STUCK = 20_000
-"""More events than this at one instant can only be a loop."""
+"""More events than this at one instant indicate an endless loop."""
 
 
 class Network:
-    """Members, and all that lies between them. See the module's text."""
+    """The members, and the messages and saves in flight."""
 
     def __init__(self, size=3, *, seed=0, config=None, weather=None, logs=None, states=None):
-        """Members start with chains of the terms in `logs` and in the durable `states`.
+        """Starts members with the logs of terms in `logs` and the hard states in `states`.
 
-        Where no state is given, a member is in the term of its last block and has not voted.
+        A member without a hard state is in the term of its last block and has not voted.
         """
         self.size = size
         self.seed = seed
         self.config = config or RaftConfig()
-        self.weather = weather or Weather()
+        self.weather = weather or Delays()
         self.now_us = 0
         self.clock_errors_us = {}
         self.bag = []
@@ -74,7 +76,6 @@ class Network:
         return self.hosts[name].running
 
     def role(self, name):
-        """The role of a running member."""
         return self[name].role
 
     @property
@@ -89,7 +90,7 @@ class Network:
         return max(leaders, key=lambda name: self[name].term, default=None)
 
     def committed_changes(self):
-        """What was changed by the longest committed chain of a running member."""
+        """Counts the kinds of changes in the longest committed chain of a running member."""
         if not self.up:
             return Counter()
         log = max((self[name].log for name in self.up), key=lambda log: log.commit_index)
@@ -99,7 +100,7 @@ class Network:
     # Starting and crashing
 
     def start(self, name, *, applied_index=0):
-        """Starts a member from its durable chain; what it applied before is given."""
+        """Starts a member from its durable chain and the given applied index."""
         host = self.hosts[name]
         assert host.raft is None, f"{name} runs already"
         host.starts += 1
@@ -121,18 +122,18 @@ class Network:
         return host.raft
 
     def join(self, name):
-        """A machine that genesis does not know starts with genesis alone, as a member to be."""
+        """Starts a new machine that has only the genesis block and is not yet a member."""
         self.hosts[name] = Host(name, DurableChain([genesis_of_size(self.size)], HardState()))
         self.start(name)
 
     def crash(self, name):
-        """Takes away all that is not durable; a save that was under way did not happen."""
+        """Discards all volatile state, including a save in flight."""
         host = self.hosts[name]
         host.raft, host.save = None, None
         self.say(f"{name} crashes")
 
     def crash_after_save(self, name):
-        """Crashes a member between the end of its save and the news of it."""
+        """Crashes a member after its save is durable but before it is notified."""
         host = self.hosts[name]
         if host.save is not None:
             host.chain.save(host.save)
@@ -141,12 +142,12 @@ class Network:
     # Events
 
     def tick(self, name):
-        """Tells one member the time."""
+        """Advances one member's clock and fires its timeouts."""
         with self.event(name) as raft:
             raft.tick(self.now_us, self._wall_us(name))
 
     def advance(self, name):
-        """Moves one member's clock without letting a timeout run out."""
+        """Advances one member's clock without firing its timeouts."""
         self[name].advance(self.now_us, self._wall_us(name))
 
     def _wall_us(self, name):
@@ -167,7 +168,7 @@ class Network:
         return block
 
     def change(self, name, kind, subject):
-        """Has the leader change one member; raises ChangeError where it does not."""
+        """Has the leader change one member. Raises ChangeError if it refuses."""
         self.advance(name)
         with self.event(name) as raft:
             known = {member.name: member for member in raft.log.roster.latest.members}
@@ -177,7 +178,7 @@ class Network:
         return block
 
     def transfer(self, name, target=None):
-        """Has the leader hand over; to whom. Raises ChangeError where it does not."""
+        """Starts a leadership transfer and returns its target. Raises ChangeError if refused."""
         self.advance(name)
         with self.event(name) as raft:
             chosen = name_of(raft.transfer_leadership(member_id(target) if target else None))
@@ -185,19 +186,19 @@ class Network:
         return chosen
 
     def read(self, name, token):
-        """Asks a member for a read, and notes what that read may not miss."""
+        """Requests a read, and records the commit index that it must include."""
         self.hosts[name].read_floors[token] = self.commit_index
         with self.event(name) as raft:
             raft.read(token)
 
     def unreachable(self, name, peer):
-        """Tells a member that its connection to a peer broke."""
+        """Notifies a member that its connection to a peer broke."""
         self.advance(name)
         with self.event(name) as raft:
             raft.unreachable(member_id(peer))
 
     def finish_save(self, name):
-        """The save under way becomes durable, and the member hears of it."""
+        """Makes the save in flight durable, and notifies the member."""
         host = self.hosts[name]
         assert host.save is not None, f"{name} saves nothing"
         save, host.save = host.save, None
@@ -207,7 +208,7 @@ class Network:
             raft.saved(save)
 
     def deliver_one(self, envelope, *, keep=False):
-        """Delivers one message of the bag, or leaves a copy of it there for later."""
+        """Delivers one message. With `keep`, a copy stays in the bag."""
         if not keep:
             self.bag.remove(envelope)
         source, target = envelope.source, envelope.target
@@ -221,18 +222,18 @@ class Network:
     # Convenience for scenarios
 
     def sent(self, source, target=None, kind=None):
-        """The messages of one member that lie in the bag, without the time that they tell."""
+        """Returns a member's undelivered messages, with their wall clock times set to 0."""
         return [without_time(e.message) for e in self._select(source, target, kind)]
 
     def deliver(self, source=None, target=None, kind=None):
-        """Delivers the messages that lie in the bag now, of that kind and way; how many."""
+        """Delivers the matching messages that are now in the bag, and returns their number."""
         chosen = self._select(source, target, kind)
         for envelope in chosen:
             self.deliver_one(envelope)
         return len(chosen)
 
     def drop(self, source=None, target=None, kind=None):
-        """Loses the messages that lie in the bag now, of that kind and way; how many."""
+        """Drops the matching messages that are now in the bag, and returns their number."""
         chosen = self._select(source, target, kind)
         for envelope in chosen:
             self.bag.remove(envelope)
@@ -240,14 +241,14 @@ class Network:
         return len(chosen)
 
     def finish_saves(self, names=None):
-        """Finishes the saves that are under way; how many."""
+        """Finishes the saves in flight, and returns their number."""
         saving = [n for n in names or self.up if self.hosts[n].save is not None]
         for name in saving:
             self.finish_save(name)
         return len(saving)
 
     def settle(self, among=None):
-        """Delivers and saves among those members, without time passing, until all is quiet."""
+        """Delivers and saves among these members until none has work, without advancing time."""
         names = [name for name in among or NAMES if name in self.up]
         for _ in range(STUCK):
             done = self.finish_saves(names)
@@ -260,9 +261,9 @@ class Network:
         raise AssertionError("the network never falls quiet")
 
     def stand(self, name):
-        """Makes `name` a candidate that saved its vote, as if it had won the pre-vote.
+        """Makes `name` a candidate that has saved its vote, as if it had won the pre-vote.
 
-        An election timeout passes for it alone.
+        Only this member's election timeout fires.
         """
         raft = self[name]
         self.now_us += self.config.election_max_us
@@ -276,10 +277,10 @@ class Network:
         self.finish_save(name)
 
     def elect(self, name, among=None):
-        """Lets `name` win an election that only those members notice."""
+        """Lets `name` win an election in which only the members in `among` take part."""
         voters = [other for other in among or self.up if other != name]
         for other in voters:
-            # Out of contact with the old leader, and not due to stand as well.
+            # The voter has lost contact with the old leader, but is not due to campaign.
             raft = self[other]
             raft._election_timer.contact_us = self.now_us - self.config.election_min_us
             raft._election_timer.due_us = self.now_us + 2 * self.config.election_max_us
@@ -292,7 +293,7 @@ class Network:
     # Virtual time
 
     def run(self, duration_us, until=None):
-        """Lets events happen in the order of their times; whether `until` came true."""
+        """Runs events in time order, and returns whether `until` became true."""
         end_us = self.now_us + duration_us
         at_once = 0
         while until is None or not until():
@@ -330,14 +331,14 @@ class Network:
         self.finish_save(name)
 
     def _fetch(self, name):
-        """A member that was asked to fetch does so at once, from the first that it can reach."""
+        """If the member was asked to fetch, fetches at once from the first reachable peer."""
         if self[name].fetch_through > self[name].log.commit_index:
             self.look_around(name)
 
     def look_around(self, name):
-        """A member fetches from the first that it can reach and that has more; whether it did.
+        """Fetches from the first reachable peer with more commits. Returns whether there was one.
 
-        It asks whoever it likes, and needs no leader for that.
+        Fetching needs no leader.
         """
         ours = self[name].log.commit_index
         for other in self.up:
@@ -348,7 +349,7 @@ class Network:
         return False
 
     def fetch(self, name, source):
-        """A member takes committed blocks from another, from the first that it lacks on."""
+        """Gives a member the committed blocks of `source` that it lacks."""
         log = self[source].log
         term, commit_index = self[source].known_commits
         first = self[name].log.commit_index + 1
@@ -358,11 +359,11 @@ class Network:
         with self.event(name) as raft:
             raft.take_fetched(term, first, [block.encode() for block in blocks])
 
-    # What is checked after every event
+    # Checks after every event
 
     @contextmanager
     def event(self, name):
-        """One event of one member: its input, all that comes out of it, and every check."""
+        """Wraps one input of a member, then processes its output and runs every check."""
         raft = self[name]
         before = Snapshot.of(raft)
         yield raft
@@ -396,7 +397,7 @@ class Network:
         self._say_changes(name, before, after)
 
     def _check_durable(self, first):
-        """Who commits a block first led until then, and its voters are those in force."""
+        """Checks against the voters of the member that committed first, which was the leader."""
         index = first.log.commit_index
         holders = sum(
             name_of(voter) in self.hosts
@@ -474,7 +475,7 @@ def cut_off(network, name):
 
 
 def voters(network, name):
-    """The names of the voters by the latest membership in one member's log."""
+    """The names of the voters in a member's latest membership."""
     return "".join(sorted(map(name_of, network[name].voters)))
 
 
@@ -485,5 +486,5 @@ def terms_of(network, name):
 
 
 def progress_of(network, name):
-    """What the leader knows of a follower."""
+    """The leader's `Progress` for a follower."""
     return network[network.leader].leadership.followers[member_id(name)]

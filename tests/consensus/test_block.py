@@ -1,7 +1,7 @@
-"""Blocks: sealed, decoded and verified, and each rule broken on real bytes.
+"""Sealing, decoding and verifying blocks, with each rule violated in real bytes.
 
-A forged block breaks one rule and is otherwise right: its roots are computed anew and a member
-signs it, so that only the rule under test can refuse it.
+A forged block violates one rule and is otherwise valid. Its roots are recomputed and a member signs
+it, so only the rule under test can reject it.
 """
 
 from hashlib import sha256
@@ -55,7 +55,6 @@ CLUSTER_ID = GENESIS.hash
 
 
 def transaction(number):
-    """Make a small transaction."""
     return encode_transaction(
         transaction_id=number.to_bytes(16),
         user_id="alice",
@@ -68,7 +67,6 @@ TRANSACTIONS = [transaction(number) for number in range(5)]
 
 
 def make_sealer(seed=1):
-    """Make the sealer of the first member."""
     return Sealer(KEYS[0], CLUSTER_ID, Random(seed))
 
 
@@ -85,7 +83,7 @@ PARENT = make_parent()
 
 
 def fields_of(transactions):
-    """Return the fields of a right header for the block after `PARENT`."""
+    """Return the fields of a valid header for the block after `PARENT`."""
     return {
         "version": FORMAT_VERSION,
         "cluster_id": CLUSTER_ID,
@@ -102,7 +100,7 @@ def fields_of(transactions):
 
 
 def forge(transactions=TRANSACTIONS, *, key=KEYS[1], **changes):
-    """Encode a block after `PARENT` with some header fields changed, signed as it then is."""
+    """Encode and sign a block after `PARENT` with some header fields changed."""
     header_bytes = msgspec.msgpack.encode(list({**fields_of(transactions), **changes}.values()))
     body = msgspec.msgpack.encode(list(transactions))
     return pack(header_bytes, body, key=key)
@@ -120,7 +118,6 @@ def verify(raw):
 
 
 def verify_and_return(block):
-    """Send a block through its bytes and every rule."""
     raw = block.encode()
     verify(raw)
     return decode_block(raw)
@@ -140,8 +137,8 @@ HEADER_BYTES, SIGNATURE, BODY = msgspec.msgpack.decode(forge())
 # --- sealing and verifying ----------------------------------------------------------------------
 
 
-def test_a_forged_block_without_changes_is_right():
-    """The forger's blocks pass when nothing is changed, so each refusal below is for its change."""
+def test_unchanged_forged_block_is_valid():
+    """This shows that each rejection below is caused by its change."""
     raw = forge()
 
     tip = verify(raw)
@@ -178,15 +175,15 @@ def test_a_sealed_block_follows_its_parent():
 
 
 def test_a_block_may_be_empty():
-    """A new leader seals an empty block of its own term; its root is that of no leaves."""
+    """A new leader seals an empty block, whose root is the hash of the empty tree."""
     block = make_sealer().seal(PARENT, term=5, transactions=[], wall_us=0)
 
     assert sha256(b"").digest() == block.header.transactions_root
     assert () == verify_and_return(block).transactions
 
 
-def test_a_timestamp_never_falls():
-    """A clock that runs behind its parent's block is overruled, and one that runs ahead is not."""
+def test_timestamp_never_decreases():
+    """A clock that is behind the parent's timestamp is overridden."""
     sealer = make_sealer()
     late = sealer.seal(PARENT, term=4, transactions=[], wall_us=PARENT.timestamp_us - 1)
     early = sealer.seal(PARENT, term=4, transactions=[], wall_us=PARENT.timestamp_us + 1)
@@ -196,7 +193,7 @@ def test_a_timestamp_never_falls():
 
 
 def test_no_two_seals_share_a_hash():
-    """The same transactions sealed again at the same place and time make another block."""
+    """Sealing the same transactions at the same index and time gives a different block."""
     sealer = make_sealer()
     blocks = [sealer.seal(PARENT, term=4, transactions=[], wall_us=0) for _ in range(3)]
 
@@ -204,9 +201,8 @@ def test_no_two_seals_share_a_hash():
 
 
 def test_the_largest_block_is_allowed():
-    """As many transactions as a block may hold, and as many bytes, pass every rule."""
     many = [b"t"] * MAX_BLOCK_TRANSACTIONS
-    large = [bytes(MAX_BLOCK_BYTES - 6)]  # after a mark for the list, and one with a length
+    large = [bytes(MAX_BLOCK_BYTES - 6)]  # 6 bytes for the array and length prefixes
     for transactions in (many, large):
         block = make_sealer().seal(PARENT, term=4, transactions=transactions, wall_us=0)
 
@@ -216,14 +212,14 @@ def test_the_largest_block_is_allowed():
 @pytest.mark.parametrize(
     "transactions", [[b""] * (MAX_BLOCK_TRANSACTIONS + 1), [bytes(MAX_BLOCK_BYTES - 5)]]
 )
-def test_nobody_seals_more_than_a_block_may_hold(transactions):
-    """A leader that gathers too much is wrong in itself and stops."""
+def test_sealing_an_oversized_block_fails(transactions):
+    """An oversized block is a bug in the leader, which stops."""
     with pytest.raises(AssertionError):
         make_sealer().seal(PARENT, term=4, transactions=transactions, wall_us=0)
 
 
-def test_nobody_seals_for_an_earlier_term():
-    """A leader whose log ends in a later term than its own is impossible."""
+def test_sealing_for_an_earlier_term_fails():
+    """A leader's log cannot end in a later term than its own."""
     with pytest.raises(AssertionError):
         make_sealer().seal(PARENT, term=3, transactions=[], wall_us=0)
 
@@ -242,7 +238,7 @@ def test_the_tip_covers_the_history():
 
 
 def test_a_tip_is_the_end_of_its_own_history():
-    """A tip whose history ends elsewhere, or a block that skips one, is our own mistake."""
+    """A mismatched history or a skipped block is a programming error."""
     block = make_sealer().seal(PARENT, term=4, transactions=[], wall_us=0)
 
     with pytest.raises(AssertionError):
@@ -285,12 +281,12 @@ LONGER_HISTORY = PARENT.history.append(leaf_hash(ZERO_HASH))
     ],
 )
 def test_each_field_of_a_header_has_its_rule(rule, changes):
-    """A block that is right but for one field is refused by the rule about that field."""
+    """A block with one invalid field is rejected by the rule for that field."""
     assert rule is rule_of(forge(**changes))
 
 
 def test_later_terms_and_times_are_allowed():
-    """Up to the last that a header and a calendar can show."""
+    """The limits are the largest term in a header and the last time in the calendar."""
     assert 2**64 - 1 == verify(forge(term=2**64 - 1)).term
     assert MAX_TIMESTAMP_US == verify(forge(timestamp_us=MAX_TIMESTAMP_US)).timestamp_us
 
@@ -318,7 +314,6 @@ def test_rule_signature():
     ids=["count", "body", "sum", "frame"],
 )
 def test_rule_size(transactions):
-    """A body of too many bytes or of too many transactions is refused."""
     assert Rule.SIZE is rule_of(forge(transactions))
 
 
@@ -345,7 +340,7 @@ def test_rule_size(transactions):
     ],
 )
 def test_a_frame_in_another_encoding_is_refused(raw):
-    """A frame that is cut, padded, misspelt or mistyped breaks the rule ENCODING."""
+    """A truncated, padded, non-canonical or mistyped frame violates the rule ENCODING."""
     assert Rule.ENCODING is rule_of(raw)
 
 
@@ -395,7 +390,7 @@ def test_a_header_with_a_field_of_another_type_is_refused(field, value):
 
 
 def test_parts_as_they_are_stored_make_the_same_block():
-    """Header, signature and body read back one by one make the block that travelled."""
+    """A header, signature and body that are read separately give the original block."""
     block = decode_block(forge())
 
     assert block == block_from_parts(block.header_bytes, block.signature, block.body)
@@ -418,8 +413,8 @@ def test_parts_from_a_damaged_disk_are_refused(signature, body, rule):
     assert rule is caught.value.rule
 
 
-def test_content_is_checked_by_itself():
-    """A store checks a block that it reads back without its parent at hand."""
+def test_content_is_checked_without_the_parent():
+    """A store can check a block without its parent."""
     check_content(decode_block(forge()))
     swapped = block_from_parts(HEADER_BYTES, SIGNATURE, msgspec.msgpack.encode([b""] * 5))
     emptied = block_from_parts(HEADER_BYTES, SIGNATURE, b"\x90")
@@ -431,7 +426,7 @@ def test_content_is_checked_by_itself():
 
 
 def refused_or_unchanged(raw):
-    """Say whether bytes raise the typed error, or are the very bytes of the block they make."""
+    """Return True if the bytes raise the typed error or re-encode to themselves."""
     try:
         block = decode_block(raw)
     except InvalidBlockError as error:
@@ -442,7 +437,7 @@ def refused_or_unchanged(raw):
 @settings(PROPERTY, max_examples=300)
 @given(st.binary(max_size=300))
 def test_random_bytes_raise_only_the_typed_error(noise):
-    """Noise, as a whole and as each part of a block, is refused or is exactly what it says."""
+    """Random bytes, as a block or as one of its parts, are rejected or round-trip exactly."""
     assert refused_or_unchanged(noise)
     assert refused_or_unchanged(pack(noise, BODY))
     assert refused_or_unchanged(pack(HEADER_BYTES, noise))
@@ -451,7 +446,7 @@ def test_random_bytes_raise_only_the_typed_error(noise):
 @settings(PROPERTY, max_examples=300)
 @given(at=st.floats(0, 1, exclude_max=True), noise=st.binary(min_size=1, max_size=3))
 def test_mutated_blocks_are_never_accepted(at, noise):
-    """A block with bytes overwritten, cut or slipped in is refused, whatever they are."""
+    """Overwriting, removing or inserting any bytes makes a block invalid."""
     raw = forge()
     place = int(at * len(raw))
     after = raw[place:]

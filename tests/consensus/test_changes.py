@@ -1,8 +1,8 @@
-"""Changes of the membership: what each does, which are refused, and their one spelling in a block.
+"""Membership changes: their effects, their refusals, and their canonical encoding in a block.
 
-"A lawful change" is one that follows from the membership before it, and whose transaction has
-exactly the bytes that `change_transaction` makes. What is forged, or made by hand, is refused with
-rule MEMBERSHIP and never ends in another error.
+A valid change follows from the previous membership, and its transaction has exactly the bytes that
+`change_transaction` produces. Any other change is rejected with the rule MEMBERSHIP, and never with
+another error.
 """
 
 import json
@@ -50,7 +50,7 @@ CHANGE_ID = bytes(range(16))
 BEFORE = Membership(tuple(map(member_of, "abcd")), frozenset([member_id("d")]))
 MOVED = msgspec.structs.replace(member_of("b"), peer="elsewhere:1", http="elsewhere:2")
 
-LAWFUL = {
+VALID = {
     "add": (Change(ChangeKind.ADD, member_of("e")), "abcde", "de"),
     "promote": (Change(ChangeKind.PROMOTE, member_of("d")), "abcd", ""),
     "remove a voter": (Change(ChangeKind.REMOVE, member_of("a")), "bcd", "d"),
@@ -62,11 +62,11 @@ LAWFUL = {
 
 
 def different(name, /, **fields):
-    """The member of that name, but for these fields."""
+    """Returns the named member with these fields replaced."""
     return msgspec.structs.replace(member_of(name), **fields)
 
 
-UNLAWFUL = {
+INVALID = {
     "add a name that is there": (
         Change(ChangeKind.ADD, different("e", name="a")),
         ChangeRefusal.INVALID,
@@ -151,35 +151,34 @@ def refused_rule(block, before=BEFORE):
 
 
 def document_of(change):
-    """The payload of a lawful change, to be spoiled."""
+    """Returns the payload of a valid change, for tests to corrupt."""
     raw = change_transaction(change, BEFORE, change_id=CHANGE_ID)
     return msgspec.msgpack.decode(raw)[3]
 
 
-# What a change does
+# Effects of a change
 
 
 def test_all_members_of_a_genesis_vote():
-    """A genesis knows no learners."""
     membership = Membership(tuple(map(member_of, "abc")))
     assert {member_id(name) for name in "abc"} == membership.keys
     assert membership.keys == membership.voters
 
 
-@pytest.mark.parametrize("case", LAWFUL)
-def test_lawful_change(case):
-    """It makes these members, in the order of their names, and these of them learners."""
-    change, members, learners = LAWFUL[case]
+@pytest.mark.parametrize("case", VALID)
+def test_valid_change(case):
+    """The change yields these members, sorted by name, and these learners."""
+    change, members, learners = VALID[case]
     after = BEFORE.after(change)
     assert list(members) == [member.name for member in after.members]
     assert {member_id(name) for name in learners} == after.learners
     assert {member_id(name) for name in set(members) - set(learners)} == after.voters
 
 
-@pytest.mark.parametrize("case", UNLAWFUL)
-def test_unlawful_change(case):
-    """It is refused with its reason, and so is the transaction that would record it."""
-    change, reason = UNLAWFUL[case]
+@pytest.mark.parametrize("case", INVALID)
+def test_invalid_change(case):
+    """Building the transaction fails with the change's reason."""
+    change, reason = INVALID[case]
     with pytest.raises(ChangeError) as refusal:
         change_transaction(change, BEFORE, change_id=CHANGE_ID)
     assert reason is refusal.value.reason
@@ -187,14 +186,14 @@ def test_unlawful_change(case):
 
 
 def test_last_voter_is_not_removed():
-    """A cluster of learners could decide nothing ever again."""
+    """A cluster of learners could never commit again."""
     with pytest.raises(ChangeError) as refusal:
         replace(BEFORE, members=BEFORE.members[2:]).after(Change(ChangeKind.REMOVE, member_of("c")))
     assert ChangeRefusal.NO_QUORUM is refusal.value.reason
 
 
 def test_members_are_limited():
-    """No more members are added than a genesis may have."""
+    """The limit is the same as for a genesis file."""
     full = Membership(tuple(map(member_of, NAMES)))
     assert MAX_MEMBERS == len(full.members)
     added = Member("j", BEFORE.members[0].public_key, "other:1", "other:2")
@@ -204,27 +203,27 @@ def test_members_are_limited():
 
 
 def test_move_keeps_the_role():
-    """A learner that moves learns on."""
+    """A learner is still a learner after a move."""
     moved = different("d", http="elsewhere:1")
     after = BEFORE.after(Change(ChangeKind.MOVE, moved))
     assert (moved, BEFORE.learners) == (after.named("d"), after.learners)
 
 
 def test_members_are_found_by_name():
-    """Or not: an operator hears of a misspelt name."""
+    """An unknown name is refused."""
     assert member_of("b") == BEFORE.named("b")
     with pytest.raises(ChangeError) as refusal:
         BEFORE.named("e")
     assert ChangeRefusal.UNKNOWN_MEMBER is refusal.value.reason
 
 
-# What a block says
+# Changes in blocks
 
 
-@pytest.mark.parametrize("case", LAWFUL)
+@pytest.mark.parametrize("case", VALID)
 def test_change_is_read_back(case):
-    """A block says what was changed and who is a member after it, and passes its own check."""
-    change, _, _ = LAWFUL[case]
+    """A block records the change and the resulting membership, and passes verification."""
+    change, _, _ = VALID[case]
     block = block_with(change_transaction(change, BEFORE, change_id=CHANGE_ID))
     recorded = recorded_change(block)
     assert is_membership_change(block)
@@ -232,10 +231,10 @@ def test_change_is_read_back(case):
     assert refused_rule(block) is None
 
 
-@pytest.mark.parametrize("case", LAWFUL)
+@pytest.mark.parametrize("case", VALID)
 def test_change_follows_from_one_membership(case):
-    """After another membership the same block is a forgery: it would change more than it says."""
-    change, _, _ = LAWFUL[case]
+    """After a different membership, the same block would change more than it states."""
+    change, _, _ = VALID[case]
     block = block_with(change_transaction(change, BEFORE, change_id=CHANGE_ID))
     others = tuple(m for m in BEFORE.members if m.name != "c" or m == change.member)
     other = Membership((*others, member_of("h")), BEFORE.learners)
@@ -244,8 +243,8 @@ def test_change_follows_from_one_membership(case):
 
 
 def test_blocks_without_a_change():
-    """Genesis, empty blocks, other transactions, and a change that is not alone in its block."""
-    change, _, _ = LAWFUL["add"]
+    """A change counts only if it is the block's single transaction."""
+    change, _, _ = VALID["add"]
     raw = change_transaction(change, BEFORE, change_id=CHANGE_ID)
     assert not is_membership_change(genesis_of_size(4))
     assert not is_membership_change(block_with())
@@ -288,22 +287,21 @@ def _with_key(payload, key):
 
 @pytest.mark.parametrize("case", SPOILED)
 def test_forged_change(case):
-    """What `change_transaction` would not make of that change is refused with rule MEMBERSHIP."""
-    change, _, _ = LAWFUL["add"]
+    """Bytes that `change_transaction` would not produce violate the rule MEMBERSHIP."""
+    change, _, _ = VALID["add"]
     assert refused_rule(block_of(document_of(change))) is None
     assert Rule.MEMBERSHIP is refused_rule(block_of(SPOILED[case](document_of(change))))
 
 
-def test_other_spelling_of_the_transaction():
-    """A transaction that is not canonical itself is no change either."""
-    change, _, _ = LAWFUL["add"]
+def test_non_canonical_transaction_is_rejected():
+    change, _, _ = VALID["add"]
     raw = change_transaction(change, BEFORE, change_id=CHANGE_ID)
     assert Rule.MEMBERSHIP is refused_rule(block_with(raw + b"\x00"))
     assert Rule.MEMBERSHIP is refused_rule(block_with(raw[:-1]))
 
 
-HEAD = change_transaction(LAWFUL["add"][0], BEFORE, change_id=CHANGE_ID)[: 19 + 8 + 11]
-"""All before the payload: id, user and kind."""
+HEAD = change_transaction(VALID["add"][0], BEFORE, change_id=CHANGE_ID)[: 19 + 8 + 11]
+"""The bytes before the payload: id, user and kind."""
 
 TEXT = st.sampled_from(
     ["a", "d", "e", "voter", "learner", "add", "remove", "host:1", ""]
@@ -328,7 +326,7 @@ PAYLOAD = st.fixed_dictionaries(
 
 @given(tail=st.binary(max_size=300))
 def test_any_bytes_are_refused(tail):
-    """Whatever follows the mark of a change, nothing but rule MEMBERSHIP comes of it."""
+    """Any bytes after the prefix of a change violate only the rule MEMBERSHIP."""
     block = block_with(HEAD + tail)
     assert is_membership_change(block)
     assert Rule.MEMBERSHIP is refused_rule(block)
@@ -336,7 +334,7 @@ def test_any_bytes_are_refused(tail):
 
 @given(payload=PAYLOAD)
 def test_any_document_is_refused(payload):
-    """A document of the right shape with any words in it is not a lawful change either."""
+    """A document with the right shape and arbitrary values is not a valid change."""
     block = block_of(payload)
     assert is_membership_change(block)
     assert Rule.MEMBERSHIP is refused_rule(block)

@@ -1,4 +1,4 @@
-"""The compiled hashes are those of `hashlib`, whichever way this processor makes them."""
+"""The C library's hashes equal those of `hashlib`, in each variant that this CPU supports."""
 
 import shutil
 from array import array
@@ -16,7 +16,7 @@ from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.hashing import leaf_hashes, leaf_hashes_in_python, root_in_python, root_of
 
 WAYS = range(4)
-# Around the ends of SHA-256's blocks, with the byte that comes before each message.
+# Sizes around SHA-256's block boundaries, allowing for the prefix byte of each message.
 SIZES = [0, 1, 54, 55, 56, 62, 63, 64, 65, 118, 119, 120, 126, 127, 128, 1_000]
 
 leaves = st.lists(

@@ -1,4 +1,4 @@
-"""The invariants themselves: each is broken on purpose, and must be noticed and named."""
+"""Each invariant is violated on purpose, and the violation must be detected and named."""
 
 from dataclasses import replace
 
@@ -11,20 +11,18 @@ from tests.consensus.raft_network import Network
 
 
 def led_network():
-    """A sound cluster: `a` leads, and one block is committed."""
     network = Network(3)
     network.elect("a")
     return network
 
 
 def progress(raft, **changes):
-    """Changes what the leader knows of a follower."""
+    """Changes the leader's `Progress` for a follower."""
     for name, value in changes.items():
         setattr(next(iter(raft.leadership.followers.values())), name, value)
 
 
 def test_sound_states_pass():
-    """Before, during and after an election."""
     network = led_network()
     for name in "abc":
         check_state(network[name])
@@ -48,7 +46,7 @@ STATE_FAULTS = [
 
 @pytest.mark.parametrize(("text", "fault"), STATE_FAULTS, ids=range(len(STATE_FAULTS)))
 def test_broken_states_are_noticed(text, fault):
-    """One fault each in a sound leader."""
+    """Each case corrupts one part of a valid leader's state."""
     raft = led_network()["a"]
     fault(raft)
     with pytest.raises(AssertionError, match=text):
@@ -68,16 +66,16 @@ def test_broken_states_are_noticed(text, fault):
         ("committed blocks never change", {"last_hash": bytes(32), "role": Role.FOLLOWER}),
     ],
 )
-def test_unlawful_steps_are_noticed(text, changes):
-    """One fault each in the step of a leader whose whole log is committed."""
+def test_invalid_steps_are_noticed(text, changes):
+    """Each case corrupts one step of a leader whose whole log is committed."""
     before = Snapshot.of(led_network()["a"])
     check_step(before, before)
     with pytest.raises(AssertionError, match=text):
         check_step(before, replace(before, **changes))
 
 
-def test_lawful_steps_pass():
-    """A new term forgets the vote; a follower may truncate what is not committed."""
+def test_valid_steps_pass():
+    """A new term clears the vote, and a follower may truncate uncommitted blocks."""
     before = replace(Snapshot.of(led_network()["a"]), role=Role.FOLLOWER, last_index=3)
     check_step(before, replace(before, term=2, vote=None))
     check_step(before, replace(before, vote=before.vote, last_index=2))
@@ -93,7 +91,7 @@ class Unchecked(Network):
 
 
 def members(logs, commits, leader=""):
-    """Members with those logs and commit indexes, of which one may lead."""
+    """Returns members with these logs and commit indexes, and optionally a leader."""
     last = max(terms[-1] for terms in logs.values() if terms)
     states = {name: HardState(last, None, commits.get(name, 0)) for name in "abc"}
     network = Unchecked(3, logs=logs, states=states)
@@ -104,14 +102,13 @@ def members(logs, commits, leader=""):
 
 
 def test_two_leaders_of_one_term_are_noticed():
-    """Also when the first one is gone by the time the second one leads."""
+    """The violation is detected even if the first leader is already gone."""
     leaders = {1: member_id("b")}
     with pytest.raises(AssertionError, match="Election Safety: two leaders in term 1"):
         check_cluster([led_network()["a"]], leaders)
 
 
 def test_leaders_are_remembered():
-    """In the dict that the caller keeps."""
     leaders = {}
     check_cluster([led_network()["a"]], leaders)
     assert {1: member_id("a")} == leaders
@@ -119,7 +116,7 @@ def test_leaders_are_remembered():
 
 @pytest.mark.parametrize("pair", ["ab", "bc", "ac"])
 def test_different_committed_blocks_are_noticed(pair):
-    """Between any two members, not only between neighbours."""
+    """All pairs of members are compared, not only neighbours."""
     logs = {"a": [1], "b": [1], "c": [1]}
     logs[pair[1]] = [2]
     commits = dict.fromkeys(pair, 1)
@@ -129,14 +126,14 @@ def test_different_committed_blocks_are_noticed(pair):
 
 @pytest.mark.parametrize("tail", [[], [4]])
 def test_different_blocks_of_one_index_and_term_are_noticed(tail):
-    """At the end of the shorter log or before it."""
+    """The difference may be at or before the end of the shorter log."""
     logs = {"a": [1, 2, *tail], "b": [1], "c": [2, 2, *[3 for _ in tail]]}
     with pytest.raises(AssertionError, match="Log Matching"):
         check_cluster(members(logs, {}), {})
 
 
 def test_logs_may_differ_in_terms():
-    """As in figure 7 of the paper."""
+    """Figure 7 of the paper shows such logs."""
     logs = {"a": [1, 1, 4, 4, 5], "b": [1, 1, 2, 3, 3, 3], "c": [1, 1, 4, 4, 4]}
     check_cluster(members(logs, dict.fromkeys("abc", 2)), {})
 
@@ -153,7 +150,7 @@ def test_leader_without_a_committed_block_is_noticed(leader_log):
 
 
 def test_leader_of_an_earlier_term_may_lack_later_commits():
-    """It is deposed and does not know it yet."""
+    """The leader is deposed but has not learned that yet."""
     running = members({"a": [1], "b": [1], "c": [1]}, {}, leader="b")
     running[0].term = running[1].term + 1
     running[0].log = members({"a": [1, 9], "b": [1], "c": [1]}, {"a": 2})[0].log

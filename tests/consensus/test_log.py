@@ -1,4 +1,4 @@
-"""One member's log: what is saved and what is not, truncation, terms as runs, the window."""
+"""One member's log: saved and unsaved blocks, truncation, runs of terms, and the window."""
 
 from itertools import pairwise
 from random import Random
@@ -23,7 +23,7 @@ def log_with(terms, *, commit=0, applied=0):
 
 
 def append(log, terms, *, after=None):
-    """Appends the blocks of that row of terms that follow what the log holds, or `after`."""
+    """Appends the blocks of `terms` that follow the end of the log, or the index `after`."""
     for block in log_of_terms(3, tuple(terms))[(log.last_index if after is None else after) + 1 :]:
         log.append(block, tip_after(log.last_tip, block))
 
@@ -35,7 +35,6 @@ def save(log):
 
 
 def finish(log, begun):
-    """The save is durable."""
     chain = log._chain
     chain.save(begun)
     log.mark_saved(begun.blocks)
@@ -47,7 +46,6 @@ def terms_of(log):
 
 
 def test_opened_where_the_chain_ends():
-    """Everything that is durable counts as saved."""
     log = log_with(TERMS, commit=3, applied=2)
     assert (7, 7, 7, 3, 2) == (
         log.last_index,
@@ -62,14 +60,13 @@ def test_opened_where_the_chain_ends():
 
 
 @pytest.mark.parametrize(("commit", "applied"), [(2, 3), (8, 0)])
-def test_impossible_beginnings_are_refused(commit, applied):
-    """Applied beyond committed, or committed beyond what is durable."""
+def test_inconsistent_initial_indexes_are_refused(commit, applied):
+    """The applied index exceeds the commit index, or the commit index exceeds the chain."""
     with pytest.raises(AssertionError):
         log_with(TERMS, commit=commit, applied=applied)
 
 
-def test_the_chain_s_own_lists_stay_its_own():
-    """A store that hands out its list of terms does not find it changed."""
+def test_log_does_not_modify_the_chains_term_starts():
     chain = DurableChain(log_of_terms(3, (1,)), HardState())
     starts = chain.term_starts()
     chain.term_starts = lambda: starts
@@ -80,7 +77,6 @@ def test_the_chain_s_own_lists_stay_its_own():
 
 @pytest.mark.parametrize("index", [-1, 8])
 def test_no_block_outside_the_log(index):
-    """Neither before genesis nor after the end."""
     log = log_with(TERMS)
     for look_up in (log.term_at, log.tip_at, log.hash_at):
         with pytest.raises(AssertionError, match="no block"):
@@ -93,8 +89,8 @@ def test_no_block_outside_the_log(index):
     st.integers(0, 20),
     st.integers(0, 8),
 )
-def test_last_at_or_below_term_is_what_it_says(steps, index, term, cut):
-    """Compared with looking at every block, also after a truncation."""
+def test_last_at_or_below_term_equals_a_scan(steps, index, term, cut):
+    """The result equals a linear scan, also after a truncation."""
     terms = []
     for step in steps:
         terms.append((terms[-1] if terms else 1) + step)
@@ -107,7 +103,7 @@ def test_last_at_or_below_term_is_what_it_says(steps, index, term, cut):
 
 
 def misfit(log, fault):
-    """A block that cannot follow, with the tip it would have."""
+    """Returns a block that cannot be appended, and its tip."""
     if fault == "gap":
         block = log_of_terms(3, (1, 3, 3, 3))[4]
         return block, log_with((1, 3, 3, 3)).last_tip
@@ -123,15 +119,15 @@ def misfit(log, fault):
     [("gap", "contiguous"), ("tip", "the tip must belong"), ("term", "terms never decrease")],
 )
 def test_blocks_follow_one_another(fault, text):
-    """In index and term, each with its own tip."""
+    """A block needs the next index, no lower term, and its own tip."""
     log = log_with((1, 3))
     block, tip = misfit(log, fault)
     with pytest.raises(AssertionError, match=text):
         log.append(block, tip)
 
 
-def test_saving_in_turns():
-    """What is appended while a save runs belongs to the next one."""
+def test_consecutive_saves():
+    """Blocks appended during a save belong to the next save."""
     log = log_with((1,))
     append(log, (1, 1, 1))
     assert log.has_unsaved(log.last_index)
@@ -170,7 +166,7 @@ def test_truncation_of_saved_blocks():
 
 
 def test_truncation_of_blocks_that_were_never_saved():
-    """Nothing to truncate on the disk."""
+    """The next save has nothing to truncate on disk."""
     log = log_with((1,))
     append(log, (1, 2, 2))
     log.truncate_from(2)
@@ -181,7 +177,7 @@ def test_truncation_of_blocks_that_were_never_saved():
 
 
 def test_truncations_add_up():
-    """Two before one save truncate from the lower place, in either order."""
+    """Two truncations before one save take effect from the lower index, in either order."""
     for places in ((4, 3), (3, 3), (4, 2)):
         log = log_with((1, 1, 1, 1))
         log.truncate_from(places[0])
@@ -192,7 +188,7 @@ def test_truncations_add_up():
 
 
 def test_save_of_truncated_blocks_does_not_count():
-    """Neither of those that are gone nor of others in their place."""
+    """The save counts neither for the truncated blocks nor for their replacements."""
     log = log_with((1,))
     append(log, (1, 2, 2, 2))
     begun = save(log)
@@ -207,7 +203,6 @@ def test_save_of_truncated_blocks_does_not_count():
 
 
 def test_empty_save_changes_nothing():
-    """A save of the hard state alone brings no block."""
     log = log_with((1, 1))
     log.mark_saved(())
     assert log.saved_index == 2
@@ -215,7 +210,6 @@ def test_empty_save_changes_nothing():
 
 @pytest.mark.parametrize("index", [2, 5])
 def test_committed_or_missing_block_is_not_truncated(index):
-    """A committed block, and one that is not there."""
     log = log_with((1, 1, 1, 1), commit=2)
     with pytest.raises(AssertionError):
         log.truncate_from(index)
@@ -223,14 +217,13 @@ def test_committed_or_missing_block_is_not_truncated(index):
 
 @pytest.mark.parametrize("index", [1, 5])
 def test_commit_neither_falls_nor_runs_ahead(index):
-    """Of what was committed, and of what is there."""
     log = log_with((1, 1, 1, 1), commit=2)
     with pytest.raises(AssertionError, match="commit only advances within the log"):
         log.commit_to(index)
 
 
 def test_committed_blocks_are_handed_out_once_and_saved():
-    """In order, as far as both committed and saved."""
+    """Blocks are released in order once they are both committed and saved."""
     log = log_with((1,))
     append(log, (1, 1, 1))
     log.commit_to(3)
@@ -244,7 +237,7 @@ def test_committed_blocks_are_handed_out_once_and_saved():
 
 @pytest.mark.parametrize("is_recent", [True, False])
 def test_slices_hold_at_least_one_block(*, is_recent):
-    """However small the limit; from memory and from the chain alike."""
+    """This holds for any limit, and for blocks in memory or on disk."""
     log = log_with(() if is_recent else (1, 1, 1))
     append(log, (1, 1, 1))
     finish(log, save(log))
@@ -255,7 +248,7 @@ def test_slices_hold_at_least_one_block(*, is_recent):
 
 
 def test_blocks_from_memory_and_chain():
-    """Never those beyond a truncation that the chain still holds."""
+    """Truncated blocks are never returned, even while they are still on disk."""
     log = log_with((1, 1, 1, 1), commit=2)
     log.truncate_from(3)
     blocks = log_of_terms(3, (1, 1, 5, 5))
@@ -268,7 +261,7 @@ def test_blocks_from_memory_and_chain():
 
 
 def test_single_blocks():
-    """From memory alone, or from wherever the block is."""
+    """`recent_block` reads only from memory, and `block` also reads from the chain."""
     log = log_with((1, 1), commit=2)
     append(log, (1, 1, 2))
     blocks = log_of_terms(3, (1, 1, 2))
@@ -281,7 +274,7 @@ def test_single_blocks():
 
 @pytest.mark.parametrize("limit", ["WINDOW_BLOCKS", "WINDOW_BYTES"])
 def test_window_keeps_what_is_not_applied(limit, monkeypatch):
-    """Applied blocks beyond it are dropped, oldest first, and read back from the chain."""
+    """Applied blocks beyond the window are evicted oldest first, and read from the chain."""
     size_bytes = log_of_terms(3, (1,))[1].size_bytes
     monkeypatch.setattr(log_module, limit, 3 if limit == "WINDOW_BLOCKS" else 3 * size_bytes + 99)
     log = log_with(())
@@ -304,8 +297,8 @@ def test_window_keeps_what_is_not_applied(limit, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_random_lives_keep_the_chain_and_the_log_alike(seed):
-    """Appends, truncations, saves and commits in any order: what counts as saved is on the disk."""
+def test_random_operations_keep_the_log_and_chain_consistent(seed):
+    """After any sequence of operations, every block that counts as saved is on disk."""
     random = Random(seed)
     log = log_with(())
     sealer = sealer_of("a", 3, seed=str(seed))

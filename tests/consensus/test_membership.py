@@ -1,4 +1,4 @@
-"""The genesis file, the block it makes, and the file and blocks that are refused."""
+"""The genesis file, the genesis block, and the files and blocks that are rejected."""
 
 import copy
 import json
@@ -38,7 +38,7 @@ def key(number):
 
 
 def twin(public_key):
-    """Return the other Ed25519 key that is the same one for CURVE: the point of the other sign."""
+    """Return the Ed25519 key with the opposite sign, which has the same CURVE key."""
     return public_key[:-1] + bytes([public_key[-1] ^ 0x80])
 
 
@@ -57,7 +57,7 @@ BLOCK = genesis_block(GENESIS)
 
 
 def document():
-    """Return the values of a right genesis file."""
+    """Return the values of a valid genesis file."""
     return {
         "name": "test",
         "created": "2025-01-31T12:00:00.000001Z",
@@ -77,12 +77,11 @@ def document():
 
 
 def test_a_file_is_read():
-    """Names, time, keys and addresses arrive as they were written."""
     assert GENESIS == load_genesis(json.dumps(document()))
 
 
 def test_written_file_is_read_back():
-    """Writing and reading a file changes nothing, and the file is plain JSON for people."""
+    """The file round-trips and is plain JSON."""
     text = dump_genesis(GENESIS)
 
     assert document() == json.loads(text)
@@ -101,7 +100,7 @@ def test_written_file_is_read_back():
     ],
 )
 def test_every_microsecond_survives(created_us, created):
-    """The time of creation has its microseconds in the file, to the end of the calendar."""
+    """The creation time keeps its microseconds up to the last representable date."""
     genesis = Genesis("test", created_us, GENESIS.members)
     text = dump_genesis(genesis)
 
@@ -125,7 +124,6 @@ def test_the_order_of_members_makes_no_difference():
     ["localhost:1", "node_1.example.org:65535", "[::1]:7001", "10.0.0.1:7001", "a" * 250 + ":7001"],
 )
 def test_addresses_may_have_each_of_their_forms(address):
-    """Names, IPv4 addresses and IPv6 addresses in brackets are addresses."""
     changed = document()
     changed["members"][0]["peer"] = address
 
@@ -133,7 +131,6 @@ def test_addresses_may_have_each_of_their_forms(address):
 
 
 def test_a_cluster_may_have_one_member_or_nine():
-    """The smallest and the largest cluster are read back like any other."""
     for count in (1, MAX_MEMBERS):
         members = tuple(member(number) for number in range(1, count + 1))
         genesis = Genesis("test", CREATED_US, members)
@@ -142,7 +139,7 @@ def test_a_cluster_may_have_one_member_or_nine():
 
 
 def put(path, value):
-    """Write the right file with one value changed; the path is written as the errors write it."""
+    """Return the valid file with one value changed. `path` has the syntax used in errors."""
     changed = document()
     steps = path.replace("[", ".").replace("]", "").split(".")[1:]
     place = changed
@@ -206,7 +203,6 @@ def put(path, value):
     ],
 )
 def test_a_file_is_refused_with_the_path_of_its_fault(path, value, detail):
-    """The error names where in the file the fault is, and what it is."""
     with pytest.raises(GenesisError) as caught:
         load_genesis(put(path, value))
 
@@ -216,7 +212,7 @@ def test_a_file_is_refused_with_the_path_of_its_fault(path, value, detail):
 
 
 def test_a_path_counts_members_as_the_file_does():
-    """Sorting the members does not move the fault to another place."""
+    """The path uses the order in the file, not the sorted order."""
     changed = document()
     changed["members"].reverse()
     changed["members"][0]["peer"] = "nowhere"
@@ -228,7 +224,6 @@ def test_a_path_counts_members_as_the_file_does():
 
 
 def test_too_many_members_are_refused():
-    """A tenth member is one too many."""
     changed = document()
     changed["members"] = [
         {**changed["members"][0], "name": f"node-{number}"} for number in range(MAX_MEMBERS + 1)
@@ -242,7 +237,7 @@ def test_too_many_members_are_refused():
     ("path", "field"), [("$", "extra"), ("$.members[1]", "role"), ("$.members[1]", "")]
 )
 def test_an_unknown_field_is_refused(path, field):
-    """A misspelt or a later version's field is not passed over."""
+    """A misspelt field or a field of a later version is not ignored."""
     with pytest.raises(GenesisError) as caught:
         load_genesis(put(f"{path}.{field}", 1))
 
@@ -256,7 +251,6 @@ def test_an_unknown_field_is_refused(path, field):
     ("path", "field"), [("$", "name"), ("$", "members"), ("$.members[2]", "http")]
 )
 def test_a_missing_field_is_refused(path, field):
-    """Every field must be there; none has a default."""
     changed = document()
     del (changed if path == "$" else changed["members"][2])[field]
 
@@ -272,8 +266,8 @@ def test_a_missing_field_is_refused(path, field):
 @pytest.mark.parametrize(
     ("path", "name"), [("$", '"name": "test"'), ("$.members[1]", '"name": "node-2"')]
 )
-def test_a_key_that_is_there_twice_is_refused(path, name):
-    """Which of two values counts is not for the parser to choose, even where they are equal."""
+def test_duplicate_key_is_refused(path, name):
+    """A duplicate key is rejected even if both values are equal."""
     text = json.dumps(document()).replace(name, f"{name}, {name}")
 
     with pytest.raises(GenesisError) as caught:
@@ -301,7 +295,7 @@ def test_a_key_that_is_there_twice_is_refused(path, name):
     ],
 )
 def test_invalid_genesis_file_is_refused(text):
-    """Whatever the text is, the error is the typed one, about the file as a whole."""
+    """Any invalid text raises GenesisError with the path of the whole file."""
     with pytest.raises(GenesisError) as caught:
         load_genesis(text)
 
@@ -323,7 +317,7 @@ def test_invalid_genesis_file_is_refused(text):
     ],
 )
 def test_an_invalid_genesis_is_neither_written_nor_sealed(genesis, path):
-    """A genesis made by a program is held to the rules of the file."""
+    """A genesis built in code is validated like a file."""
     for use in (genesis_block, dump_genesis):
         with pytest.raises(GenesisError) as caught:
             use(genesis)
@@ -335,7 +329,7 @@ def test_an_invalid_genesis_is_neither_written_nor_sealed(genesis, path):
 
 
 def test_the_block_holds_the_document():
-    """Block 0 is unsigned, stands before everything and records the file for all to see."""
+    """Block 0 is unsigned, has no parent, and contains the genesis document."""
     transaction = check_transaction(BLOCK.transactions[0])
 
     assert 1 == len(BLOCK.transactions)
@@ -349,8 +343,7 @@ def test_the_block_holds_the_document():
     assert 0 == BLOCK.header.nonce
 
 
-def test_the_block_gives_the_genesis_back():
-    """Block 0, from its bytes alone, tells who the first members were."""
+def test_genesis_is_recovered_from_its_block():
     assert GENESIS == genesis_of(decode_block(BLOCK.encode()))
 
 
@@ -366,12 +359,12 @@ def test_the_block_gives_the_genesis_back():
     ],
 )
 def test_every_part_of_the_file_is_in_the_cluster_id(path, value):
-    """Files that differ in anything make clusters that never talk to each other."""
+    """Files that differ in any field give different clusters, which never communicate."""
     assert genesis_block(load_genesis(put(path, value))).hash != BLOCK.hash
 
 
 def block_of(payload, **changes):
-    """Make a block 0 that is right in itself, around any payload."""
+    """Make a self-consistent block 0 with any payload."""
     fields = {"transaction_id": bytes(16), "user_id": "cluster", "kind": "genesis"}
     transaction = encode_transaction(payload=payload, **fields)
     header = msgspec.structs.replace(
@@ -381,7 +374,6 @@ def block_of(payload, **changes):
 
 
 def without(field):
-    """Return the document without a field."""
     changed = copy.deepcopy(document())
     del changed[field]
     return changed
@@ -412,8 +404,8 @@ def without(field):
         ),
     ],
 )
-def test_a_block_that_no_genesis_makes_is_refused(block, rule, detail):
-    """A block 0 that differs in one byte from what its document makes is no genesis."""
+def test_block_that_differs_from_its_document_is_refused(block, rule, detail):
+    """Block 0 must equal the block built from its document, byte for byte."""
     with pytest.raises(InvalidBlockError) as caught:
         genesis_of(block)
 
@@ -421,8 +413,8 @@ def test_a_block_that_no_genesis_makes_is_refused(block, rule, detail):
     assert detail in caught.value.detail
 
 
-def test_members_in_another_order_are_no_genesis():
-    """The block has one spelling: its document lists the members by name."""
+def test_unsorted_members_are_refused():
+    """The canonical document lists the members sorted by name."""
     unsorted = document()
     unsorted["members"].reverse()
 

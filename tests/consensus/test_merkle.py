@@ -1,4 +1,4 @@
-"""The Merkle trees: three ways to a root, proofs that hold, and proofs that must not."""
+"""Merkle trees: three ways to compute a root, and valid and invalid proofs."""
 
 from hashlib import sha256
 
@@ -21,9 +21,9 @@ from bitnexus.consensus.merkle import (
 
 PROPERTY = settings(deadline=None, derandomize=True, database=None)
 LEAVES = [leaf_hash(b"leaf %d" % number) for number in range(600)]
-# Every size up to 65 sees all shapes of up to seven levels; the rest are the edges beyond.
+# Sizes up to 65 cover all shapes of up to seven levels. The rest surround powers of two.
 SIZES = [*range(66), 127, 128, 129, 255, 256, 257, 511, 512, 513]
-# The shapes by which the proofs are attacked: complete, almost complete, just begun, and between.
+# Sizes for forged proofs: complete trees, nearly complete trees, and those in between.
 PAIRS = [(old, new) for new in (2, 3, 5, 6, 7, 8, 13) for old in range(1, new)]
 
 trees = st.integers(1, len(LEAVES)).map(lambda size: LEAVES[:size])
@@ -44,14 +44,13 @@ def recursive_root(hashes):
 
 
 def flip(data, bit):
-    """Return the bytes with one bit changed."""
     changed = bytearray(data)
     changed[bit // 8] ^= 1 << bit % 8
     return bytes(changed)
 
 
-def test_leaves_and_nodes_are_told_apart():
-    """A leaf's hash begins with a 0 byte and a node's with a 1, so neither passes for the other."""
+def test_leaves_and_nodes_have_different_prefixes():
+    """A leaf is hashed with the prefix 0 and a node with 1, so they cannot be confused."""
     left, right = LEAVES[:2]
 
     assert sha256(b"\x00" + left + right).digest() == leaf_hash(left + right)
@@ -75,7 +74,6 @@ def test_three_ways_to_a_root_agree(size):
 @PROPERTY
 @given(st.lists(st.binary(max_size=200), max_size=40))
 def test_a_root_over_transactions_is_one_over_their_leaves(transactions):
-    """Hashing leaves within the loop changes nothing."""
     hashes = [sha256(b"\x00" + transaction).digest() for transaction in transactions]
 
     assert recursive_root(hashes) == transactions_root(transactions)
@@ -83,7 +81,7 @@ def test_a_root_over_transactions_is_one_over_their_leaves(transactions):
 
 
 def test_a_compact_range_is_not_changed_by_appending():
-    """Appending returns a new range; a block that is refused leaves the old one as it was."""
+    """A rejected block must leave the previous range unchanged."""
     before = CompactRange.EMPTY.append(LEAVES[0])
 
     after = before.append(LEAVES[1])
@@ -94,7 +92,6 @@ def test_a_compact_range_is_not_changed_by_appending():
 
 @pytest.mark.parametrize(("size", "peaks"), [(-1, ()), (0, (LEAVES[0],)), (3, (LEAVES[0],))])
 def test_a_compact_range_has_one_peak_for_each_bit(size, peaks):
-    """A range whose peaks do not fit its size cannot be made."""
     with pytest.raises(AssertionError):
         CompactRange(size, peaks)
 
@@ -113,8 +110,8 @@ def test_every_inclusion_proof_verifies(size):
 
 @PROPERTY
 @given(tree=trees, data=st.data())
-def test_inclusion_fails_with_anything_else_in_its_place(tree, data):
-    """A proof is good for one leaf, one position and one root, and with nothing cut or added."""
+def test_altered_inclusion_proof_fails(tree, data):
+    """A proof is valid for only one leaf, position and root, and only with its exact length."""
     size, root = len(tree), root_of_leaves(tree)
     position = data.draw(st.integers(0, size - 1))
     other = data.draw(st.integers(-1, size + 1).filter(lambda value: value != position))
@@ -138,7 +135,7 @@ def test_inclusion_fails_with_anything_else_in_its_place(tree, data):
 
 
 def test_a_proof_is_not_longer_than_the_tree_is_high():
-    """A leaf of a larger tree is not passed off as one of a smaller tree with the same root."""
+    """A leaf of a larger tree cannot be presented as a leaf of a smaller tree."""
     a, b, c = LEAVES[:3]
     inner = node_hash(a, b)
 
@@ -158,8 +155,8 @@ def test_a_proof_is_not_longer_than_the_tree_is_high():
 
 
 @pytest.mark.parametrize(("position", "size"), [(0, 0), (1, 1), (-1, 1), (8, 8), (9, 8)])
-def test_there_is_no_proof_of_a_leaf_that_is_not_there(position, size):
-    """Asking for one is a mistake of the caller's; offering one convinces nobody."""
+def test_leaf_outside_the_tree_has_no_proof(position, size):
+    """Requesting such a proof raises IndexError, and verifying one fails."""
     with pytest.raises(IndexError, match=f"no leaf {position} in a tree of {size}"):
         inclusion_proof(LEAVES[:size], position)
     assert not verify_inclusion(
@@ -169,7 +166,7 @@ def test_there_is_no_proof_of_a_leaf_that_is_not_there(position, size):
 
 @pytest.mark.parametrize("new_size", range(34))
 def test_every_consistency_proof_verifies(new_size):
-    """Each smaller tree, the empty one too, is shown to be the beginning of the larger."""
+    """Every smaller tree, including the empty tree, is proved to be a prefix."""
     tree = LEAVES[:new_size]
     new_root = root_of_leaves(tree)
     for old_size in range(new_size + 1):
@@ -184,8 +181,8 @@ def test_every_consistency_proof_verifies(new_size):
 
 @PROPERTY
 @given(tree=trees, data=st.data())
-def test_consistency_fails_with_anything_else_in_its_place(tree, data):
-    """A proof is good for two roots only, and with nothing cut or added."""
+def test_altered_consistency_proof_fails(tree, data):
+    """A proof is valid for only one pair of roots, and only with its exact length."""
     new_size = len(tree)
     old_size = data.draw(st.integers(1, new_size))
     bit = data.draw(st.integers(0, 255))
@@ -214,8 +211,8 @@ def test_consistency_fails_with_anything_else_in_its_place(tree, data):
 
 
 @pytest.mark.parametrize(("old_size", "new_size"), [(-1, 1), (2, 1), (1, 0)])
-def test_a_tree_does_not_shrink(old_size, new_size):
-    """Asking how a tree became smaller is a mistake of the caller's; no proof shows it."""
+def test_smaller_tree_has_no_consistency_proof(old_size, new_size):
+    """Requesting such a proof raises IndexError, and verifying one fails."""
     with pytest.raises(IndexError, match=f"size {old_size} is out of range .* of {new_size} "):
         consistency_proof(LEAVES[:new_size], old_size)
     assert not verify_consistency(
@@ -237,8 +234,8 @@ def test_a_tree_does_not_shrink(old_size, new_size):
         (3, 4, LEAVES[0], LEAVES[0], (), False),
     ],
 )
-def test_trees_of_no_difference_need_no_proof(old_size, new_size, old_root, new_root, proof, holds):
-    """The empty tree and the same tree are settled by their roots alone; nothing else is."""
+def test_empty_and_equal_trees_need_no_proof(old_size, new_size, old_root, new_root, proof, holds):
+    """Only the empty tree and an equal tree are verified by their roots alone."""
     assert holds is verify_consistency(
         old_size=old_size, new_size=new_size, old_root=old_root, new_root=new_root, proof=proof
     )

@@ -1,4 +1,4 @@
-"""The peers' codec: every message there and back, and nothing else accepted."""
+"""The peer message codec round-trips every message and rejects everything else."""
 
 import msgspec
 import pytest
@@ -81,7 +81,7 @@ FIRST_FIELDS = {
     "SwitchRequest": "chain_format",
     "SwitchRefusal": "chain_format blockers",
 }
-"""Those that each message was released with."""
+"""The fields that each message had when it was first released."""
 
 
 def test_every_message_is_listed():
@@ -98,8 +98,7 @@ def test_every_message_is_listed():
 
 
 @pytest.mark.parametrize("message", EVERY_MESSAGE, ids=lambda m: type(m).__name__)
-def test_message_there_and_back(message):
-    """The same message, and the same bytes again."""
+def test_message_round_trips(message):
     raw = encode_message(message)
     assert message == decode_message(raw)
     assert raw == encode_message(decode_message(raw))
@@ -107,7 +106,7 @@ def test_message_there_and_back(message):
 
 @pytest.mark.parametrize("message", EVERY_MESSAGE, ids=lambda m: type(m).__name__)
 def test_messages_are_immutable(message):
-    """A message in two queues at once must not change in one of them."""
+    """The same message object may be in two queues."""
     field = message.__struct_fields__[0]
     with pytest.raises(AttributeError):
         setattr(message, field, 0)
@@ -115,14 +114,14 @@ def test_messages_are_immutable(message):
 
 @pytest.mark.parametrize("message", EVERY_MESSAGE, ids=lambda m: type(m).__name__)
 def test_fields_of_a_later_version_are_ignored(message):
-    """Its members and ours are one cluster while it is upgraded."""
+    """Two versions run in one cluster during an upgrade."""
     fields = msgspec.msgpack.decode(encode_message(message))
     later = msgspec.msgpack.encode([*fields, -1, {"x": [1]}])
     assert message == decode_message(later)
 
 
-def test_a_message_only_grows():
-    """What was sent at first can be read for ever: whatever field came since has a default."""
+def test_added_fields_have_defaults():
+    """Every field added after the first release has a default, so old messages still decode."""
     needed = {
         type(message).__name__: " ".join(
             field.name for field in msgspec.structs.fields(message) if field.required
@@ -134,7 +133,6 @@ def test_a_message_only_grows():
 
 @pytest.mark.parametrize("message", EVERY_MESSAGE, ids=lambda m: type(m).__name__)
 def test_missing_and_wrong_fields_are_refused(message):
-    """Nothing is made up for them."""
     fields = msgspec.msgpack.decode(encode_message(message))
     required = len(FIRST_FIELDS[type(message).__name__].split())
     for wrong in (fields[:required], [*fields[:-1], {"x": 1}], fields[:1]):
@@ -161,7 +159,7 @@ def test_missing_and_wrong_fields_are_refused(message):
     ids=range(12),
 )
 def test_garbage_is_refused(raw):
-    """With the one error that callers expect, whatever is wrong."""
+    """Every decoding failure raises InvalidMessageError."""
     with pytest.raises(InvalidMessageError):
         decode_message(raw)
 
@@ -169,7 +167,7 @@ def test_garbage_is_refused(raw):
 @pytest.mark.parametrize("number", [-1, -(1 << 63), LARGEST + 1, (1 << 64) - 1])
 @pytest.mark.parametrize("position", [1, 2, 3])
 def test_numbers_out_of_range_are_refused(position, number):
-    """Terms, indexes and rounds count from zero, and can be counted up; the error names them."""
+    """Terms, indexes and rounds are non-negative and can be incremented."""
     fields = ["Heartbeat", 1, 1, 1, 1]
     fields[position] = number
     with pytest.raises(InvalidMessageError, match=rf"at `\$\[{position}\]`"):
@@ -177,13 +175,12 @@ def test_numbers_out_of_range_are_refused(position, number):
 
 
 def test_largest_numbers_are_accepted():
-    """Everything that 63 bits hold."""
     message = Heartbeat(LARGEST, commit_index=LARGEST, round=LARGEST, fetch_through=0)
     assert message == decode_message(encode_message(message))
 
 
 def decode_anything(raw):
-    """Bytes from a peer are a message or an InvalidMessageError, never anything else."""
+    """Asserts that bytes decode to a message or raise InvalidMessageError."""
     try:
         message = decode_message(raw)
     except InvalidMessageError:
@@ -193,13 +190,12 @@ def decode_anything(raw):
 
 @given(st.binary(max_size=200))
 def test_no_bytes_raise_another_error(raw):
-    """Whatever they are."""
     decode_anything(raw)
 
 
 @given(st.sampled_from(EVERY_MESSAGE), st.data())
 def test_no_damaged_message_raises_another_error(message, data):
-    """One byte changed, in any place."""
+    """One byte is changed at any position."""
     raw = bytearray(encode_message(message))
     raw[data.draw(st.integers(0, len(raw) - 1))] = data.draw(st.integers(0, 255))
     decode_anything(bytes(raw))

@@ -1,4 +1,4 @@
-"""Payloads of very many containers: judged without a walk, and as strictly as with one."""
+"""Payloads with many containers are validated without a walk, and just as strictly."""
 
 import math
 
@@ -15,7 +15,7 @@ from bitnexus.consensus.payload import (
 
 
 def nested(depth, core=0):
-    """`core` inside so many lists."""
+    """Wraps `core` in `depth` lists."""
     for _ in range(depth):
         core = [core]
     return core
@@ -46,7 +46,7 @@ FAULTY = [
 
 @pytest.mark.parametrize("payload", SOUND, ids=range(len(SOUND)))
 def test_valid_payload_is_not_walked(payload, monkeypatch):
-    """A walk takes ten times as long: 64 KiB of empty maps held a node's loop for 60 ms."""
+    """A walk is ten times slower: 64 KiB of empty maps blocked the event loop for 60 ms."""
     monkeypatch.setattr(payload_module, "_find_error", None)
     encoded = encode_payload(payload)
     check_payload(encoded)
@@ -55,7 +55,7 @@ def test_valid_payload_is_not_walked(payload, monkeypatch):
 
 @pytest.mark.parametrize("payload", FAULTY, ids=range(len(FAULTY)))
 def test_invalid_payload_is_refused_with_the_path(payload):
-    """However many sound containers stand around it; as a value and as bytes."""
+    """The error is found among many valid containers, both in a value and in bytes."""
     with pytest.raises(InvalidTransactionError, match=r"^payload"):
         encode_payload(payload)
     with pytest.raises(InvalidTransactionError, match=r"^payload"):

@@ -1,4 +1,4 @@
-"""Transactions checked and encoded by the hundred: never laxer than one by one."""
+"""Checking and encoding transactions in batches is never less strict than one by one."""
 
 import uuid
 
@@ -45,18 +45,17 @@ _ODD = st.recursive(
 
 
 def transaction(payload=1, **fields):
-    """Canonical bytes."""
     names = {"user_id": "alice", "kind": "deposit", **fields}
     return encode_transaction(transaction_id=uuid.uuid4().bytes, payload=payload, **names)
 
 
 def is_taken(raws):
-    """Whether they are plain to the compiled part or without it."""
+    """Whether the C library or the Python fallback accepts the batch."""
     return are_plain(raws) or plain_user_ids_in_python(raws) is not None
 
 
-def is_lawful(raw):
-    """What the check of one transaction says."""
+def is_valid(raw):
+    """Whether the check of a single transaction accepts `raw`."""
     try:
         return check_transaction(raw).kind not in RESERVED_KINDS
     except InvalidTransactionError:
@@ -64,19 +63,18 @@ def is_lawful(raw):
 
 
 @given(st.lists(st.tuples(_IDS, _PAYLOADS), max_size=5))
-def test_encoded_together_they_are_the_bytes_of_one_by_one(news):
-    """Whatever a payload holds, and what is encoded so is lawful."""
+def test_batch_encoding_equals_single_encoding(news):
     expected = [
         encode_transaction(transaction_id=one, user_id="alice", kind="deposit", payload=payload)
         for one, payload in news
     ]
     encoded = encode_plain([(one, "alice", "deposit", payload) for one, payload in news])
     assert expected == encoded
-    assert all(map(is_lawful, expected))
+    assert all(map(is_valid, expected))
 
 
 def test_plain_transactions_are_plain():
-    """The usual ones go the short way: 4 levels of containers, names of up to 64 and 16."""
+    """The fast path takes 4 levels of containers, user ids of 64 bytes and kinds of 16."""
     payloads = [1, -1.5, None, "ü", [], {"b": [{"a": [True]}], "a": 2**64 - 1}]
     raws = [transaction(payload) for payload in payloads]
     assert are_plain([*raws, transaction(user_id="u" * 64, kind="k" * 16)])
@@ -85,28 +83,29 @@ def test_plain_transactions_are_plain():
 
 @given(st.binary(min_size=24, max_size=60) | _ODD.map(lambda odd: [b"i" * 16, "u", "k", odd]))
 def test_invalid_transaction_is_never_plain(odd):
-    """Among lawful ones as well."""
     raw = odd if isinstance(odd, bytes) else msgspec.msgpack.encode(odd)
-    if not is_lawful(raw):
+    if not is_valid(raw):
         assert not is_taken([transaction(), raw, transaction()])
 
 
-# Marks of every kind, and what stands at the ends of what each may hold.
-_TELLING = st.sampled_from([*range(0x7E, 0xA3), *range(0xBE, 0x100), 0, 1, 0x0F, 0x10, 0x1F, 0x20])
+# Every msgpack type marker, and the boundary values of each range.
+_BOUNDARY_BYTES = st.sampled_from(
+    [*range(0x7E, 0xA3), *range(0xBE, 0x100), 0, 1, 0x0F, 0x10, 0x1F, 0x20]
+)
 
 
 @pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python checks")
 @given(
     _PAYLOADS.map(transaction),
-    st.lists(st.tuples(st.integers(0, 80), st.none() | _TELLING), max_size=3),
+    st.lists(st.tuples(st.integers(0, 80), st.none() | _BOUNDARY_BYTES), max_size=3),
 )
-def test_the_compiled_check_says_what_the_check_of_one_says(raw, changes):
-    """Of bytes that are canonical but for some, which are others or missing."""
+def test_c_check_agrees_with_the_single_check(raw, changes):
+    """The inputs are canonical transactions with a few bytes replaced or removed."""
     for place, byte in changes:
         at = place % len(raw)
         raw = raw[:at] + (b"" if byte is None else bytes([byte])) + raw[at + 1 :]
     found = find_users(LIBRARY, [raw])
-    assert is_lawful(raw) == (found is not None)
+    assert is_valid(raw) == (found is not None)
     assert found is None or found.names() == [check_transaction(raw).user_id]
 
 
@@ -117,7 +116,7 @@ def test_the_compiled_check_says_what_the_check_of_one_says(raw, changes):
 @pytest.mark.parametrize("count", [0, 15, 16, 200])
 @pytest.mark.parametrize("depth", [0, 31, 32])
 def test_the_compiled_check_takes_all_that_is_canonical(text, count, depth):
-    """At the ends of each form of a length, and as deep as a payload may be."""
+    """The cases are the boundaries of each length prefix, and the maximum depth."""
     payload = {f"{at:03}": [text] for at in range(count)} if depth < 31 else text
     for _ in range(depth):
         payload = [payload]
@@ -126,7 +125,6 @@ def test_the_compiled_check_takes_all_that_is_canonical(text, count, depth):
 
 
 def test_both_checkers_name_the_users():
-    """With the compiled part and without."""
     raws = [transaction(user_id=one) for one in ("alice", "böb")]
     assert ["alice", "böb"] == plain_user_ids(raws) == plain_user_ids_in_python(raws)
 
@@ -149,8 +147,8 @@ def test_both_checkers_name_the_users():
     ],
 )
 def test_each_fault_is_seen(raw):
-    """Reserved kinds, names, ids, NUL, order, infinity, depth, size, a key twice, a long form."""
-    assert not is_lawful(raw)
+    """The cases cover kinds, names, ids, NUL, key order, infinity, depth, size and encoding."""
+    assert not is_valid(raw)
     assert not is_taken([raw])
 
 
@@ -162,14 +160,14 @@ def test_an_invalid_byte_is_seen_at_every_position_of_an_ascii_text(byte):
         assert not is_taken([raw[:at] + bytes([byte]) + raw[at + 1 :]])
 
 
-def test_pieces_that_only_together_are_lawful_are_not_plain():
-    """A border in the wrong place, between two transactions, is no border."""
+def test_misplaced_boundary_is_rejected():
+    """Two transactions that are split at the wrong offset are rejected."""
     joined = transaction() + transaction()
     assert not is_taken([joined[:20], joined[20:]])
     assert not is_taken([joined, b""])
 
 
 def test_numbers_and_sizes_that_do_not_fit_are_not_encoded():
-    """The caller then finds out what is wrong."""
+    """The caller then encodes them one by one to find the error."""
     assert encode_plain([(b"i" * 16, "u", "k", 2**64)]) is None
     assert encode_plain([(b"i" * 16, "u", "k", "x" * MAX_TRANSACTION_BYTES)]) is None

@@ -1,4 +1,4 @@
-"""What the leader knows of one follower: probing, the window, acknowledgements, losses."""
+"""The leader's state for one follower: probing, the window, acknowledgements and losses."""
 
 import pytest
 from hypothesis import given
@@ -24,7 +24,7 @@ def replicating(*, match_index=10):
 
 
 def send(progress, *, blocks=1, size_bytes=100, now_us=0):
-    """One append of what comes next."""
+    """Sends one append with the next blocks."""
     last_index = progress.next_index + blocks - 1
     progress.sent(last_index=last_index, blocks=blocks, size_bytes=size_bytes, now_us=now_us)
 
@@ -37,7 +37,7 @@ def needs_retransmit(progress, *, last, saved, now_us):
 
 
 def test_probe_is_sent_one_at_a_time():
-    """Nothing more leaves before it is answered, and the next index does not move."""
+    """Nothing else is sent until the probe is answered, and the next index does not move."""
     progress = Progress(next_index=5, last_contact_us=0)
     assert progress.has_room
     progress.sent(last_index=9, blocks=5, size_bytes=500, now_us=7)
@@ -46,7 +46,7 @@ def test_probe_is_sent_one_at_a_time():
 
 @pytest.mark.parametrize(("match", "probing"), [(3, True), (4, False), (9, False)])
 def test_probe_is_answered_by_a_match_at_its_place(match, *, probing):
-    """An acknowledgement from below it is an older one, and answers nothing."""
+    """An acknowledgement below the probe's index is stale."""
     progress = Progress(next_index=5, last_contact_us=0)
     progress.sent(last_index=9, blocks=5, size_bytes=500, now_us=0)
     progress.match_index = 3
@@ -56,7 +56,7 @@ def test_probe_is_answered_by_a_match_at_its_place(match, *, probing):
 
 
 def test_window_counts_blocks_and_bytes():
-    """It is full with sixteen blocks, or with eight mebibytes."""
+    """The window is full at 16 blocks or 8 MiB."""
     progress = replicating()
     send(progress, blocks=MAX_INFLIGHT_BLOCKS - 1)
     assert (True, 1) == (progress.has_room, progress.available_blocks)
@@ -70,7 +70,7 @@ def test_window_counts_blocks_and_bytes():
 
 
 def test_acknowledgement_is_cumulative():
-    """It answers every append that ends at or before it, and no other."""
+    """An acknowledgement covers exactly the appends that end at or before its index."""
     progress = replicating()
     for blocks in (1, 2, 3):
         send(progress, blocks=blocks)
@@ -88,7 +88,7 @@ def test_acknowledgement_is_cumulative():
 
 
 def test_match_beyond_the_next_index_moves_it():
-    """Acknowledgements from before a new probe count as well."""
+    """Acknowledgements of appends sent before a new probe still count."""
     progress = replicating()
     for _ in range(3):
         send(progress)
@@ -98,13 +98,12 @@ def test_match_beyond_the_next_index_moves_it():
 
 
 def test_appends_are_contiguous():
-    """What is sent begins where the last append ended."""
     with pytest.raises(AssertionError, match="contiguous"):
         replicating().sent(last_index=13, blocks=1, size_bytes=1, now_us=0)
 
 
 def test_rejection_starts_a_probe():
-    """What is in flight is forgotten."""
+    """The appends in flight are discarded."""
     progress = replicating()
     send(progress, blocks=4)
     progress.rejected(previous_index=14, retry_from=12)
@@ -127,7 +126,7 @@ def test_rejection_of_what_matches_is_out_of_date(previous):
 
 @pytest.mark.parametrize("previous", [3, 5])
 def test_rejection_of_another_probe_is_out_of_date(previous):
-    """Only the probe that is out counts."""
+    """Only a rejection of the outstanding probe counts."""
     progress = Progress(next_index=5, last_contact_us=0)
     progress.sent(last_index=4, blocks=0, size_bytes=0, now_us=0)
     progress.rejected(previous_index=previous, retry_from=1)
@@ -137,7 +136,7 @@ def test_rejection_of_another_probe_is_out_of_date(previous):
 
 
 def test_probe_never_goes_behind_what_matches():
-    """Whatever the follower hints at."""
+    """The follower's hint cannot move the probe below the match index."""
     progress = replicating()
     send(progress, blocks=4)
     progress.rejected(previous_index=14, retry_from=3)
@@ -147,7 +146,7 @@ def test_probe_never_goes_behind_what_matches():
 
 
 def test_probe_is_lost_after_a_while():
-    """Not before the timeout is over, and not if none was sent."""
+    """A probe counts as lost only if it was sent and its timeout has passed."""
     progress = Progress(next_index=5, last_contact_us=0)
     assert not needs_retransmit(progress, last=0, saved=0, now_us=1_000)
     progress.sent(last_index=4, blocks=0, size_bytes=0, now_us=1_000)
@@ -156,7 +155,7 @@ def test_probe_is_lost_after_a_while():
 
 
 def test_lost_probe_is_repeated_at_its_place():
-    """Nothing is known to match yet: behind that would be the whole chain."""
+    """No match is known yet, so restarting from the match index would resend the whole chain."""
     progress = Progress(next_index=5_000, last_contact_us=0)
     progress.sent(last_index=4_999, blocks=0, size_bytes=0, now_us=0)
     progress.retry(timeout_us=ANSWER_TIMEOUT_US)
@@ -164,7 +163,7 @@ def test_lost_probe_is_repeated_at_its_place():
 
 
 def test_lost_append_is_repeated_from_what_matches():
-    """By one probe, that brings the first blocks along."""
+    """The retry is one probe, which carries the first blocks."""
     progress = replicating()
     send(progress, blocks=4)
     progress.retry(timeout_us=ANSWER_TIMEOUT_US)
@@ -186,8 +185,8 @@ def test_lost_append_is_repeated_from_what_matches():
         pytest.param(99, 99, ANSWER_TIMEOUT_US, True, id="a longer log of another leader"),
     ],
 )
-def test_losses_show(last, saved, now_us, *, lost):
-    """By the oldest append that the follower either lacks or must have acknowledged."""
+def test_lost_append_is_detected(last, saved, now_us, *, lost):
+    """The oldest append is lost if the follower lacks it or should have acknowledged it."""
     progress = replicating()
     send(progress, blocks=2, now_us=0)
     send(progress, blocks=2, now_us=50)
@@ -195,7 +194,6 @@ def test_losses_show(last, saved, now_us, *, lost):
 
 
 def test_nothing_in_flight_is_never_lost():
-    """A follower that lags behind for other reasons is served when there is something to send."""
     assert not needs_retransmit(replicating(), last=0, saved=0, now_us=1_000_000)
 
 
@@ -208,7 +206,7 @@ def test_nothing_in_flight_is_never_lost():
     )
 )
 def test_invariants_hold_in_any_order(events):
-    """What matches is below what comes next; the sums are those of what is in flight."""
+    """The match index stays below the next index, and the totals equal the appends in flight."""
     progress = Progress(next_index=20, last_contact_us=0)
     for event, number, flag in events:
         if event == "send" and progress.has_room:
@@ -230,7 +228,7 @@ def test_invariants_hold_in_any_order(events):
 
 
 def test_timeout_follows_the_slowest_round_trip():
-    """On a thin link what takes long to arrive is not sent again while it is on its way."""
+    """On a slow link, an append is not resent while it is still in transit."""
     progress = replicating()
     send(progress, now_us=0)
     progress.acknowledged(11, 10 * ANSWER_TIMEOUT_US)
@@ -239,8 +237,8 @@ def test_timeout_follows_the_slowest_round_trip():
     assert needs_retransmit(progress, last=11, saved=11, now_us=30 * ANSWER_TIMEOUT_US)
 
 
-def test_timeout_doubles_with_each_loss_and_has_an_end():
-    """Whoever does not answer is not flooded nor given up; acknowledgements shrink it again."""
+def test_timeout_doubles_with_each_loss_up_to_a_maximum():
+    """A silent follower is neither flooded nor abandoned, and replies shorten the timeout."""
     progress = replicating()
     waits = []
     for _ in range(20):

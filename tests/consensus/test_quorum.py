@@ -13,18 +13,16 @@ from bitnexus.consensus.quorum import Poll, majority_index, majority_of
     ("voters", "majority"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4), (8, 5), (9, 5)]
 )
 def test_majority_is_more_than_half(voters, majority):
-    """The smallest number that is more than half."""
     assert majority == majority_of(voters)
 
 
-def test_nobody_is_no_cluster():
-    """A majority of no voters would decide everything."""
+def test_majority_of_no_voters_is_refused():
     with pytest.raises(AssertionError, match="at least one voter"):
         majority_of(0)
 
 
 def poll_of(voters, *, granted=()):
-    """A poll in which some have granted."""
+    """Returns a poll in which the voters in `granted` have voted yes."""
     poll = Poll(voters)
     for voter in granted:
         poll.count(voter, granted=True)
@@ -33,7 +31,7 @@ def poll_of(voters, *, granted=()):
 
 @pytest.mark.parametrize("size", range(1, 8))
 def test_any_two_majorities_overlap(size):
-    """Every safety argument of Raft rests on that (paper §5.2)."""
+    """Raft's safety depends on this property (paper §5.2)."""
     voters = [bytes([i]) for i in range(size)]
     majorities = [
         set(some)
@@ -45,8 +43,7 @@ def test_any_two_majorities_overlap(size):
     assert all(one & other for one, other in combinations(majorities, 2))
 
 
-def test_each_voter_counts_once_and_strangers_never():
-    """Repeated names and names of others add nothing."""
+def test_each_voter_counts_once_and_non_voters_never():
     voters = {b"a", b"b", b"c"}
     assert not poll_of(voters, granted=[b"a", b"a", b"a"]).is_won
     assert not poll_of(voters, granted=[b"a", b"x", b"y", b"z"]).is_won
@@ -55,7 +52,7 @@ def test_each_voter_counts_once_and_strangers_never():
 
 @pytest.mark.parametrize(("voters", "refusals"), [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (6, 3)])
 def test_a_vote_is_lost_once_it_cannot_be_won(voters, refusals):
-    """With an even number of voters half of them are enough."""
+    """With an even number of voters, refusals by half of them are enough."""
     poll = Poll([bytes([i]) for i in range(voters)])
     for i in range(refusals):
         assert not poll.is_lost
@@ -64,7 +61,7 @@ def test_a_vote_is_lost_once_it_cannot_be_won(voters, refusals):
 
 
 def test_majority_of_refusals_loses():
-    """Refusals count as votes do; a vote that was given is not taken back by a late refusal."""
+    """A late refusal does not revoke a granted vote."""
     poll = poll_of({b"a", b"b", b"c"}, granted=[b"a"])
     poll.count(b"a", granted=False)
     poll.count(b"b", granted=False)
@@ -76,7 +73,6 @@ def test_majority_of_refusals_loses():
 
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=9))
 def test_majority_index_is_the_highest_that_a_majority_reached(indexes):
-    """A majority is there, and no majority is beyond."""
     index = majority_index(indexes)
     majority = majority_of(len(indexes))
     assert sum(other >= index for other in indexes) >= majority

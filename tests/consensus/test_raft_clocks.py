@@ -1,4 +1,4 @@
-"""Times in the chain never fall, so one wrong clock must not tell them."""
+"""Block timestamps never decrease, so one wrong clock must not determine them."""
 
 import pytest
 
@@ -12,7 +12,7 @@ YEAR_US = 365 * 24 * HOUR_US
 
 
 def lead_by(size, errors_us):
-    """A cluster whose clocks are off by so much, led by `a` for two seconds."""
+    """Returns a cluster with these clock errors that `a` has led for two seconds."""
     network = Network(size)
     network.clock_errors_us |= errors_us
     network.elect("a")
@@ -34,7 +34,7 @@ def lead_by(size, errors_us):
     ],
 )
 def test_a_leader_stamps_what_a_majority_agrees_to(size, errors_us, expected_us):
-    """From a leader's first block on: those that voted for it told it their clocks."""
+    """This holds from the leader's first block, because vote replies carry clock readings."""
     network = lead_by(size, errors_us)
     first = network["a"].log.block(1)
     assert first.timestamp_us <= WALL_US + max(0, expected_us) + network.now_us
@@ -43,8 +43,8 @@ def test_a_leader_stamps_what_a_majority_agrees_to(size, errors_us, expected_us)
     assert right_us == pytest.approx(block.timestamp_us, abs=SECOND_US // 20)
 
 
-def test_a_wrong_clock_ends_with_its_require_leadership():
-    """The next leader's blocks have the right time again."""
+def test_wrong_clock_has_no_effect_after_its_leadership():
+    """The next leader's blocks have the correct time again."""
     network = lead_by(3, {"a": YEAR_US})
     network.propose("a", transaction(1))
     network.settle()
@@ -55,7 +55,7 @@ def test_a_wrong_clock_ends_with_its_require_leadership():
 
 
 def test_a_lost_leaders_clock_still_counts():
-    """It told it when it asked for votes. Of the two that are left one is an hour behind."""
+    """The old leader sent its time in its vote request. One survivor is an hour behind."""
     network = lead_by(3, {"c": -HOUR_US})
     network.propose("a", transaction(1))
     network.settle()
@@ -68,7 +68,7 @@ def test_a_lost_leaders_clock_still_counts():
 
 
 def test_of_two_clocks_none_is_known_to_be_right():
-    """Both are named, each with what it differs from the other."""
+    """Both members are reported, each with its offset from the other."""
     network = lead_by(2, {"b": HOUR_US})
     wrong = network["a"].wrong_clocks
     assert {member_id("a"): -1, member_id("b"): 1} == {
@@ -76,8 +76,8 @@ def test_of_two_clocks_none_is_known_to_be_right():
     }
 
 
-def test_the_leader_says_whose_clock_is_wrong():
-    """Its own too; followers hear nobody else's, and say nothing."""
+def test_leader_reports_wrong_clocks():
+    """The leader also reports its own clock. Followers lack the readings and report nothing."""
     network = lead_by(3, {"a": YEAR_US})
     assert {member_id("a")} == network["a"].wrong_clocks.keys()
     assert {} == network["b"].wrong_clocks

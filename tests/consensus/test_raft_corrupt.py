@@ -1,6 +1,6 @@
-"""The CORRUPT alarm: chains that contradict each other, which no crash can explain.
+"""The CORRUPT alarm for chains that contradict each other in a way that no crash can explain.
 
-A member that raises it takes no further part and keeps what it has.
+A member that raises the alarm stops participating and keeps its data.
 """
 
 import msgspec
@@ -20,7 +20,7 @@ from tests.consensus.raft_network import Network
 
 
 def forked(terms, *, term):
-    """An append whose last block has the index and term of an honest one, but not its content."""
+    """Returns an append whose block has a valid block's index and term, but other content."""
     honest = append_of(terms, len(terms) - 1, term=term)
     parent = Network(3, logs={"a": terms[:-1]})["a"].log.last_tip
     sealer = sealer_of("b", 3, seed="a fork")
@@ -29,7 +29,7 @@ def forked(terms, *, term):
 
 
 def network_with(terms, *, commit):
-    """Three members, of which `a` has that log, committed so far."""
+    """Returns three members, of which `a` has this log and commit index."""
     return Network(3, logs={"a": terms}, states={"a": HardState(terms[-1], None, commit)})
 
 
@@ -69,7 +69,7 @@ def network_with(terms, *, commit):
     ],
 )
 def test_contradictions_raise_the_alarm(commit, message, text):
-    """The text says which block; the chain stays as it is, and no answer is given."""
+    """The alarm names the block, the chain is unchanged, and no reply is sent."""
     network = network_with([1, 2], commit=commit)
     last = network["a"].log.last_tip
     network.step("a", "b", message)
@@ -80,7 +80,7 @@ def test_contradictions_raise_the_alarm(commit, message, text):
 
 
 def test_honest_blocks_before_the_contradiction_are_kept():
-    """But the append that holds it is not acknowledged, not even in part."""
+    """No part of the append with the contradiction is acknowledged."""
     network = network_with([1, 2], commit=0)
     honest = append_of([1, 2], 0, term=3)
     blocks = (honest.blocks[0], *forked((1, 2), term=3).blocks)
@@ -91,7 +91,7 @@ def test_honest_blocks_before_the_contradiction_are_kept():
 
 
 def test_other_terms_are_no_contradiction():
-    """A block of another term replaces one that is not committed, without an alarm."""
+    """A block of another term replaces an uncommitted block without an alarm."""
     network = network_with([1, 2], commit=1)
     network.step("a", "b", append_of([1, 3], 1, term=3))
     assert network["a"].alarm is None
@@ -99,7 +99,7 @@ def test_other_terms_are_no_contradiction():
 
 
 def test_forged_blocks_raise_no_alarm():
-    """A contradiction must be signed by a member: anything else is refused and counted."""
+    """Only a block signed by a member can raise the alarm. Others are dropped and counted."""
     network = network_with([1, 2], commit=0)
     fork = forked((1, 2), term=3)
     header_bytes, _, body = msgspec.msgpack.decode(fork.blocks[0])
@@ -109,7 +109,7 @@ def test_forged_blocks_raise_no_alarm():
 
 
 def test_alarmed_member_takes_no_part():
-    """It neither votes nor campaigns nor answers, and is not woken for it; reads are lost."""
+    """The member does not vote, campaign, reply or wake up, and its reads fail."""
     network = network_with([1, 2], commit=2)
     network.step("a", "b", append_of([1, 3], 1, term=3))
     while network.finish_saves():
@@ -128,8 +128,8 @@ def test_alarmed_member_takes_no_part():
     assert network["a"].wake_us() > network.now_us
 
 
-def test_saves_under_way_end_after_the_alarm():
-    """What was taken before is kept durably, and what it promised may still be said."""
+def test_saves_in_flight_complete_after_the_alarm():
+    """Blocks accepted before the alarm still become durable."""
     network = Network(3)
     network.step("a", "b", append_of([1], 0, term=1))
     network.step("a", "b", forked((1,), term=1))

@@ -1,7 +1,7 @@
-"""Disks that are slow, one or all: whose save stalls hands over, and whose vote takes long waits.
+"""Slow disks: a leader whose save stalls hands over, and a candidate waits for its own save.
 
-A save belongs to the protocol: a vote or an acknowledgement leaves after it (paper, figure 2). So a
-slow disk looks like a slow network, and elections must leave it time.
+A vote or acknowledgement is sent only after its save (paper, figure 2). A slow disk therefore looks
+like a slow network, and elections must allow time for it.
 """
 
 import pytest
@@ -17,7 +17,7 @@ from tests.consensus.raft_network import Network, led_network
 
 
 def test_leader_whose_save_stalls_hands_over():
-    """To one that has saved more of its log, within an election timeout and two heartbeats."""
+    """A follower that has saved more takes over within an election timeout and two heartbeats."""
     disks = SlowDisks(2 * MILLISECOND_US, "a")
     network = led_network(weather=disks)
     disks.slow_us = 10 * SECOND_US
@@ -33,7 +33,7 @@ def test_leader_whose_save_stalls_hands_over():
 
 
 def test_stalled_leader_asks_the_one_that_has_most():
-    """It leads no longer when it asks: its disk is of no use to anybody."""
+    """The leader steps down when it sends TimeoutNow, because its disk is stalled."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a", "c")
@@ -55,8 +55,8 @@ def test_stalled_leader_asks_the_one_that_has_most():
     assert Role.FOLLOWER is network.role("a")
 
 
-def test_leader_goes_on_where_nobody_has_more():
-    """Where the others are as slow, an election would only cost time."""
+def test_leader_continues_if_no_follower_has_saved_more():
+    """If the others are equally slow, an election would only cost time."""
     disks = SlowDisks(2 * MILLISECOND_US)
     network = led_network(weather=disks)
     disks.slow_us = 10 * SECOND_US
@@ -67,7 +67,7 @@ def test_leader_goes_on_where_nobody_has_more():
 
 @pytest.mark.parametrize(("saving_us", "is_overtaken"), [(399_999, False), (400_000, True)])
 def test_quicker_member_overtakes(saving_us, *, is_overtaken):
-    """One whose acknowledgements take less than half as long as the leader's save by now."""
+    """A follower overtakes if it acknowledges in under half of the leader's current save time."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a", "b")
@@ -79,8 +79,8 @@ def test_quicker_member_overtakes(saving_us, *, is_overtaken):
     assert is_overtaken == leadership.is_overtaken(saving_us)
 
 
-def test_learner_overtakes_nobody():
-    """What a learner has saved is no reason to hand over; what a voter has is one."""
+def test_learner_never_overtakes():
+    """Only a voter's progress is a reason to hand over."""
     network = led_network()
     network.join("d")
     network.change("a", ChangeKind.ADD, "d")
@@ -97,7 +97,7 @@ def test_learner_overtakes_nobody():
 
 
 def test_member_whose_save_stalls_does_not_campaign():
-    """Its vote for itself would not be durable in time either."""
+    """Its vote for itself would not become durable in time either."""
     network = Network(3)
     network.step("a", "b", VoteRequest(1, last_index=0, last_term=0, transfer=False, wall_us=0))
     network.hosts["a"].save_due_us = 10 * SECOND_US
@@ -110,11 +110,11 @@ def test_member_whose_save_stalls_does_not_campaign():
     assert any("PreVoteRequest term=2" in line for line in network.trace)
 
 
-# A vote that takes long
+# A slow vote
 
 
 def test_slow_vote_is_not_a_lost_election():
-    """A candidate waits for its own vote to be durable: a new term would need another save."""
+    """A candidate waits for its own vote to be durable, because a new term needs another save."""
     network = Network(3, weather=SlowDisks(5 * SECOND_US, "a"))
     network.now_us = network["a"].wake_us()
     network.tick("a")
@@ -127,8 +127,8 @@ def test_slow_vote_is_not_a_lost_election():
     assert (Role.CANDIDATE, 1) == (network.role("a"), network["a"].term)
 
 
-def test_answers_have_their_time_from_the_end_of_the_save():
-    """The election timeout of a candidate begins anew once it could ask (paper §5.2)."""
+def test_election_timeout_restarts_after_the_vote_is_saved():
+    """A candidate's election timeout restarts when it can send its requests (paper §5.2)."""
     network = Network(3)
     network.now_us = network["a"].wake_us()
     network.tick("a")
@@ -147,7 +147,7 @@ def test_answers_have_their_time_from_the_end_of_the_save():
 
 
 def is_idle(network):
-    """Whether the leader has committed all that it holds."""
+    """Whether the leader has committed its whole log."""
     log = network[network.leader].log if network.leader else None
     return log is not None and log.last_index == log.commit_index
 
@@ -162,11 +162,11 @@ def is_idle(network):
     ],
 )
 def test_slow_disks_everywhere(save_ms, size):
-    """With default times a cluster elects a leader and commits.
+    """With the default timeouts, a cluster elects a leader and commits.
 
-    In 30 virtual seconds, with one block on its way at a time, seeds gave 95 or 96 commits where a
-    save takes 300 ms, 65 to 71 where it takes 400 ms, 45 to 51 where it takes 500 ms, and in one
-    cluster of five, which needed twenty elections for its first leader, 20.
+    In 30 virtual seconds with one block in flight at a time, the seeds gave 95 or 96 commits with
+    saves of 300 ms, 65 to 71 with 400 ms, and 45 to 51 with 500 ms. One cluster of five needed
+    twenty elections for its first leader, and made 20 commits.
     """
     for seed in range(3):
         network = Network(size, seed=seed, weather=SlowDisks(save_ms * MILLISECOND_US, "abcde"))

@@ -1,7 +1,7 @@
-"""Who may lead, and for how long: pre-vote, stickiness, check-quorum, lost connections, slow disks.
+"""Elections: pre-vote, leader stickiness, check-quorum, broken connections and slow disks.
 
-Sections are those of the dissertation (Ongaro 2014): 9.6 on pre-vote, 6.2 on a leader that lost its
-quorum, 4.2.3 on members that disturb a leader.
+Section numbers refer to the dissertation (Ongaro 2014): 9.6 on pre-vote, 6.2 on a leader that lost
+its quorum, and 4.2.3 on disruptive members.
 """
 
 import pytest
@@ -23,11 +23,11 @@ from tests.consensus.raft_network import Network, cut_off, led_network
 
 LAST_TERM = (1 << 63) - 1
 FARTHEST_TERM = FAR_TERM + MAX_TERMS_AHEAD
-"""The greatest that a message holds."""
+"""The highest term that a new member accepts from a message."""
 
 
 def lonely_pre_candidate(size, *, term=0):
-    """A cluster in which only `a` runs, and asks for pre-votes."""
+    """Returns a cluster in which only `a` runs and requests pre-votes."""
     network = Network(size, states={"a": HardState(term=term)})
     for name in set(network.hosts) - {"a"}:
         network.crash(name)
@@ -48,8 +48,8 @@ def lonely_pre_candidate(size, *, term=0):
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_no_message_brings_the_terms_to_their_end(message):
-    """Beyond the greatest number that a message holds nobody could ask for votes any more."""
+def test_no_message_can_exhaust_the_terms(message):
+    """At the highest term that a message can carry, no member could start an election."""
     network = led_network()
     network.step("a", "b", message)
     assert (Role.LEADER, 1) == (network.role("a"), network["a"].term)
@@ -57,7 +57,7 @@ def test_no_message_brings_the_terms_to_their_end(message):
 
 
 def test_no_pre_vote_is_given_where_the_vote_would_be_refused():
-    """Else who is in a term out of reach wins pre-votes for ever, and no election."""
+    """Otherwise a member with an unreachable term would keep winning pre-votes but no election."""
     network = Network(3)
     network.step("b", "c", PreVoteRequest(FARTHEST_TERM + 1, last_index=9, last_term=9))
     network.step("b", "a", PreVoteRequest(FARTHEST_TERM, last_index=9, last_term=9))
@@ -67,7 +67,7 @@ def test_no_pre_vote_is_given_where_the_vote_would_be_refused():
 
 @pytest.mark.parametrize("bit", [20, 30, 62])
 def test_a_flipped_bit_of_a_term_costs_no_member(bit):
-    """It was saved so. The others come to that term: by its own it would follow nobody."""
+    """The others adopt the corrupt saved term, or that member could follow no leader."""
     network = Network(3, states={"b": HardState(1 << bit)})
     network.run(5 * SECOND_US)
     assert 1 == len({network[name].leader for name in "abc"} - {None})
@@ -80,7 +80,7 @@ def test_a_flipped_bit_of_a_term_costs_no_member(bit):
 
 
 def test_pre_vote_changes_nothing():
-    """A member alone asks for ever and neither raises its term nor writes to its disk (§9.6)."""
+    """An isolated member keeps asking without raising its term or writing to disk (§9.6)."""
     network = lonely_pre_candidate(3)
     assert [PreVoteRequest(1, last_index=0, last_term=0)] == network.sent("a", "b")
     network.run(60 * SECOND_US)
@@ -90,7 +90,7 @@ def test_pre_vote_changes_nothing():
 
 
 def test_returning_member_does_not_disturb():
-    """One that was cut off for a minute comes back to the same leader and term (§9.6)."""
+    """A member that was isolated for a minute returns to the same leader and term (§9.6)."""
     network = led_network()
     cut_off(network, "c")
     network.run(60 * SECOND_US)
@@ -102,7 +102,7 @@ def test_returning_member_does_not_disturb():
 
 
 def test_pre_vote_needs_a_majority():
-    """Three of five, each counted once; one's own is one of them (§9.6)."""
+    """It needs three of five pre-votes, including its own, each counted once (§9.6)."""
     network = lonely_pre_candidate(5)
     for _ in range(3):
         network.step("a", "b", PreVoteReply(1, granted=True))
@@ -112,7 +112,7 @@ def test_pre_vote_needs_a_majority():
 
 
 def test_pre_votes_of_the_last_campaign_do_not_count():
-    """Each campaign asks anew: who granted before may hear a leader by now."""
+    """A member that granted an earlier pre-vote may have a leader by now."""
     network = lonely_pre_candidate(5)
     network.step("a", "b", PreVoteReply(1, granted=True))
     network.now_us = network["a"].wake_us()
@@ -124,7 +124,7 @@ def test_pre_votes_of_the_last_campaign_do_not_count():
 
 
 def test_refused_pre_vote_ends_the_campaign():
-    """A majority against it lets the member rest as a follower of its own term."""
+    """After a majority refuses, the member is a follower in its unchanged term."""
     network = lonely_pre_candidate(5)
     for _ in range(3):
         network.step("a", "b", PreVoteReply(0, granted=False))
@@ -136,7 +136,7 @@ def test_refused_pre_vote_ends_the_campaign():
 
 
 def test_pre_vote_for_another_term_does_not_count():
-    """A grant is for the next term only; neither an older nor a later one helps, or raises it."""
+    """Only a grant for the next term counts, and other grants do not raise the term."""
     network = lonely_pre_candidate(3, term=4)
     for term in (4, 6):
         network.step("a", "b", PreVoteReply(term, granted=True))
@@ -145,8 +145,7 @@ def test_pre_vote_for_another_term_does_not_count():
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER])
-def test_late_pre_vote_is_not_heard(role):
-    """A pre-vote that arrives after the campaign is over starts nothing."""
+def test_late_pre_vote_is_ignored(role):
     network = Network(3)
     if role is not Role.FOLLOWER:
         network.stand("a")
@@ -168,7 +167,7 @@ def test_late_pre_vote_is_not_heard(role):
     ids=lambda request: type(request).__name__,
 )
 def test_members_stick_to_a_living_leader(request_):
-    """Leader and follower alike, as long as the minimum election timeout lasts, and no longer.
+    """Leaders and followers ignore vote requests for exactly the minimum election timeout.
 
     "If a server receives a RequestVote request within the minimum election timeout of hearing from
     a current leader, it does not update its term or grant its vote" (§4.2.3).
@@ -195,7 +194,7 @@ def test_members_stick_to_a_living_leader(request_):
 
 
 def test_member_without_a_leader_votes_at_once():
-    """After a start nothing is known of a leader, so there is none to stick to."""
+    """A member that has just started has no leader to stick to."""
     network = Network(3)
     network.step("a", "b", PreVoteRequest(1, last_index=0, last_term=0))
     assert [PreVoteReply(1, granted=True)] == network.sent("a", "b")
@@ -214,7 +213,7 @@ def test_stuck_candidate_is_freed():
 
 
 def test_leader_without_quorum_steps_down():
-    """Not before the longest election timeout is over, and without a new term.
+    """The leader steps down after the maximum election timeout, without a new term.
 
     "A leader in Raft steps down if an election timeout elapses without a successful round of
     heartbeats to a majority of its cluster" (§6.2).
@@ -233,7 +232,7 @@ def test_leader_without_quorum_steps_down():
 
 @pytest.mark.parametrize("deaf", [True, False], ids=["hears nobody", "is heard by nobody"])
 def test_leader_behind_a_one_way_link_is_replaced(*, deaf):
-    """A leader that only sends steps down by itself; one that only hears is voted out (§6.2)."""
+    """A leader that can only send steps down, and one that can only receive is replaced (§6.2)."""
     network = led_network(5)
     links = [("a", other) for other in "bcde"]
     network.cut = {(s, t) for t, s in links} if deaf else set(links)
@@ -246,7 +245,7 @@ def test_leader_behind_a_one_way_link_is_replaced(*, deaf):
 
 
 def test_leader_with_a_bare_majority_stays():
-    """Two of five may be away for as long as they like (§6.2)."""
+    """Two of five members may be down indefinitely (§6.2)."""
     network = led_network(5)
     network.crash("d")
     network.crash("e")
@@ -260,7 +259,7 @@ def test_leader_with_a_bare_majority_stays():
 
 
 def test_broken_connection_shortens_the_election():
-    """When a leader dies and its peers notice, there is a new one well before a timeout."""
+    """If the followers detect that the leader died, they elect another well before a timeout."""
     network = led_network()
     network.crash("a")
     for name in "bc":
@@ -269,7 +268,7 @@ def test_broken_connection_shortens_the_election():
 
 
 def test_broken_connection_ends_stickiness():
-    """Whoever lost its leader grants the pre-vote of another that lost it too, at once."""
+    """A follower that lost its connection to the leader grants a pre-vote at once."""
     network = led_network()
     network.unreachable("b", "a")
     network.step("b", "c", PreVoteRequest(2, last_index=1, last_term=1))
@@ -277,7 +276,7 @@ def test_broken_connection_ends_stickiness():
 
 
 def test_broken_connection_does_not_depose_a_living_leader():
-    """One follower's broken connection, again and again, changes neither leader nor term."""
+    """Repeated disconnections of one follower change neither the leader nor the term."""
     network = led_network()
     for _ in range(50):
         network.run(70 * MILLISECOND_US)
@@ -287,7 +286,7 @@ def test_broken_connection_does_not_depose_a_living_leader():
 
 
 def test_broken_connection_to_another_changes_nothing():
-    """Neither a follower's to a follower, nor the leader's to anyone."""
+    """Only a follower's connection to its leader matters."""
     network = led_network()
     before = {name: network[name].wake_us() for name in "ab"}
     network.unreachable("b", "c")
@@ -301,7 +300,7 @@ def test_broken_connection_to_another_changes_nothing():
 
 
 def test_deposed_leader_with_a_stalled_disk_does_not_campaign():
-    """Its term and vote are saved, so it could ask; but not even its own block can be saved."""
+    """Its term and vote are saved, so it could campaign, but its own block is still unsaved."""
     network = led_network()
     network.tick("a")
     network.propose("a", transaction(1))
@@ -315,13 +314,13 @@ def test_deposed_leader_with_a_stalled_disk_does_not_campaign():
     assert any("a ✗ b  PreVoteRequest" in line for line in network.trace)
 
 
-# A cluster of one, and faults of the caller
+# A single member, and programming errors
 
 
 def test_single_member():
-    """A cluster of one elects itself, commits and reads by itself, and again after a restart.
+    """A single member elects itself, commits and reads, also after a restart.
 
-    It does not wait for its election timeout: there is no leader that might speak meanwhile.
+    It does not wait for its election timeout, because there can be no other leader.
     """
     network = Network(1)
     assert network.run(network.config.election_min_us // 2, lambda: network.commit_index == 1)
@@ -348,13 +347,13 @@ def test_single_member():
     ],
 )
 def test_unreasonable_times_are_refused(config):
-    """Times under which a healthy leader would lose its followers."""
+    """With these timeouts, a healthy leader would lose its followers."""
     with pytest.raises(AssertionError):
         RaftConfig(**config)
 
 
-def test_time_never_falls():
-    """A clock that runs backwards is the caller's fault."""
+def test_time_never_decreases():
+    """A monotonic clock that goes back is a programming error."""
     network = led_network()
     network.tick("a")
     with pytest.raises(AssertionError, match="monotonic"):
@@ -362,7 +361,6 @@ def test_time_never_falls():
 
 
 def test_only_the_leader_seals():
-    """A follower must not be asked to."""
     network = led_network()
     with pytest.raises(AssertionError, match="only the leader seals"):
         network["b"].propose([transaction(1)])

@@ -1,9 +1,9 @@
-"""Far behind: what a leader has no longer in memory is fetched, from any member.
+"""A follower that is far behind fetches the blocks that the leader no longer has in memory.
 
-A leader never reads old blocks from its disk for a follower: one that needs them is told how far it
-may fetch, takes them from whoever sends them, verified like a leader's, and is sent blocks again
-once it has come near. What is committed is in the log of every leader to come (paper, figure 3), so
-it does not matter who sends it.
+A leader never reads old blocks from disk for a follower. It tells the follower how far to fetch.
+The follower gets the blocks from any member, verifies them like appended blocks, and receives
+appends again once it has caught up. Every future leader has all committed blocks (paper, figure 3),
+so the sender does not matter.
 """
 
 import pytest
@@ -34,20 +34,19 @@ TAILS = {
 
 
 class GuardedChain(DurableChain):
-    """A disk from which no block is read any more once it is `guarded`."""
+    """A chain that fails on any block read once `guarded` is set."""
 
     guarded = False
 
     def blocks(self, first, *, max_blocks, max_bytes):
-        """Blocks, at the start alone."""
         assert not self.guarded, f"block {first} is read from the disk"
         return super().blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
 
 
 class FarNetwork(Network):
-    """`a` and `b` have committed forty blocks, `c` has another log; `a` leads term 5.
+    """`a` and `b` have committed forty blocks, `c` has another log, and `a` leads term 5.
 
-    The disk of `a` is guarded from its start on, so that whoever fetches asks `b`.
+    The disk of `a` is guarded after its start, so all fetches go to `b`.
     """
 
     def __init__(self, tail=()):
@@ -66,7 +65,7 @@ class FarNetwork(Network):
         self.elect("a", among="ab")
 
     def look_around(self, name):
-        """There is more to have wherever a member was asked to fetch."""
+        """Always fetches from `b`."""
         self.fetch(name, "b")
         return True
 
@@ -85,13 +84,13 @@ def encoded(terms, first):
 
 
 def unsigned(raw):
-    """The same block with a signature that nobody made."""
+    """Returns the block with a signature of zeros."""
     block = decode_block(raw)
     return assemble_block(block.header, bytes(SIGNATURE_BYTES), block.transactions).encode()
 
 
 def take(network, name, first, blocks, *, term=0):
-    """Hands fetched blocks to a member, from one in `term`."""
+    """Passes fetched blocks to a member, from a sender in `term`."""
     with network.event(name) as raft:
         raft.take_fetched(term, first, blocks)
 
@@ -100,8 +99,8 @@ def take(network, name, first, blocks, *, term=0):
 
 
 @pytest.mark.parametrize("case", TAILS)
-def test_far_follower_comes_near(case):
-    """By fetching, whatever its log holds; the leader reads nothing from its disk for it."""
+def test_lagging_follower_catches_up(case):
+    """The follower fetches, whatever its log contains, and the leader reads nothing from disk."""
     network = FarNetwork(TAILS[case])
     assert network.run(SECOND_US, lambda: network["c"].log.commit_index == FAR + 1)
     assert network["a"].log.last_tip.hash == network["c"].log.last_tip.hash
@@ -117,7 +116,7 @@ def test_far_follower_comes_near(case):
 
 
 def test_far_follower_is_sent_no_blocks():
-    """It hears through where it may fetch instead, with each heartbeat until it is near."""
+    """Instead, each heartbeat states how far to fetch until the follower has caught up."""
     network = FarNetwork()
     rejection = AppendRejection(5, FAR, hint_index=0, hint_term=0)
     network.bag.clear()
@@ -133,7 +132,7 @@ def test_far_follower_is_sent_no_blocks():
 
 
 def test_follower_that_is_near_is_sent_blocks():
-    """Once its log reaches what the leader has in memory, it is probed there."""
+    """The follower is probed once its log reaches the blocks in the leader's memory."""
     network = FarNetwork(LONG[:20])
     network.run(SECOND_US, lambda: progress_of(network, "c").fetching)
     network.run(SECOND_US, lambda: not progress_of(network, "c").fetching)
@@ -142,8 +141,8 @@ def test_follower_that_is_near_is_sent_blocks():
     assert FAR + 1 == append.previous_index
 
 
-def test_how_far_to_fetch_never_falls():
-    """A heartbeat that names nothing takes nothing back."""
+def test_fetch_target_never_decreases():
+    """A heartbeat with `fetch_through` 0 does not lower the target."""
     network = Network(3)
     network.cut = {("c", "a"), ("c", "b")}
     network.step("c", "a", Heartbeat(1, commit_index=0, round=NO_REPLY, fetch_through=7))
@@ -151,7 +150,7 @@ def test_how_far_to_fetch_never_falls():
     assert 7 == network["c"].fetch_through
 
 
-# What is fetched is verified
+# Verification of fetched blocks
 
 
 @pytest.mark.parametrize(
@@ -163,7 +162,7 @@ def test_how_far_to_fetch_never_falls():
     ids=["cut off", "another signature"],
 )
 def test_forged_blocks_are_dropped(spoil, rule):
-    """They are counted by the rule that they break; those before them are taken."""
+    """Each is counted under the rule that it violates, and the blocks before it are accepted."""
     network = lagging()
     blocks = encoded(LONG, 1)
     blocks[3] = spoil(blocks[3])
@@ -172,8 +171,7 @@ def test_forged_blocks_are_dropped(spoil, rule):
     assert {f"invalid block: {rule}": 1} == network["c"].dropped
 
 
-def test_block_of_a_stranger_is_dropped():
-    """Whoever sends it, only members seal."""
+def test_block_sealed_by_a_non_member_is_dropped():
     network = Network(3)
     tip = tip_after(None, log_of_terms(3, ())[0])
     forged = sealer_of("d", 3, seed="").seal(tip, term=1, transactions=(), wall_us=0)
@@ -185,7 +183,7 @@ def test_block_of_a_stranger_is_dropped():
 
 
 def test_contradiction_raises_the_alarm():
-    """Two blocks of one index and term are proof of corruption, wherever they come from."""
+    """Two blocks with the same index and term prove corruption, whatever their source."""
     network = Network(3, logs={"c": [1]})
     tip = tip_after(None, log_of_terms(3, ())[0])
     other = sealer_of("b", 3, seed="other").seal(tip, term=1, transactions=(), wall_us=0)
@@ -197,7 +195,7 @@ def test_contradiction_raises_the_alarm():
 
 
 def test_gap_is_ignored():
-    """What is before the first block is not known to be committed here; block 0 is everyone's."""
+    """Fetched blocks must directly follow the committed blocks, and cannot replace genesis."""
     network = lagging(LONG[:5], commit_index=3)
     for first in (5, 6, 0):
         take(network, "c", first, encoded(LONG, first))
@@ -207,7 +205,7 @@ def test_gap_is_ignored():
 
 
 def test_committed_blocks_are_taken_once():
-    """Blocks that come again, or were on their way twice, change nothing."""
+    """Duplicate blocks change nothing."""
     network = lagging()
     take(network, "c", 1, encoded(LONG[:20], 1))
     take(network, "c", 1, encoded(LONG[:10], 1))
@@ -216,11 +214,11 @@ def test_committed_blocks_are_taken_once():
     assert FAR == network["c"].log.commit_index
 
 
-# In which role
+# Fetching in each role
 
 
 def test_leader_ignores_what_is_fetched():
-    """It has all that is committed (Leader Completeness, paper §5.4.3)."""
+    """A leader already has every committed block (Leader Completeness, paper §5.4.3)."""
     network = Network(3)
     network.elect("a")
     tip = network["a"].log.last_tip
@@ -229,16 +227,15 @@ def test_leader_ignores_what_is_fetched():
     assert (1, Role.LEADER) == (network["a"].log.last_index, network.role("a"))
 
 
-def test_candidate_steps_back():
-    """Its log is another one than it asked votes for; votes that come late are not heard."""
+def test_candidate_steps_down_after_fetching():
+    """The candidate's log no longer matches its vote requests, so it stops campaigning."""
     network = lagging(of=(1,))
     network.stand("c")
     take(network, "c", 1, encoded((1,), 1))
     assert (Role.FOLLOWER, 1, None) == (network.role("c"), network["c"].term, network["c"].leader)
 
 
-def test_pre_candidate_steps_back():
-    """The same for one that asks for pre-votes."""
+def test_pre_candidate_steps_down_after_fetching():
     network = lagging(of=(1, 1))
     network.crash("a")
     network.crash("b")
@@ -251,7 +248,7 @@ def test_pre_candidate_steps_back():
 
 @pytest.mark.parametrize("sent", [[], encoded((1,), 1)], ids=["nothing", "what it holds"])
 def test_nothing_new_disturbs_no_candidate(sent):
-    """Where its log stays as it was it stands on, whatever it learns to be committed."""
+    """A candidate continues if its log is unchanged, even if its commit index advances."""
     network = lagging(tail=(1,), of=(1,))
     network.stand("c")
     take(network, "c", 1, sent)
@@ -259,7 +256,7 @@ def test_nothing_new_disturbs_no_candidate(sent):
 
 
 def test_blocks_of_later_terms_raise_the_term():
-    """A term is saved before its blocks; in that term nobody has this member's vote yet."""
+    """The term is saved with its blocks, and the member has not voted in that term."""
     network = lagging()
     network.stand("c")
     take(network, "c", 1, encoded(LONG, 1))
@@ -269,9 +266,9 @@ def test_blocks_of_later_terms_raise_the_term():
 
 
 def test_sender_of_a_later_term_ends_the_present_one():
-    """It may know of a commit that the leader of this term has never heard of.
+    """The sender may have a commit that the current leader lacks.
 
-    Else that leader's next append, lawful as it is, would contradict a committed block.
+    Otherwise that leader's next valid append would contradict a committed block.
     """
     network = lagging()
     network.step("c", "a", append_of([], 0, term=1))
@@ -286,15 +283,14 @@ def test_sender_of_a_later_term_ends_the_present_one():
     [(3, [b"no block"]), (3, []), ((1 << 63) - 2, encoded(LONG[:1], 1))],
     ids=["no valid block", "no block", "out of reach"],
 )
-def test_no_term_is_believed_that_no_commit_needs(term, blocks):
-    """Whoever is asked may have been removed: terms spread, and the greatest one is the last."""
+def test_senders_term_is_adopted_only_for_a_commit(term, blocks):
+    """The sender may be a removed member, and a term spreads and can never be lowered."""
     network = lagging()
     take(network, "c", 1, blocks, term=term)
     assert network["c"].log.last_term == network["c"].term
 
 
 def test_follower_keeps_its_leader():
-    """Fetching is no sign that the leader is gone."""
     network = lagging()
     network.step("c", "a", append_of([], 0, term=5))
     take(network, "c", 1, encoded(LONG, 1))

@@ -1,7 +1,7 @@
-"""Disks without room: what a full member still does, what it does not, and who leads instead.
+"""Full disks: what a member with a full disk still does, and which member leads instead.
 
-A reserve is left on every disk for what is small and must not wait: terms, votes, truncations, and
-blocks without users' transactions. A save that there was no room for has not happened.
+Every disk keeps a reserve for small, urgent saves: terms, votes, truncations, and blocks without
+user transactions. A save that is refused for lack of space has no effect.
 """
 
 from bitnexus.consensus.membership.changes import ChangeKind
@@ -22,7 +22,7 @@ from tests.consensus.raft_network import Network, led_network
 
 
 def refuse(network, name):
-    """The save under way finds no room."""
+    """Fails the save in flight for lack of space."""
     host = network.hosts[name]
     assert host.save is not None, f"{name} saves nothing"
     save, host.save = host.save, None
@@ -32,8 +32,8 @@ def refuse(network, name):
     return save
 
 
-def propose_in_vain(network, names):
-    """A block of users that those members have no room for; its index."""
+def propose_and_refuse(network, names):
+    """Proposes a user block that the named members fail to save, and returns its index."""
     index = network.propose("a", transaction(1)).index
     network.deliver("a", None, Append)
     for name in names:
@@ -42,29 +42,29 @@ def propose_in_vain(network, names):
 
 
 def set_full(network, name, *, is_disk_full=True):
-    """Somebody has looked at the disk of a member."""
+    """Reports the result of a disk check to a member."""
     network.advance(name)
     with network.event(name) as raft:
         raft.set_disk_full(is_disk_full=is_disk_full)
 
 
 def beat(network, name="a"):
-    """A heartbeat of the leader, and its answers."""
+    """Sends the leader's heartbeat and delivers the replies."""
     network.now_us += network.config.idle_heartbeat_us
     network.tick(name)
     network.settle()
 
 
 def ask_for_vote(network, candidate, voter):
-    """A voter that has lost its leader is asked by a candidate."""
+    """Delivers a candidate's vote request to a voter that has lost its leader."""
     network.stand(candidate)
     network.advance(voter)
     network[voter]._election_timer.contact_us = network.now_us - network.config.election_min_us
     network.deliver(candidate, voter)
 
 
-def test_a_full_follower_acknowledges_nothing_and_holds_nobody_up():
-    """The others commit; it keeps what came in memory, and saves it once there is room."""
+def test_full_follower_acknowledges_nothing_and_blocks_no_commit():
+    """The others commit. The follower keeps the block in memory until there is space."""
     network = led_network()
     index = network.propose("a", transaction(1)).index
     network.deliver("a", "c", Append)
@@ -85,7 +85,7 @@ def test_a_full_follower_acknowledges_nothing_and_holds_nobody_up():
 
 
 def test_a_full_member_votes():
-    """Its vote is saved without the blocks that wait, and leaves after that."""
+    """The vote is saved without the waiting blocks, and then sent."""
     network = led_network()
     set_full(network, "c")
     network.propose("a", transaction(1))
@@ -106,7 +106,7 @@ def test_a_full_member_votes():
 
 
 def test_a_new_leader_is_confirmed_on_full_disks():
-    """Its first block holds nothing of users and may use the reserve: reads go on."""
+    """The leader's first block has no user transactions and may use the reserve, so reads work."""
     network = led_network()
     for name in "abc":
         set_full(network, name)
@@ -118,8 +118,8 @@ def test_a_new_leader_is_confirmed_on_full_disks():
     assert (2, True) == (network["b"].log.last_term, network["b"].lacks_disk_space)
 
 
-def test_a_block_of_the_cluster_takes_those_before_it_along():
-    """A chain has no gaps: what may wait is saved with what may not."""
+def test_cluster_block_is_saved_with_the_blocks_before_it():
+    """A chain has no gaps, so waiting user blocks are saved with an urgent block."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a", "c", Append)
@@ -132,7 +132,7 @@ def test_a_block_of_the_cluster_takes_those_before_it_along():
 
 
 def test_a_vote_waits_for_no_block():
-    """Not for those either that may use the reserve, and found too little of it."""
+    """This includes blocks that may use the reserve but did not fit into it."""
     network = led_network()
     network.propose("a", transaction(1))
     network.propose("a")
@@ -150,7 +150,7 @@ def test_a_vote_waits_for_no_block():
 
 
 def test_block_sealed_before_the_disk_filled_is_saved():
-    """A margin is left for it: a disk without room for more holds nothing back."""
+    """A margin is kept for blocks that are already sealed."""
     network = led_network()
     index = network.propose("a", transaction(1)).index
     for name in "abc":
@@ -159,8 +159,8 @@ def test_block_sealed_before_the_disk_filled_is_saved():
     assert (index, True) == (network.commit_index, network["a"].lacks_disk_space)
 
 
-def test_a_block_that_was_refused_is_tried_again_at_each_look():
-    """There may be room for it long before there is for more."""
+def test_refused_block_is_retried_at_each_disk_check():
+    """There may be space for this block long before there is space for new blocks."""
     network = led_network()
     index = network.propose("a", transaction(1)).index
     network.deliver("a", "c", Append)
@@ -172,10 +172,10 @@ def test_a_block_that_was_refused_is_tried_again_at_each_look():
     assert (index, True) == (network["c"].log.saved_index, network["c"].is_disk_full)
 
 
-def test_a_leader_with_room_can_be_read_from_though_the_others_are_full():
-    """It has saved a block that they have not, and was handed the lead for that."""
+def test_leader_with_free_space_serves_reads_while_others_are_full():
+    """The member became the leader because it saved a block that the others refused."""
     network = led_network()
-    propose_in_vain(network, "ac")
+    propose_and_refuse(network, "ac")
     network.run(2 * SECOND_US)
     assert "b" == network.leader
     network.read("b", 1)
@@ -184,16 +184,16 @@ def test_a_leader_with_room_can_be_read_from_though_the_others_are_full():
 
 
 def test_a_member_is_replaced_though_a_refused_block_waits():
-    """The one whose disk is full, say; that change is what the reserve is for."""
+    """The reserve exists for changes such as removing the member with the full disk."""
     network = led_network()
-    propose_in_vain(network, "abc")
+    propose_and_refuse(network, "abc")
     index = network.change("a", ChangeKind.REMOVE, "c").index
     network.run(5 * SECOND_US)
     assert network.commit_index >= index
 
 
-def test_a_leader_keeps_what_its_disk_has_no_room_for():
-    """Another member has saved the block, and the leader counts on that.
+def test_leader_keeps_a_block_that_its_disk_refused():
+    """Another member has saved the block, and the leader counts that acknowledgement.
 
     "A leader never overwrites or deletes entries in its log" (paper, figure 3).
     """
@@ -209,10 +209,10 @@ def test_a_leader_keeps_what_its_disk_has_no_room_for():
     assert (Role.LEADER, index) == (network.role("a"), network["a"].log.last_index)
 
 
-def test_a_candidate_keeps_what_it_has_told_its_voters_of():
-    """A save that was under way when it asked for votes is refused before it has them.
+def test_candidate_keeps_the_blocks_in_its_vote_request():
+    """A save that was in flight during the vote request is refused before the votes arrive.
 
-    The dead leader had committed that block, with the very member that votes.
+    The dead leader had committed that block together with the voting member.
     """
     network = Network()
     network.elect("c")
@@ -237,8 +237,8 @@ def test_a_candidate_keeps_what_it_has_told_its_voters_of():
     assert block.index == network["a"].log.last_index
 
 
-def test_a_full_leader_hands_over_to_a_member_with_room():
-    """To the one that has room, whoever else is closer; what is queued goes on there."""
+def test_full_leader_hands_over_to_a_member_with_free_space():
+    """The member with free space is chosen even if another is more up to date."""
     network = led_network()
     for name in "ab":
         set_full(network, name)
@@ -250,8 +250,8 @@ def test_a_full_leader_hands_over_to_a_member_with_room():
     assert ("c", 2) == (network.leader, network["c"].term)
 
 
-def test_a_full_leader_among_full_members_goes_on_leading():
-    """Nobody else could do better: an election would only cost the readers."""
+def test_full_leader_keeps_leading_if_all_members_are_full():
+    """No other member could do better, and an election would only interrupt reads."""
     network = led_network()
     for name in "bc":
         set_full(network, name)
@@ -266,8 +266,8 @@ def test_a_full_leader_among_full_members_goes_on_leading():
     assert "b" == network.leader
 
 
-def test_a_leader_knows_when_too_few_have_room():
-    """Full members and silent ones are no majority for users' blocks."""
+def test_leader_detects_that_no_majority_has_free_space():
+    """Full and silent members do not count towards a majority for user blocks."""
     network = led_network()
     set_full(network, "c")
     beat(network)
@@ -287,8 +287,8 @@ def test_a_leader_knows_when_too_few_have_room():
     assert network["a"].lacks_disk_space
 
 
-def test_without_any_room_a_save_waits_before_it_is_tried_again():
-    """Where not even the reserve is left, it is asked for once a second, not in a circle."""
+def test_refused_save_is_retried_after_a_pause():
+    """If even the reserve is exhausted, the save is retried once a second."""
     network = led_network()
     ask_for_vote(network, "b", "c")
     refuse(network, "c")
@@ -305,7 +305,7 @@ def test_without_any_room_a_save_waits_before_it_is_tried_again():
 
 
 def test_a_truncation_that_was_refused_is_done_again():
-    """The disk still holds what the new leader's blocks contradict."""
+    """The disk still has the blocks that conflict with the new leader's blocks."""
     network = Network(logs={"a": (1, 1), "b": (1, 1), "c": (1, 1, 1)}, states={"c": HardState(1)})
     network.elect("a", among="ab")
     network.propose("a", transaction(1))

@@ -1,4 +1,4 @@
-"""A member may sleep until `wake_us`: time that passes until then changes nothing."""
+"""A member may sleep until `wake_us`, because earlier ticks change nothing."""
 
 from contextlib import contextmanager
 from random import Random
@@ -7,22 +7,22 @@ import pytest
 
 from tests.consensus.raft_chains import transaction
 from tests.consensus.raft_network import Network
-from tests.consensus.test_raft_random import Life
+from tests.consensus.test_raft_random import RandomRun
 
 
-class Punctual(Network):
-    """Each member knows the time of whatever happens to it, as in a node."""
+class ClockedNetwork(Network):
+    """A network that updates a member's clock before each event, as a node does."""
 
     @contextmanager
     def event(self, name):
-        """As ever, after a look at the clock."""
+        """Advances the member's clock, then runs the event."""
         self.advance(name)
         with super().event(name) as raft:
             yield raft
 
 
-class Restless(Punctual):
-    """Between any two events each member is told the time again and again, for nothing."""
+class ExtraTicksNetwork(ClockedNetwork):
+    """A network that sends each member extra ticks between events."""
 
     ticks = 0
 
@@ -41,16 +41,16 @@ class Restless(Punctual):
 
 
 def tick_idly(network, raft, now_us):
-    """That member is told the time before anything is due, and has nothing to say."""
+    """Ticks a member before anything is due, and asserts that it has no output."""
     if raft._now_us < now_us < raft.wake_us():
         raft.tick(now_us, now_us + raft._wall_us - raft._now_us)
         assert not raft.ready(), "it said that nothing was due"
         network.ticks += 1
 
 
-def lived(seed, kind):
-    """A whole life of a cluster, in which each member hands out at once what it has."""
-    life = Life(seed)
+def run_scenario(seed, kind):
+    """Runs a random scenario in which each member's output is collected immediately."""
+    life = RandomRun(seed)
     life.storm.busy = 0.0
     life.network.__class__ = kind
     life.live()
@@ -62,14 +62,14 @@ def lived(seed, kind):
     "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 12))]
 )
 def test_ticks_before_anything_is_due_change_nothing(seed):
-    """The same messages, saves and elections, at the same times, with them and without."""
-    restless = lived(seed, Restless)
+    """Messages, saves and elections happen at the same times with and without extra ticks."""
+    restless = run_scenario(seed, ExtraTicksNetwork)
     assert restless.ticks > 100
-    assert lived(seed, Punctual).trace == restless.trace
+    assert run_scenario(seed, ClockedNetwork).trace == restless.trace
 
 
-def test_timeout_is_over_where_an_election_timeout_is():
-    """Of a follower with its leader, and of a leader with its followers."""
+def test_has_timed_out_matches_the_election_timeout():
+    """This holds for a follower's contact with its leader, and for the reverse."""
     network = Network(3)
     network.elect("a")
     for name, silent_us in {
@@ -81,8 +81,8 @@ def test_timeout_is_over_where_an_election_timeout_is():
         assert network[name].has_timed_out(end_us)
 
 
-def test_an_idle_leader_speaks_half_as_often():
-    """And as often as ever while a block is under way."""
+def test_idle_leader_sends_heartbeats_half_as_often():
+    """The normal interval applies while a block is in flight."""
     network = Network(3)
     network.elect("a")
     config = network.config

@@ -1,6 +1,6 @@
-"""Learners: sent all blocks, counted in no majority, promoted once they have come near.
+"""Learners receive all blocks, count in no majority, and are promoted once they have caught up.
 
-Sections are those of the dissertation (Ongaro 2014): 4.2.1 on new servers that catch up.
+Section numbers refer to the dissertation (Ongaro 2014): 4.2.1 on catching up new servers.
 """
 
 from dataclasses import replace
@@ -18,11 +18,11 @@ from tests.consensus.raft_network import Network, voters
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
 LONG_SAVE_US = 350 * MILLISECOND_US
-"""More than a round may take."""
+"""Longer than a catch-up round may take."""
 
 
 def learning_network(weather=None):
-    """A cluster of three led by `a`; `d` learns, holds all, and is not promoted yet."""
+    """Returns a cluster of three led by `a`, with the caught-up but unpromoted learner `d`."""
     network = Network(3, weather=weather)
     network.elect("a")
     network.run(60 * MILLISECOND_US)
@@ -37,7 +37,7 @@ def learning_network(weather=None):
 
 
 def test_learner_does_not_count_for_commit():
-    """A block on the leader's disk and a learner's is on one voter's disk."""
+    """A block that the leader and a learner have saved is on only one voter's disk."""
     network = learning_network()
     network.propose("a", transaction(1))
     network.settle("ad")
@@ -47,7 +47,7 @@ def test_learner_does_not_count_for_commit():
 
 
 def test_learner_does_not_count_for_an_election():
-    """It is not asked, and what it says is no vote."""
+    """A learner gets no vote request, and its reply is not counted."""
     network = learning_network()
     network.stand("b")
     assert network.sent("b", "d", VoteRequest) == []
@@ -58,7 +58,6 @@ def test_learner_does_not_count_for_an_election():
 
 
 def test_learner_does_not_confirm_a_read():
-    """Its echo proves nothing about the leadership."""
     network = learning_network()
     network.read("a", 1)
     network.settle("ad")
@@ -68,7 +67,7 @@ def test_learner_does_not_confirm_a_read():
 
 
 def test_learner_does_not_keep_a_leader():
-    """A leader that hears only a learner has lost its quorum."""
+    """A leader in contact with only a learner has lost its quorum."""
     network = learning_network()
     network.crash("b")
     network.crash("c")
@@ -77,7 +76,7 @@ def test_learner_does_not_keep_a_leader():
 
 
 def test_learner_waits_long_without_a_leader():
-    """It forgets the one that fell silent, and leaves the election to the voters."""
+    """The learner forgets the silent leader, and leaves the election to the voters."""
     network = learning_network()
     network.read("d", 1)
     for name in "abc":
@@ -89,9 +88,9 @@ def test_learner_waits_long_without_a_leader():
 
 
 def network_that_needs_a_learner():
-    """`a` holds a promotion of `d`; the log of `d` is of a later term, and does not hold it.
+    """Returns a network in which only `a` has the promotion of `d`, whose log has a later term.
 
-    It has that from `b`, which nobody but `c` voted for, and which is gone for good.
+    `d` got that term from `b`, which was elected with the vote of `c` and is permanently down.
     """
     network = learning_network()
     network.change("a", PROMOTE, "d")
@@ -114,7 +113,7 @@ def network_that_needs_a_learner():
 
 
 def test_learner_with_the_longest_log_leads_until_a_voter_can():
-    """Else `a` would wait for the vote of `d`, which must refuse it, for ever.
+    """Otherwise `a` would wait forever for the vote of `d`, which must refuse it.
 
     "A server that is not part of its own latest configuration … should still start new elections"
     (§4.2.2).
@@ -126,7 +125,7 @@ def test_learner_with_the_longest_log_leads_until_a_voter_can():
 
 
 def network_led_by_a_learner():
-    """The same, once `d` has stood for long enough."""
+    """Returns the network of `network_that_needs_a_learner` after `d` has been elected."""
     network = network_that_needs_a_learner()
     network.now_us += LEARNER_TIMEOUT_FACTOR * network.config.election_max_us
     network.stand("d")
@@ -139,7 +138,7 @@ def network_led_by_a_learner():
 
 
 def test_learner_that_leads_commits_first():
-    """Before a block of its own term is committed no voter could lead in its place."""
+    """No voter can replace the learner until a block of the learner's term is committed."""
     network = network_led_by_a_learner()
     network.settle()
     assert Role.FOLLOWER is network.role("d")
@@ -147,7 +146,7 @@ def test_learner_that_leads_commits_first():
 
 
 def test_learner_that_led_waits_long_again():
-    """It has led, so there was a leader until now: it waits as long as after any other.
+    """After stepping down, the learner waits as long as after losing any other leader.
 
     Only a server that long has no leader and "is not part of its own latest configuration … should
     still start new elections" (§4.2.2).
@@ -168,7 +167,7 @@ def test_learner_that_led_waits_long_again():
 # Rounds (§4.2.1)
 
 
-def test_learner_is_promoted_once_near():
+def test_learner_is_promoted_once_caught_up():
     """The leader promotes it at the heartbeat after its first heartbeat reply."""
     network = learning_network()
     assert voters(network, "a") == "abc"
@@ -179,7 +178,7 @@ def test_learner_is_promoted_once_near():
 
 
 def test_dead_learner_is_not_promoted():
-    """Neither one that never came, nor one that went when it was near."""
+    """This holds for a learner that never started and for one that died after catching up."""
     network = learning_network()
     network.crash("d")
     network.now_us += network.config.election_min_us
@@ -196,7 +195,7 @@ def test_dead_learner_is_not_promoted():
 
 
 def test_learner_is_not_promoted_while_it_falls_behind():
-    """A round that lasts an election timeout leaves too much to send; one that ends it all, not."""
+    """A round that takes an election timeout counts only if it leaves nothing to send."""
     network = Network(3, weather=SlowDisks(LONG_SAVE_US, "d"))
     network.elect("a")
     network.join("d")
@@ -210,7 +209,7 @@ def test_learner_is_not_promoted_while_it_falls_behind():
 
 
 def test_promotion_waits_for_another_change():
-    """One at a time: the removal of one member goes first (§4.1)."""
+    """Changes happen one at a time, so the removal completes first (§4.1)."""
     network = learning_network()
     network.change("a", REMOVE, "c")
     network.tick("a")
@@ -218,15 +217,14 @@ def test_promotion_waits_for_another_change():
     assert network.run(200 * MILLISECOND_US, lambda: voters(network, "a") == "abd")
 
 
-def test_operator_promotes_a_learner_that_is_near():
-    """Without waiting for the next heartbeat."""
+def test_operator_can_promote_a_caught_up_learner_at_once():
     network = learning_network()
     network.change("a", PROMOTE, "d")
     assert voters(network, "a") == "abcd"
 
 
-def test_new_leader_begins_anew():
-    """What was near to the last leader has a round to do with the next."""
+def test_new_leader_restarts_the_catch_up_round():
+    """A learner that had caught up must complete another round with the new leader."""
     network = learning_network()
     network.elect("b", among="abc")
     with pytest.raises(ChangeError) as refusal:
@@ -239,7 +237,7 @@ def test_new_leader_begins_anew():
 
 
 def test_round_ends_with_its_last_block():
-    """And the next one begins, with all that the log holds by then."""
+    """The next round then starts, with the current end of the log as its target."""
     first = Round(target_index=5, began_us=100)
     first.acknowledged(4, last_index=9, now_us=150, within_us=100)
     assert Round(5, 100) == first
@@ -251,7 +249,7 @@ def test_round_ends_with_its_last_block():
     ("last_index", "is_near"), [(9, False), (5, True)], ids=["more to send", "nothing to send"]
 )
 def test_long_round(last_index, is_near):
-    """It tells nothing good, but where nothing is left to send the next one is over at once."""
+    """A long round counts as caught up only if nothing is left to send."""
     first = Round(target_index=5, began_us=100, was_short=True)
     first.acknowledged(5, last_index=last_index, now_us=200, within_us=100)
     assert Round(last_index, 200, was_short=is_near) == first
@@ -263,7 +261,7 @@ def test_long_round(last_index, is_near):
     ids=["on time", "too long", "all there"],
 )
 def test_present_round_counts_too(match_index, now_us, *, is_near):
-    """A learner that was quick once and has got stuck since is not near any more."""
+    """A learner that completed a short round and then stalled is no longer caught up."""
     present = Round(target_index=9, began_us=100, was_short=True)
     assert is_near == present.is_near(match_index, now_us=now_us, within_us=100)
     assert not Round(9, 100).is_near(match_index, now_us=now_us, within_us=100)

@@ -1,4 +1,4 @@
-"""What becomes of members whose leader is lost. Relies on the network in `raft_network.py`."""
+"""Members that have lost their leader."""
 
 from unittest import mock
 
@@ -14,9 +14,9 @@ SECOND_US = 1_000_000
 
 @pytest.mark.parametrize("size", [3, 4])
 def test_a_split_vote_after_a_lost_leader_is_soon_resolved(size):
-    """The dead leader's vote is not waited for, and the next election comes at once.
+    """Candidates do not wait for the dead leader's vote, so the next election starts at once.
 
-    Of four it takes all that are left: one of them that refuses is enough to lose.
+    In a cluster of four, all three survivors are needed, so one refusal loses the election.
     """
     network = Network(size)
     network.elect("a")
@@ -40,7 +40,7 @@ def test_a_split_vote_after_a_lost_leader_is_soon_resolved(size):
 
 
 def test_member_that_cannot_lead_forgets_a_silent_leader():
-    """Else it would never ask around for the one that leads now."""
+    """Otherwise it would never ask its peers for the current leader."""
     network = Network()
     network.elect("a")
     learner = network["c"]
@@ -52,10 +52,10 @@ def test_member_that_cannot_lead_forgets_a_silent_leader():
 
 
 def test_a_lost_leader_that_is_back_has_a_vote_again():
-    """It is waited for where it decides, however much longer than a refusal its vote takes.
+    """A candidate waits for the old leader's deciding vote, even if a refusal arrives first.
 
-    Here the third member holds a block that nobody else does. It refuses at once, and each vote
-    that it is asked for keeps it from bootstrap itself.
+    The third member has a block that the others lack. It refuses at once, and each vote request
+    keeps it from campaigning itself.
     """
     network = Network(weather=SlowDisks(50_000, "a"))
     network.elect("a")

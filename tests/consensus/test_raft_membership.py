@@ -1,8 +1,8 @@
-"""Members come and go, one at a time, while the cluster works (dissertation, chapter 4).
+"""Single-server membership changes while the cluster runs (dissertation, chapter 4).
 
-Sections are those of Ongaro's dissertation (2014): 4.1 on safety. The rule that a leader commits in
-its own term first is from "bug in single-server membership changes" (Ongaro, raft-dev, 2015).
-Learners and members that leave have files of their own.
+Section numbers refer to Ongaro's dissertation (2014): 4.1 on safety. The rule that a leader first
+commits in its own term is from "bug in single-server membership changes" (Ongaro, raft-dev, 2015).
+Learners and removals are tested in separate files.
 """
 
 import msgspec
@@ -20,7 +20,7 @@ ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
 
 
 def grown_network(size=3):
-    """The same, and the next name is a learner, far from a promotion."""
+    """Returns a led network with an added learner that has not caught up."""
     network = led_network(size)
     joiner = "abcdefghi"[size]
     network.change("a", ADD, joiner)
@@ -30,7 +30,7 @@ def grown_network(size=3):
 
 
 def refusal(network, kind, subject, *, by="a"):
-    """Why a change is not made; nothing is sealed for it."""
+    """Returns the reason why a change is refused, and asserts that nothing was sealed."""
     last_index = network[by].log.last_index
     with pytest.raises(ChangeError) as error:
         network.change(by, kind, subject)
@@ -52,7 +52,7 @@ def test_change_is_in_force_at_append():
 
 
 def test_change_is_committed_by_the_new_voters():
-    """With three of four dead but one, two of the three that are left decide (§4.1)."""
+    """With two of four members down, two of the three new voters commit the change (§4.1)."""
     network = led_network(4)
     network.run(SECOND_US)
     network.crash("d")
@@ -75,11 +75,11 @@ def test_change_is_undone_by_truncation():
     assert 0 == network["a"].log.roster.latest_index
 
 
-# What is refused
+# Refused changes
 
 
 def test_one_change_at_a_time():
-    """None before the last one is committed (§4.1)."""
+    """No change starts before the previous change is committed (§4.1)."""
     network = led_network()
     network.change("a", ADD, "d")
     assert ChangeRefusal.CHANGE_UNDER_WAY is refusal(network, ADD, "e")
@@ -88,7 +88,7 @@ def test_one_change_at_a_time():
 
 
 def test_no_change_before_a_commit_in_the_own_term():
-    """A new leader knows what is committed only then (Ongaro, raft-dev, 2015)."""
+    """Until then a new leader cannot tell what is committed (Ongaro, raft-dev, 2015)."""
     network = Network(3)
     network.stand("a")
     network.deliver("a", "b")
@@ -101,32 +101,30 @@ def test_no_change_before_a_commit_in_the_own_term():
 
 
 def test_only_the_leader_changes_members():
-    """Others say so."""
     network = led_network()
     assert ChangeRefusal.NOT_LEADER is refusal(network, ADD, "d", by="b")
 
 
 def test_no_change_while_handing_over():
-    """The next leader would not have it (§3.10)."""
+    """The next leader would not have the change (§3.10)."""
     network = led_network()
     network.transfer("a", "b")
     assert ChangeRefusal.TRANSFER_UNDER_WAY is refusal(network, ADD, "d")
 
 
 def test_recovery_is_refused_where_there_is_a_leader():
-    """A cluster with a leader has its quorum."""
+    """A cluster with a leader still has its quorum."""
     assert ChangeRefusal.INVALID is refusal(led_network(), ChangeKind.RECOVER, "a")
 
 
-def test_lawful_changes_only():
-    """What makes no sense is refused before anything is sealed."""
+def test_invalid_changes_are_refused():
     network = led_network()
     assert ChangeRefusal.UNKNOWN_MEMBER is refusal(network, REMOVE, "d")
     assert ChangeRefusal.INVALID is refusal(network, ADD, "b")
 
 
 def test_removal_that_leaves_no_live_quorum():
-    """Of three with one dead, neither living one may go; the dead one may."""
+    """With one of three members down, only that member may be removed."""
     network = led_network()
     network.crash("c")
     network.run(SECOND_US)
@@ -137,7 +135,7 @@ def test_removal_that_leaves_no_live_quorum():
 
 
 def test_removal_just_after_an_election():
-    """Whoever has not answered this leader yet may be dead: the vote was that of another."""
+    """A member that has not yet responded to this leader may be down."""
     network = Network(3)
     network.crash("c")
     network.elect("a", among="ab")
@@ -147,14 +145,13 @@ def test_removal_just_after_an_election():
 
 
 def test_promotion_of_a_learner_that_is_behind():
-    """An operator's wish does not make it any nearer."""
     network = grown_network()
     network.crash("d")
     assert ChangeRefusal.NOT_CAUGHT_UP is refusal(network, PROMOTE, "d")
 
 
 def test_former_member_does_not_return():
-    """With its old key it might vote twice in one term."""
+    """With its old key, the member might vote twice in one term."""
     network = led_network()
     network.change("a", REMOVE, "c")
     network.settle()
@@ -165,7 +162,7 @@ def test_former_member_does_not_return():
 
 
 def elect_by(network, name, others):
-    """Lets `name` stand, and only those hear and answer."""
+    """Lets `name` campaign, and delivers its requests only to `others`."""
     network.tick(name)
     network.stand(name)
     for other in others:
@@ -177,7 +174,7 @@ def elect_by(network, name, others):
 
 
 def promotion_that_few_know():
-    """Leader `a` of four makes a fifth member a voter; only that one hears of it."""
+    """Leader `a` of four promotes a fifth member, and only that member receives the change."""
     network = Network(4)
     network.elect("a")
     network.run(60 * MILLISECOND_US)
@@ -192,7 +189,7 @@ def promotion_that_few_know():
 
 
 def return_of_the_first_leader(network):
-    """`a` stands again, in the term after that of `b`, and only `d` and `e` hear it."""
+    """`a` campaigns again in the term after that of `b`, and reaches only `d` and `e`."""
     network.crash("b")
     network.crash("c")
     elect_by(network, "a", "d")
@@ -201,7 +198,7 @@ def return_of_the_first_leader(network):
 
 
 def test_without_the_rule_two_leaders_commit_different_blocks(monkeypatch):
-    """The very scenario: {b, c} of three and {a, d, e} of five are majorities that share nobody."""
+    """In the reported scenario, {b, c} of three and {a, d, e} of five are disjoint majorities."""
     plan = Leadership.plan
 
     def plan_without_the_rule(self, change, now_us):
@@ -223,7 +220,7 @@ def test_without_the_rule_two_leaders_commit_different_blocks(monkeypatch):
 
 
 def test_with_the_rule_the_first_leader_cannot_return():
-    """The second one commits in its own term first, and whoever holds that votes for it no more."""
+    """The second leader first commits in its own term, so a majority refuses to vote for `a`."""
     network = promotion_that_few_know()
     elect_by(network, "b", "cd")
     assert ChangeRefusal.NO_COMMIT_IN_TERM is refusal(network, REMOVE, "a", by="b")
@@ -238,11 +235,10 @@ def test_with_the_rule_the_first_leader_cannot_return():
     assert [2, 2] == [network[name].log.commit_index for name in "ae"]
 
 
-# Whole lives
+# Complete scenarios
 
 
-def test_member_moves():
-    """It has other addresses, and is the same member in all else."""
+def test_moved_member_changes_only_its_addresses():
     network = led_network()
     member = msgspec.structs.replace(member_of("c"), peer="elsewhere:1")
     with network.event("a") as raft:
@@ -253,7 +249,7 @@ def test_member_moves():
 
 
 def test_member_that_missed_the_addition_of_its_leader():
-    """It drops what its leader says, until it has fetched from anyone who that is."""
+    """The member drops the unknown leader's messages until it has fetched the change."""
     network = led_network()
     network.crash("c")
     network.join("d")

@@ -1,7 +1,7 @@
-"""Sections 5.1 and 5.2 of the Raft paper, one test for each sentence: terms and elections.
+"""Sections 5.1 and 5.2 of the Raft paper, with one test per sentence: terms and elections.
 
-The sentences are those of the extended version (Ongaro and Ousterhout 2014); the cases are those
-that etcd tests its own core by. Most tests drive one member and play its peers themselves.
+The quotations are from the extended version (Ongaro and Ousterhout 2014), and the cases follow
+etcd's tests. Most tests drive one member and play the role of its peers.
 """
 
 from collections import Counter
@@ -26,7 +26,7 @@ from tests.consensus.raft_network import Network
 
 
 def network_in_role(role):
-    """Three members, of which `a` has that role in term 1."""
+    """Returns three members, of which `a` has this role in term 1."""
     if role is Role.FOLLOWER:
         return Network(3, states={"a": HardState(term=1)})
     network = Network(3)
@@ -59,7 +59,7 @@ HIGHER_TERM = [
 @pytest.mark.parametrize("message", HIGHER_TERM, ids=lambda m: type(m).__name__)
 @pytest.mark.parametrize("role", list(Role))
 def test_higher_term_is_taken_over(role, message):
-    """Whatever it is told, and by whom, a member follows the higher term, and saves it.
+    """A member adopts and saves a higher term from any message and any sender.
 
     "If one server's current term is smaller than the other's, then it updates its current term to
     the larger value. If a candidate or leader discovers that its term is out of date, it
@@ -73,7 +73,7 @@ def test_higher_term_is_taken_over(role, message):
 
 
 def test_higher_term_in_a_vote_request_is_taken_over():
-    """The one message that can be refused a hearing is heard where no leader is alive (§5.1)."""
+    """Stickiness does not block a vote request if there is no live leader (§5.1)."""
     network = network_in_role(Role.FOLLOWER)
     network.step("a", "b", VoteRequest(2, last_index=0, last_term=0, transfer=False, wall_us=0))
     assert network["a"].term == 2
@@ -122,7 +122,7 @@ def test_higher_term_in_a_vote_request_is_taken_over():
     ids=lambda m: type(m).__name__,
 )
 def test_stale_term_is_rejected(message, answer):
-    """A stale request changes nothing and learns the new term; a stale reply is not heard.
+    """A stale request is answered with the new term, and a stale reply is ignored.
 
     "If a server receives a request with a stale term number, it rejects the request" (§5.1).
     """
@@ -135,7 +135,7 @@ def test_stale_term_is_rejected(message, answer):
 
 
 def test_starts_as_follower():
-    """Whatever was before.
+    """A member starts as a follower, whatever its saved state.
 
     "When servers start up, they begin as followers" (§5.2).
     """
@@ -144,7 +144,7 @@ def test_starts_as_follower():
 
 
 def test_leader_sends_heartbeats():
-    """One to each follower in each heartbeat interval, though there is nothing to say.
+    """An idle leader sends one heartbeat to each follower in every interval.
 
     "Leaders send periodic heartbeats (AppendEntries RPCs that carry no log entries) to all
     followers in order to maintain their authority" (§5.2).
@@ -160,7 +160,7 @@ def test_leader_sends_heartbeats():
 
 
 def test_heartbeats_wait_for_their_time():
-    """A microsecond before the interval is over nothing is sent."""
+    """Nothing is sent one microsecond before the interval ends."""
     network = Network(3)
     network.elect("a")
     network.now_us += network.config.heartbeat_us - 1
@@ -170,7 +170,7 @@ def test_heartbeats_wait_for_their_time():
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
 def test_election_starts_after_a_timeout(role):
-    """After the pre-vote, that is, and not before its own vote is saved.
+    """Vote requests are sent after the pre-vote, once the candidate's own vote is saved.
 
     "If a follower receives no communication over a period of time called the election timeout, then
     it assumes there is no viable leader and begins an election to choose a new leader. To begin an
@@ -213,7 +213,7 @@ def test_election_starts_after_a_timeout(role):
     ],
 )
 def test_majority_decides_the_election(size, votes, role):
-    """A majority for it makes a leader, one against it a follower, and neither leaves it open.
+    """A majority of grants makes a leader, and a majority of refusals a follower.
 
     "A candidate wins an election if it receives votes from a majority of the servers in the full
     cluster for the same term" (§5.2).
@@ -226,7 +226,7 @@ def test_majority_decides_the_election(size, votes, role):
 
 
 def test_votes_are_counted_once():
-    """A vote that the network repeats is still one vote of one server (§5.2)."""
+    """A duplicated vote still counts once (§5.2)."""
     network = Network(5)
     network.stand("a")
     for _ in range(4):
@@ -261,7 +261,7 @@ def test_votes_of_another_term_do_not_count():
     ],
 )
 def test_one_vote_a_term(vote, candidate, *, granted):
-    """Also after a restart, and also when asked again by the one that it voted for.
+    """The vote survives a restart, and is granted again to the same candidate.
 
     "Each server will vote for at most one candidate in a given term, on a first-come-first-served
     basis" (§5.2).
@@ -277,7 +277,7 @@ def test_one_vote_a_term(vote, candidate, *, granted):
 
 @pytest.mark.parametrize("granted", [True, False])
 def test_granted_vote_restarts_the_timeout(*, granted):
-    """And a refused one does not: a candidate that cannot win must not keep others from it.
+    """A refused vote does not restart it, or a hopeless candidate could delay the others.
 
     "A server remains in follower state as long as it receives valid RPCs from a leader or
     candidate" (§5.2); "without … granting vote to candidate" (figure 2).
@@ -298,7 +298,7 @@ def test_granted_vote_restarts_the_timeout(*, granted):
 
 
 def test_new_leader_sends_heartbeats_at_once():
-    """And its first block with them.
+    """A new leader does not wait for the heartbeat interval.
 
     "Once a candidate wins an election, it becomes leader. It then sends heartbeat messages to all
     of the other servers to establish its authority and prevent new elections" (§5.2).
@@ -316,7 +316,7 @@ def test_new_leader_sends_heartbeats_at_once():
 @pytest.mark.parametrize("term", [1, 2])
 @pytest.mark.parametrize("kind", ["append", "heartbeat"])
 def test_candidate_recognises_a_leader(kind, term):
-    """Of its own term or of a higher one.
+    """The leader's term may be equal to the candidate's or higher.
 
     "If the leader's term (included in its RPC) is at least as large as the candidate's current
     term, then the candidate recognizes the leader as legitimate and returns to follower state"
@@ -333,8 +333,8 @@ def test_candidate_recognises_a_leader(kind, term):
     assert network["a"].leader == member_id("b")
 
 
-def test_candidate_rejects_a_leader_of_the_past():
-    """And tells it the new term.
+def test_candidate_rejects_a_leader_with_a_stale_term():
+    """The candidate replies with its newer term.
 
     "If the term in the RPC is smaller than the candidate's current term, then the candidate rejects
     the RPC and continues in candidate state" (§5.2).
@@ -349,7 +349,7 @@ def test_candidate_rejects_a_leader_of_the_past():
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
 def test_election_timeouts_are_random(role):
-    """They fill the whole interval evenly, to within what chance allows.
+    """The timeouts are spread evenly over the whole interval.
 
     "Raft uses randomized election timeouts to ensure that split votes are rare and that they are
     resolved quickly. … election timeouts are chosen randomly from a fixed interval" (§5.2).
@@ -372,7 +372,7 @@ def test_election_timeouts_are_random(role):
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
 def test_timeouts_seldom_conflict(role):
-    """Within the time that an election takes, say ten milliseconds, mostly one of five times out.
+    """Usually only one of five members times out within the 10 ms of an election.
 
     "This spreads out the servers so that in most cases only a single server will time out; it wins
     the election and sends heartbeats before any other servers time out" (§5.2).
@@ -394,7 +394,7 @@ def test_timeouts_seldom_conflict(role):
 
 
 def test_split_vote_is_resolved():
-    """Two candidates of one term share four votes; after that the random timeouts part them.
+    """Two candidates split four votes, and random timeouts then break the tie.
 
     "Each candidate restarts its randomized election timeout at the start of an election, and it
     waits for that timeout to elapse before starting the next election; this reduces the likelihood

@@ -1,7 +1,7 @@
-"""Figures 7 and 8 of the Raft paper as scenarios, and how few probes backtracking needs.
+"""Figures 7 and 8 of the Raft paper as scenarios, and the number of probes in backtracking.
 
-The sentences are those of the extended version (Ongaro and Ousterhout 2014). Logs are rows of
-terms, as the paper draws them; block 0 is genesis and stands before every row.
+The quotations are from the extended version (Ongaro and Ousterhout 2014). Logs are rows of terms,
+as in the paper. Block 0 is genesis and precedes every row.
 """
 
 import pytest
@@ -38,7 +38,7 @@ def test_figure_7(follower, rejections):
 
 @pytest.mark.parametrize("length", [1, 40])
 def test_backtracking_skips_whole_terms(length):
-    """Terms that alternate between the two logs cost one rejection each, however long they are.
+    """Each conflicting term costs one rejection, however many blocks it has.
 
     "With this information, the leader can decrement nextIndex to bypass all of the conflicting
     entries in that term; one AppendEntries RPC will be required for each term with conflicting
@@ -50,7 +50,7 @@ def test_backtracking_skips_whole_terms(length):
 
 
 def rejections_until_equal(leader, follower, term):
-    """How often `b` refuses an append of a new leader `a` before their logs are equal."""
+    """Returns how often `b` rejects appends of the new leader `a` until their logs are equal."""
     states = {"a": HardState(term=term), "b": HardState(term=term), "c": HardState(term=term)}
     network = Network(3, logs={"a": leader, "b": follower, "c": leader}, states=states)
     network.elect("a", "ac")
@@ -75,10 +75,10 @@ class TestFigure8:
         logs = {"a": [1, 2], "b": [1, 2], "c": [1], "d": [1], "e": [1]}
         network = Network(5, logs=logs, states=states)
         network.crash("a")
-        # (b) e leads term 3 by the votes of c, d and itself; its block 2 reaches nobody.
+        # (b) e leads term 3 with the votes of c, d and itself. Its block 2 reaches no member.
         win(network, "e", "cd")
         network.crash("e")
-        # (c) a leads term 4 by the votes of b, c and itself; it goes on with its block of term 2.
+        # (c) a leads term 4 with the votes of b, c and itself, and replicates its block of term 2.
         network.start("a", applied_index=1)
         network.stand("a")
         win(network, "a", "bc")
@@ -89,7 +89,7 @@ class TestFigure8:
         return network
 
     def test_block_of_an_earlier_term_can_still_be_lost(self):
-        """(c) and (d): on a majority but not committed, and so e may replace it everywhere."""
+        """(c) and (d): the block is on a majority but uncommitted, so e may replace it."""
         network = self.at_c()
         assert network["a"].log.commit_index == 1
         network.crash("a")
@@ -119,7 +119,7 @@ class TestFigure8:
 
 
 def win(network, name, voters):
-    """Elects `name` by the votes of others whose logs allow it; its appends are lost."""
+    """Elects `name` with the votes of `voters`, and drops its appends."""
     network.bag.clear()
     network.stand(name)
     for voter in voters:

@@ -1,8 +1,7 @@
-"""Sections 5.3 to 5.5 of the Raft paper, one test for each sentence, and its figures 7 and 8.
+"""Sections 5.3 to 5.5 of the Raft paper, with one test per sentence.
 
-The sentences are those of the extended version (Ongaro and Ousterhout 2014); the cases are those
-that etcd tests its own core by. Logs are rows of terms, as the paper draws them; block 0 is genesis
-and stands before every row.
+The quotations are from the extended version (Ongaro and Ousterhout 2014), and the cases follow
+etcd's tests. Logs are rows of terms, as in the paper. Block 0 is genesis and precedes every row.
 """
 
 import pytest
@@ -23,7 +22,7 @@ from tests.consensus.raft_network import Network, terms_of
 
 
 def lead_alone(network, name):
-    """Makes a member the leader by votes that the test gives it; nobody else notices."""
+    """Makes a member the leader with injected votes, unnoticed by the other members."""
     network.stand(name)
     for other in NAMES[: network.size]:
         if other != name and network.role(name) is Role.CANDIDATE:
@@ -33,7 +32,7 @@ def lead_alone(network, name):
 
 
 def test_leader_starts_replication():
-    """In parallel with its own save.
+    """The leader sends its appends in parallel with its own save.
 
     "The leader appends the command to its log as a new entry, then issues AppendEntries RPCs in
     parallel to each of the other servers to replicate the entry. … When sending an AppendEntries
@@ -54,7 +53,7 @@ def test_leader_starts_replication():
 
 
 def test_leader_commits():
-    """It hands out the block, and tells the others at once and in what it sends later.
+    """The leader applies the block, and sends the commit index at once and in later appends.
 
     "When the entry has been safely replicated …, the leader applies the entry to its state machine.
     … The leader keeps track of the highest index it knows to be committed, and it includes that
@@ -93,7 +92,7 @@ def test_leader_commits():
     ],
 )
 def test_majority_commits(size, acceptors, *, is_committed):
-    """The leader's own save counts as one.
+    """The leader's own save counts towards the majority.
 
     "A log entry is committed once the leader that created the entry has replicated it on a majority
     of the servers" (§5.3).
@@ -111,7 +110,7 @@ def test_majority_commits(size, acceptors, *, is_committed):
 
 @pytest.mark.parametrize("terms", [[], [2], [1, 2], [1]])
 def test_leader_commits_preceding_blocks(terms):
-    """All of them at once, in order.
+    """All preceding blocks are applied in order.
 
     "This also commits all preceding entries in the leader's log, including entries created by
     previous leaders" (§5.3).
@@ -128,13 +127,13 @@ def test_leader_commits_preceding_blocks(terms):
 @pytest.mark.parametrize("commit", [1, 2])
 @pytest.mark.parametrize("terms", [[1], [1, 1]])
 def test_follower_commits(terms, commit):
-    """As far as it holds the leader's blocks, and has saved them.
+    """A follower applies committed blocks as far as it has received and saved them.
 
     "Once a follower learns that a log entry is committed, it applies the entry to its local state
     machine (in log order)" (§5.3).
     """
     network = Network(3, logs={"b": terms, "c": terms})
-    for name in "bc":  # The others have what the leader calls committed.
+    for name in "bc":  # The other members have the committed blocks.
         assert network[name].log.last_index == len(terms)
     network.step("a", "b", append_of(terms, 0, term=1, commit=min(commit, len(terms))))
     assert network.hosts["a"].applied == []
@@ -156,7 +155,7 @@ def test_follower_commits(terms, commit):
     ],
 )
 def test_follower_checks_what_precedes(leader, after, match, hint):
-    """By the hash of the block, and with a hint where to go on.
+    """The follower compares the block's hash, and its rejection carries a hint.
 
     "If the follower does not find an entry in its log with the same index and term, then it refuses
     the new entries" (§5.3).
@@ -182,7 +181,7 @@ def test_follower_checks_what_precedes(leader, after, match, hint):
     ],
 )
 def test_follower_appends(leader, after, result, saved):
-    """And a block that it holds already is not written again, nor anything behind it cut off.
+    """A duplicate block is not rewritten, and the blocks after it are not truncated.
 
     "If an existing entry conflicts with a new one (same index but different terms), delete the
     existing entry and all that follow it. Append any new entries not already in the log" (figure
@@ -198,8 +197,8 @@ def test_follower_appends(leader, after, result, saved):
     assert network.hosts["a"].chain.last_index == len(result)
 
 
-def test_new_leader_begins_behind_its_log():
-    """And with the one block that it sealed itself.
+def test_new_leader_probes_at_the_end_of_its_log():
+    """The first append carries only the block that the new leader sealed.
 
     "When a leader first comes to power, it initializes all nextIndex values to the index just after
     the last one in its log" (§5.3).
@@ -213,7 +212,7 @@ def test_new_leader_begins_behind_its_log():
 
 
 def test_leader_never_overwrites_its_own_log():
-    """Not even for one who claims to lead the same term.
+    """This holds even if another member claims to lead the same term.
 
     "A leader never overwrites or deletes entries in its own log" (§5.3).
     """
@@ -226,7 +225,7 @@ def test_leader_never_overwrites_its_own_log():
 
 
 def test_leader_retries_indefinitely():
-    """A follower that was away for a minute is served within the next heartbeats.
+    """A follower that was unreachable for a minute catches up within a few heartbeats.
 
     "If followers crash or run slowly, or if network packets are lost, the leader retries
     AppendEntries RPCs indefinitely (even after it has responded to the client) until all followers
@@ -244,8 +243,8 @@ def test_leader_retries_indefinitely():
 
 
 @pytest.mark.parametrize(("terms", "term"), [([1], 2), ([1, 2], 3)], ids=["one term", "two terms"])
-def test_vote_request_tells_of_the_log(terms, term):
-    """To all of the other servers.
+def test_vote_request_describes_the_log(terms, term):
+    """Every other server receives the candidate's last index and term.
 
     "The RPC includes information about the candidate's log" (§5.4.1).
     """
@@ -276,7 +275,7 @@ VOTERS = [
 
 @pytest.mark.parametrize(("terms", "last_term", "last_index", "granted"), VOTERS)
 def test_voter_compares_logs(terms, last_term, last_index, *, granted):
-    """The later last term first, then the longer log.
+    """The last terms are compared first, and then the lengths.
 
     "The voter denies its vote if its own log is more up-to-date than that of the candidate. … If
     the logs have last entries with different terms, then the log with the later term is more
@@ -295,7 +294,7 @@ def test_voter_compares_logs(terms, last_term, last_index, *, granted):
 
 @pytest.mark.parametrize(("terms", "last_term", "last_index", "granted"), VOTERS)
 def test_pre_voter_compares_logs(terms, last_term, last_index, *, granted):
-    """By the same rule (dissertation §9.6), and without a new term or a save."""
+    """A pre-vote uses the same rule (dissertation §9.6), without a new term or a save."""
     network = Network(3, logs={"a": terms})
     term = network["a"].term
     network.step("a", "b", PreVoteRequest(term + 1, last_index=last_index, last_term=last_term))
@@ -306,7 +305,7 @@ def test_pre_voter_compares_logs(terms, last_term, last_index, *, granted):
 
 @pytest.mark.parametrize(("match", "commit"), [(1, 0), (2, 0), (3, 3)])
 def test_only_blocks_of_the_own_term_are_counted(match, commit):
-    """A block of an earlier term on a majority is not committed by that.
+    """A block of an earlier term is not committed just because a majority has it.
 
     "Only log entries from the leader's current term are committed by counting replicas; once an
     entry from the current term has been committed in this way, then all prior entries are committed
@@ -323,7 +322,7 @@ def test_only_blocks_of_the_own_term_are_counted(match, commit):
 
 
 def test_repeated_requests_do_no_harm():
-    """Every message of a term delivered twice, and once more in the opposite order.
+    """Every message is delivered repeatedly, in order and in reverse order.
 
     "Raft RPCs are idempotent, so this causes no harm. For example, if a follower receives an
     AppendEntries request that includes log entries already present in its log, it ignores those
@@ -346,7 +345,7 @@ def test_repeated_requests_do_no_harm():
 
 
 def test_crashed_follower_is_brought_back():
-    """With what it missed.
+    """A restarted follower receives all the blocks that it missed.
 
     "Raft handles these failures by retrying indefinitely; if the crashed server restarts, then the
     RPC will complete successfully" (§5.5).

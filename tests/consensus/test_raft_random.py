@@ -1,14 +1,14 @@
-"""Whole lives of small clusters under random faults, each from one seed, by virtual time.
+"""Small clusters under seeded random faults, in virtual time.
 
-Three and five members lose, delay, repeat and reorder messages, are cut off both ways or one way,
-save slowly, crash before, during and after a save, and start again, while blocks are sealed, reads
-asked, leaderships handed over, and members added, promoted and removed. `Network` checks every
-invariant after every event. Then all faults end, and whoever is a member must agree on one head
-within five virtual seconds. A failure prints its seed; to see it:
+Clusters of three and five members lose, delay, duplicate and reorder messages, suffer one-way and
+two-way partitions, save slowly, and crash before, during and after saves. Meanwhile they seal
+blocks, serve reads, transfer leadership and change their membership. `Network` checks every
+invariant after every event. Then all faults end, and the members must agree on one head within five
+virtual seconds. A failure prints its seed. To reproduce it:
 
-    BITNEXUS_RAFT_SEEDS=4711:1 pytest tests/consensus/test_raft_random.py
+BITNEXUS_RAFT_SEEDS=4711:1 pytest tests/consensus/test_raft_random.py
 
-The variable is `first:count`; without it fixed ranges of seeds are run.
+The variable is `first:count`. Without it, fixed ranges of seeds are run.
 """
 
 import os
@@ -21,15 +21,15 @@ import pytest
 from bitnexus.consensus.membership.changes import ChangeError, ChangeKind
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import NAMES, name_of, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Weather
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Delays
 from tests.consensus.raft_network import Network
 
 SEEDS = (range(1, 26), pytest.param(range(26, 101), marks=pytest.mark.thorough))
 FAULTY_EVENTS = 60
 
 
-class Storm(Weather):
-    """Random delays, losses, repetitions and slow saves; `calm` ends them all."""
+class RandomDelays(Delays):
+    """Random delays, losses, duplicates and slow saves, until `is_calm` is set."""
 
     def __init__(self, random):
         super().__init__()
@@ -42,7 +42,7 @@ class Storm(Weather):
         self.busy = random.choice([0.0, 0.3])
 
     def delays_us(self, source, target):
-        """No copy, one or two, each now and then so late that a term has ended."""
+        """Returns zero, one or two copies, some delayed beyond the end of a term."""
         if self.is_calm:
             return super().delays_us(source, target)
         random = self._random
@@ -50,7 +50,7 @@ class Storm(Weather):
         return [self._delay() for _ in range(copies)]
 
     def save_us(self, name):
-        """Mostly a quick disk, now and then one that stalls beyond an election."""
+        """Returns a short time, or occasionally a stall longer than an election timeout."""
         if self.is_calm:
             return super().save_us(name)
         if self._random.random() < self.slow_saves:
@@ -58,7 +58,7 @@ class Storm(Weather):
         return self._random.randrange(100, 8 * MILLISECOND_US)
 
     def is_busy(self, name):
-        """Often enough, several messages are taken before anything is handed out."""
+        """Often lets a member take several messages before its output is collected."""
         return not self.is_calm and self._random.random() < self.busy
 
     def _delay(self):
@@ -67,12 +67,12 @@ class Storm(Weather):
         return self._random.randrange(100, 6 * MILLISECOND_US)
 
 
-class Life:
-    """One cluster from its seed: `live` runs it through its faults, `repair` demands progress."""
+class RandomRun:
+    """One seeded cluster. `live` injects faults, and `repair` ends them and checks progress."""
 
     def __init__(self, seed):
         self.random = Random(seed)
-        self.storm = Storm(self.random)
+        self.storm = RandomDelays(self.random)
         size = self.random.choice([1, 2, 3, 3, 3, 4, 5, 5])
         self.network = Network(size, seed=seed, weather=self.storm)
         self.transactions = 0
@@ -98,7 +98,7 @@ class Life:
             self.start(name)
         for name in sorted(self.named() - network.hosts.keys()):
             network.join(name)
-        # What was slow while the storm raged ends soon, and may still depose a leader.
+        # Delayed messages and saves complete soon, and may still depose a leader.
         soon_us = network.now_us + 300 * MILLISECOND_US
         for host in network.hosts.values():
             host.save_due_us = min(host.save_due_us, soon_us)
@@ -115,7 +115,7 @@ class Life:
         self.check_reads()
 
     def is_one(self, beyond):
-        """Whether all members have applied one head, beyond what was committed, and one leads."""
+        """Whether all members have one leader and have applied the same head, past `beyond`."""
         hosts = [self.network.hosts[name] for name in self.members()]
         leaders = {host.running.leader for host in hosts}
         heads = {host.running.log.last_tip.hash for host in hosts}
@@ -125,17 +125,17 @@ class Life:
         return is_led and len(heads) == 1 and applied == ends and min(ends) > beyond
 
     def named(self):
-        """Who is a member in any log."""
+        """Returns the names that are members in any running member's log."""
         rosters = [self.network[name].log.roster for name in self.network.up]
         return {name_of(key) for roster in rosters for key in roster.latest.keys}
 
     def members(self):
-        """Who is a member by the longest committed chain, voter or learner."""
+        """Returns the voters and learners of the longest committed chain."""
         raft = max((self.network[name] for name in self.network.up), key=_commit_index)
         return sorted(name_of(key) for key in raft.log.roster.at(raft.log.commit_index).keys)
 
     def check_reads(self):
-        """Once all is well, a read is answered from every member, in about a round trip."""
+        """Asserts that every member confirms a read in about one round trip."""
         for name in self.members():
             token = self.next_token(name)
             self.network.read(name, token)
@@ -146,7 +146,7 @@ class Life:
     # Actions
 
     def seal(self):
-        """A leader, if there is one, seals a block; a deposed one that does not know it as well."""
+        """Has a random leader seal a block, even if it is already deposed."""
         leaders = [n for n in self.network.up if self.network[n].may_propose]
         if leaders:
             self.transactions += 1
@@ -155,12 +155,12 @@ class Life:
             self.network.propose(self.random.choice(leaders), block)
 
     def seal_many(self):
-        """More blocks at once than may be in flight."""
+        """Seals more blocks at once than the window allows."""
         for _ in range(self.random.randrange(40)):
             self.seal()
 
     def change(self):
-        """A leader makes a change of any kind, if it makes sense; a new member's machine starts."""
+        """Has a leader attempt a random change, and usually starts the new member's machine."""
         leaders = [n for n in self.network.up if self.network[n].role is Role.LEADER]
         if not leaders:
             return
@@ -174,7 +174,7 @@ class Life:
             self.network.join(subject)
 
     def transfer(self):
-        """A leader hands over to any member, or to whoever is closest."""
+        """Has a leader transfer to a random member, or to the most up-to-date member."""
         leaders = [n for n in self.network.up if self.network[n].role is Role.LEADER]
         if leaders:
             target = self.random.choice([None, *self.network.hosts])
@@ -182,7 +182,7 @@ class Life:
                 self.network.transfer(self.random.choice(leaders), target)
 
     def look_around(self):
-        """Members that hear of no leader fetch what others have committed."""
+        """Lets members without a leader fetch committed blocks from their peers."""
         for name in self.network.up:
             if self.network[name].leader is None:
                 self.network.look_around(name)
@@ -194,7 +194,7 @@ class Life:
             self.network.read(name, self.next_token(name))
 
     def rivalry(self):
-        """A leader is cut off and goes on sealing and reading, while others elect another."""
+        """Isolates a leader that keeps sealing and reading while the others elect a new leader."""
         leader = self.network.leader
         if leader is None:
             return
@@ -211,7 +211,7 @@ class Life:
         self.random.choice([self.reconnect, self.crash, self.cut])()
 
     def next_token(self, name):
-        """Tokens rise from call to call, and begin anew when a member starts."""
+        """Returns a member's next read token. Tokens start over when the member restarts."""
         life = (name, self.network.hosts[name].starts)
         self.tokens[life] = self.tokens.get(life, 0) + 1
         return self.tokens[life]
@@ -223,7 +223,7 @@ class Life:
             self.random.choice([self.network.crash, self.network.crash_after_save])(name)
 
     def victim(self, names):
-        """Some member, and rather the leader than another."""
+        """Returns a random member, with a bias towards the leader."""
         leader = self.network.leader
         if leader is not None and self.random.random() < 0.5:
             return leader
@@ -236,7 +236,7 @@ class Life:
             self.start(self.random.choice(down))
 
     def start(self, name):
-        """Its applied index is any that it may have made durable of what it was handed."""
+        """Starts a member with any applied index that it may have made durable."""
         host = self.network.hosts[name]
         applied_index = self.random.randint(host.start_applied, host.applied_index)
         self.network.start(name, applied_index=applied_index)
@@ -256,19 +256,18 @@ class Life:
                 self.network.cut.add(self.random.choice([link, link[::-1]]))
 
     def reconnect(self):
-        """The network is whole again."""
         self.network.cut.clear()
 
     def break_connection(self):
-        """A member believes that it lost a peer, rightly or not."""
+        """Reports a broken connection to a member, whether or not it is broken."""
         if self.network.up:
             name = self.random.choice(self.network.up)
             self.network.unreachable(name, self.random.choice(list(self.network.hosts)))
 
 
 def run_seed(seed):
-    """One whole life; an assertion of any kind names the seed and shows the end of the trace."""
-    life = Life(seed)
+    """Runs one seed. A failure shows the seed and the end of the trace."""
+    life = RandomRun(seed)
     try:
         life.live()
         life.repair()
@@ -290,10 +289,10 @@ def _seeds():
     return [range(int(first), int(first) + int(count))]
 
 
-@pytest.mark.timeout(0)  # the number of seeds is the caller's to choose
+@pytest.mark.timeout(0)  # the caller chooses the number of seeds
 @pytest.mark.parametrize("seeds", _seeds(), ids=str)
 def test_random_faults(seeds):
-    """No seed breaks an invariant, loses a committed block, or keeps a whole cluster from work."""
+    """No seed violates an invariant, loses a committed block, or prevents progress."""
     networks = [run_seed(seed) for seed in seeds]
     changes = sum((network.committed_changes() for network in networks), Counter[ChangeKind]())
     kinds = {ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE}

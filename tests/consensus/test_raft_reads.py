@@ -1,7 +1,7 @@
-"""Linearizable reads by ReadIndex (dissertation §6.4), from any member.
+"""Linearizable reads with ReadIndex (dissertation §6.4), on any member.
 
-A confirmed read index is never below a block that was committed before the read was asked:
-`Network` checks that of every read of every test.
+A confirmed read index includes every block that was committed before the read was requested.
+`Network` checks this for every read in every test.
 """
 
 import pytest
@@ -21,7 +21,7 @@ from tests.consensus.raft_network import Network, led_network
 
 
 def echo(network, name, *, contact_round):
-    """A follower says that it has heard the leader in that round."""
+    """Delivers a follower's heartbeat reply for this round."""
     reply = HeartbeatReply(
         1, contact_round, last_index=1, saved_index=1, is_disk_full=False, wall_us=0
     )
@@ -29,7 +29,7 @@ def echo(network, name, *, contact_round):
 
 
 def test_read_at_the_leader_takes_one_round():
-    """Asked, it sends a round of heartbeats at once; a majority's echo confirms it."""
+    """The leader sends heartbeats at once, and replies from a majority confirm the read."""
     network = led_network()
     network.read("a", 1)
     assert [Heartbeat(1, commit_index=1, round=3, fetch_through=0)] == network.sent(
@@ -41,8 +41,8 @@ def test_read_at_the_leader_takes_one_round():
     assert {1: 1} == network.hosts["a"].reads
 
 
-def test_late_echo_of_an_earlier_round_takes_nothing_back():
-    """A follower's echoes may overtake one another; the latest round counts."""
+def test_late_reply_to_an_earlier_round_is_ignored():
+    """A follower's replies may be reordered, and its latest round counts."""
     network = led_network(5)
     network.read("a", 1)
     echo(network, "b", contact_round=3)
@@ -53,7 +53,7 @@ def test_late_echo_of_an_earlier_round_takes_nothing_back():
 
 
 def test_echo_of_an_earlier_round_confirms_nothing():
-    """A follower that answered before the read was asked may follow another leader by now."""
+    """A follower that replied before the read was requested may have another leader by now."""
     network = led_network()
     network.now_us += network.config.heartbeat_us
     network.tick("a")
@@ -66,7 +66,7 @@ def test_echo_of_an_earlier_round_confirms_nothing():
 
 
 def test_echo_of_a_round_that_was_not_sent_confirms_nothing():
-    """A round that a follower makes up does not count for rounds to come."""
+    """A round number that a follower invents does not count for future rounds."""
     network = led_network()
     echo(network, "b", contact_round=99)
     network.read("a", 1)
@@ -82,7 +82,7 @@ def test_later_heartbeat_confirms_as_well():
 
 
 def test_no_read_before_a_commit_in_the_own_term():
-    """A new leader does not know yet what its predecessors committed.
+    """A new leader cannot yet tell what its predecessors committed.
 
     "If the leader has not yet marked an entry from its current term committed, it waits until it
     has done so" (§6.4).
@@ -100,7 +100,7 @@ def test_no_read_before_a_commit_in_the_own_term():
 
 
 def test_new_leader_answers_with_what_its_predecessor_committed():
-    """The commit that only the old leader knew of is in the read index."""
+    """The read index includes a commit that only the old leader had seen."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a")
@@ -123,7 +123,7 @@ def test_new_leader_answers_with_what_its_predecessor_committed():
 
 
 def test_reads_that_wait_share_a_round():
-    """While one round is under way the others gather, and are confirmed by the next."""
+    """Reads that arrive during a round are confirmed together by the next round."""
     network = led_network()
     for token in range(1, 11):
         network.read("a", token)
@@ -137,7 +137,7 @@ def test_reads_that_wait_share_a_round():
 
 
 def test_read_index_is_that_of_the_round_s_beginning():
-    """A block committed while the round runs may be left out, one committed before may not."""
+    """The index may omit blocks committed during the round, but none committed before it."""
     network = led_network()
     network.read("a", 1)
     network.propose("a", transaction(1))
@@ -148,14 +148,13 @@ def test_read_index_is_that_of_the_round_s_beginning():
 
 
 def test_read_without_a_leader_is_lost_at_once():
-    """There is nobody to ask."""
     network = Network(3)
     network.read("a", 1)
     assert {1: None} == network.hosts["a"].reads
 
 
 def test_lost_request_is_answered_with_the_next():
-    """A read index for a later read holds for the earlier ones; it is given once to each."""
+    """The index of a later read also confirms each earlier read, once."""
     network = led_network()
     network.read("b", 1)
     network.drop("b", "a", ReadRequest)
@@ -167,7 +166,7 @@ def test_lost_request_is_answered_with_the_next():
 
 
 def test_reply_for_an_earlier_read_leaves_later_ones_open():
-    """What was confirmed before a read was asked says nothing about it."""
+    """A confirmation from before a read was requested does not apply to that read."""
     network = led_network()
     network.read("b", 1)
     network.deliver("b", "a")
@@ -187,8 +186,8 @@ def test_reply_for_an_earlier_read_leaves_later_ones_open():
     assert {1: 1, 2: 2} == network.hosts["b"].reads
 
 
-def test_reply_of_a_former_life_answers_nothing():
-    """A follower that restarted and begins its tokens anew is not given yesterday's index."""
+def test_reply_from_before_a_restart_confirms_nothing():
+    """A restarted follower reuses its tokens, and must not accept an old read index."""
     network = led_network()
     network.read("b", 1)
     network.deliver("b", "a")
@@ -210,7 +209,7 @@ def test_reply_of_a_former_life_answers_nothing():
 
 
 def test_deposed_leader_confirms_nothing():
-    """Cut off, it hears no echo; its reads are lost when it steps down, while others commit."""
+    """The isolated leader gets no replies, and its reads fail when it steps down."""
     network = led_network(5)
     network.cut = {(s, t) for s in "ab" for t in "cde"} | {(s, t) for s in "cde" for t in "ab"}
     network.read("a", 1)
@@ -227,7 +226,7 @@ def test_deposed_leader_confirms_nothing():
 
 
 def test_reads_are_lost_with_the_leader():
-    """A follower that gives its leader up, or follows another, says so of every read it asked."""
+    """All pending reads fail when a follower loses or changes its leader."""
     network = led_network()
     network.read("b", 1)
     network.read("b", 2)
@@ -241,7 +240,7 @@ def test_reads_are_lost_with_the_leader():
 
 
 def test_read_that_is_confirmed_is_not_lost():
-    """A leader deposed between the echo and the hand-out still gives the index that was proved."""
+    """A leader that is deposed after confirming a read still returns that read's index."""
     network = led_network()
     raft = network["a"]
     network.read("a", 1)
@@ -254,7 +253,7 @@ def test_read_that_is_confirmed_is_not_lost():
 
 
 def test_request_to_a_deposed_leader_is_not_answered():
-    """The follower asks again, or learns that its read is lost."""
+    """The follower retries, or its read fails."""
     network = led_network()
     network.read("b", 1)
     network["a"]._become_follower(1, leader=None)
@@ -262,8 +261,8 @@ def test_request_to_a_deposed_leader_is_not_answered():
     assert network.sent("a", "b") == []
 
 
-def test_tokens_rise():
-    """A token that falls would be answered by a reply to a read before it."""
+def test_tokens_must_increase():
+    """A lower token could be answered by the reply to an earlier read."""
     network = led_network()
     network["b"].read(2)
     with pytest.raises(AssertionError, match="read tokens must increase"):
@@ -271,7 +270,7 @@ def test_tokens_rise():
 
 
 def test_request_waits_for_the_term():
-    """A follower that has not saved the leader's term asks once it has."""
+    """A follower sends the request only after it has saved the leader's term."""
     network = Network(3)
     network.step("b", "a", Heartbeat(1, commit_index=0, round=0, fetch_through=0))
     network.read("b", 1)

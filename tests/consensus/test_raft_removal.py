@@ -1,7 +1,7 @@
-"""Members that leave: a leader that removes itself, and those who do not know that they are gone.
+"""Removals: a leader that removes itself, and removed members that keep running.
 
-Sections are those of Ongaro's dissertation (2014): 4.2.2 on a leader that removes itself, 4.2.3 on
-members that disturb.
+Section numbers refer to Ongaro's dissertation (2014): 4.2.2 on a leader that removes itself, and
+4.2.3 on disruptive members.
 """
 
 import pytest
@@ -49,7 +49,7 @@ def test_leader_that_removes_itself_leads_until_that_is_committed():
 
 
 def test_leader_that_removed_itself_hands_over():
-    """It "steps down once C_new is committed" (§4.2.2), and nobody waits for a timeout."""
+    """It "steps down once C_new is committed" (§4.2.2), and no timeout has to pass."""
     network = led_network()
     network.change("a", REMOVE, "a")
     began_us = network.now_us
@@ -61,7 +61,7 @@ def test_leader_that_removed_itself_hands_over():
 
 
 def test_last_voter_does_not_remove_itself():
-    """Not even where a learner would stay."""
+    """This holds even if a learner would remain."""
     network = led_network(1)
     network.change("a", ADD, "b")
     network.settle()
@@ -71,11 +71,11 @@ def test_last_voter_does_not_remove_itself():
 
 
 def test_removed_member_is_elected_where_it_is_needed():
-    """It "might still be needed until the C_new entry is committed" (§4.2.2).
+    """A removed member "might still be needed until the C_new entry is committed" (§4.2.2).
 
-    Of four, leader `a` tells only `b` that `b` is removed, and dies. Now `c` and `d` are two of
-    the four that they know of, and `b` votes for neither, for its log is longer. So `b` has to
-    stand: the votes of `c` and `d` are two of the three of its own latest membership.
+    Leader `a` of four sends the removal of `b` only to `b`, and dies. `c` and `d` are two of the
+    four voters in their logs, and `b` votes for neither because its log is longer. So `b` must
+    campaign: the votes of `c` and `d` are two of the three in its latest membership.
     """
     network = led_network(4)
     network.change("a", REMOVE, "b")
@@ -99,7 +99,7 @@ def test_removed_member_is_elected_where_it_is_needed():
 
 
 def network_without(name):
-    """A network whose member `name` was removed while it was cut off; now it is back."""
+    """Returns a network whose member `name` was removed while isolated, and has reconnected."""
     network = led_network()
     cut_off(network, name)
     network.change("a", REMOVE, name)
@@ -109,7 +109,7 @@ def network_without(name):
 
 
 def test_removed_member_does_not_disturb():
-    """It campaigns on, unheard: terms stay, and the leader leads (§4.2.3)."""
+    """Its campaigns are ignored, so the term and the leader do not change (§4.2.3)."""
     network = network_without("c")
     network.run(10 * SECOND_US)
     assert (Role.LEADER, 1, 1) == (network.role("a"), network["a"].term, network["b"].term)
@@ -118,7 +118,7 @@ def test_removed_member_does_not_disturb():
 
 
 def test_removed_member_learns_of_it_by_fetching():
-    """From then on it stays quiet, for it knows better than to campaign."""
+    """The member then stops campaigning."""
     network = network_without("c")
     assert network.look_around("c")
     assert 2 == network["c"].removed_at
@@ -130,8 +130,8 @@ def test_removed_member_learns_of_it_by_fetching():
     assert not any("c →" in line for line in network.trace)
 
 
-def test_removed_member_is_told_nothing_more():
-    """It gets no heartbeats, its acknowledgements and reads count no more, even before commit."""
+def test_removed_member_is_sent_nothing_more():
+    """Even before the commit, it gets no heartbeats and its messages are ignored."""
     network = led_network()
     network.propose("a", transaction(1))
     network.cut = {("a", "b")}
@@ -146,8 +146,8 @@ def test_removed_member_is_told_nothing_more():
     assert network.sent("a", "c") == []
 
 
-def test_messages_of_strangers_are_dropped():
-    """Of itself, of a member that was removed, and of one that never was one."""
+def test_messages_of_non_members_are_dropped():
+    """The senders are the member itself, a removed member and a node that never was one."""
     network = led_network()
     network.change("a", REMOVE, "c")
     network.settle()
@@ -162,8 +162,8 @@ def test_messages_of_strangers_are_dropped():
     assert network.hosts["b"].save is None
 
 
-def test_removed_member_is_heard_until_that_is_committed():
-    """It may be the only one that can lead (§4.2.2)."""
+def test_removed_members_messages_are_accepted_until_the_commit():
+    """It may be the only member that can be elected (§4.2.2)."""
     network = led_network()
     network.change("a", REMOVE, "c")
     network.deliver("a", "b")

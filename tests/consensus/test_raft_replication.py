@@ -1,4 +1,4 @@
-"""How blocks travel: windows, losses, slow followers, verified blocks, and what commits when."""
+"""Replication: windows, losses, slow followers, block verification, and when blocks commit."""
 
 import msgspec
 import pytest
@@ -32,7 +32,7 @@ from tests.consensus.raft_network import Network, progress_of
 
 
 def led_network(size=3, *, weather=None, without=""):
-    """A cluster in which `a` leads term 1, some members being away."""
+    """Returns a cluster in which `a` leads term 1 and the members in `without` are down."""
     network = Network(size, weather=weather)
     network.elect("a")
     for name in without:
@@ -42,12 +42,12 @@ def led_network(size=3, *, weather=None, without=""):
 
 
 def appends(network, target):
-    """The appends for one member that lie in the bag."""
+    """Returns the undelivered appends for one member."""
     return [m for m in network.sent("a", target) if isinstance(m, Append)]
 
 
 def sent_blocks(network):
-    """The index of every block that `a` sent to `b`, as the trace tells it."""
+    """Returns the index of every block that `a` sent to `b`, according to the trace."""
     indexes = []
     for line in network.trace:
         if "a → b  Append" in line or "a ✗ b  Append" in line:
@@ -60,7 +60,7 @@ def sent_blocks(network):
 
 
 def test_replication_is_pipelined_within_the_window():
-    """Appends leave before earlier ones are answered, but never more than sixteen blocks."""
+    """Appends are sent before earlier appends are acknowledged, up to 16 blocks."""
     network = led_network(without="c")
     for number in range(40):
         network.propose("a", transaction(number))
@@ -102,7 +102,7 @@ def test_window_is_bounded_in_bytes():
 
 
 def test_lost_append_is_sent_again():
-    """Also when nothing follows it that the follower could miss it by."""
+    """This holds even if no later append reveals the gap."""
     network = led_network(without="c")
     network.propose("a", transaction(1))
     network.drop("a", "b", Append)
@@ -110,7 +110,7 @@ def test_lost_append_is_sent_again():
 
 
 def test_lost_append_in_the_middle_is_sent_again():
-    """The follower refuses what comes after the gap, and is served from the gap on."""
+    """The follower rejects the appends after the gap, and the leader resends from the gap."""
     network = led_network(without="c")
     for number in range(3):
         network.propose("a", transaction(number))
@@ -122,7 +122,7 @@ def test_lost_append_in_the_middle_is_sent_again():
 
 
 def test_lost_acknowledgement_is_asked_for():
-    """The follower has everything and says nothing more: a heartbeat shows it."""
+    """The follower has every block, which its heartbeat reply reveals."""
     network = led_network(without="c")
     network.propose("a", transaction(1))
     network.deliver("a", "b")
@@ -132,7 +132,7 @@ def test_lost_acknowledgement_is_asked_for():
 
 
 def test_loss_is_noticed_behind_a_longer_log():
-    """A follower with a tail of another term holds as many blocks as were sent, but not those."""
+    """A follower with a tail from another term has enough blocks, but the wrong blocks."""
     logs = {"a": [1] * 30, "b": [*[1] * 30, *[2] * 5], "c": [1] * 30}
     states = {"a": HardState(term=4), "c": HardState(term=4)}
     network = Network(3, logs=logs, states=states)
@@ -152,7 +152,7 @@ def test_loss_is_noticed_behind_a_longer_log():
 
 @pytest.mark.parametrize("pause_ms", [3, 11, 15, 20, 30])
 def test_slow_follower_is_not_sent_anything_twice(pause_ms):
-    """Its disk takes longer than the leader's timeout, but it holds all it was sent."""
+    """Its saves outlast the leader's timeout, but it has received every block."""
     network = Network(3, weather=SlowDisks(180 * MILLISECOND_US, "b"))
     network.elect("a")
     network.run(300 * MILLISECOND_US)
@@ -169,8 +169,8 @@ def test_slow_follower_is_not_sent_anything_twice(pause_ms):
 # Late and repeated messages
 
 
-def test_match_beyond_the_log_is_not_believed():
-    """An acknowledgement of a block that the leader does not have counts for nothing."""
+def test_match_beyond_the_log_is_ignored():
+    """An acknowledgement of a block that the leader lacks is ignored."""
     network = led_network(5)
     network.propose("a", transaction(1))
     network.finish_save("a")
@@ -180,7 +180,6 @@ def test_match_beyond_the_log_is_not_believed():
 
 
 def test_replies_to_a_deposed_leader_change_nothing():
-    """It leads no more, whatever its followers still say in that term."""
     network = led_network()
     network.propose("a", transaction(1))
     network["a"]._become_follower(1, leader=None)
@@ -194,14 +193,14 @@ def test_replies_to_a_deposed_leader_change_nothing():
     assert (Role.FOLLOWER, 1) == (network.role("a"), network["a"].log.commit_index)
 
 
-# What commits when
+# When blocks commit
 
 
 def test_leader_counts_itself_only_once_saved():
-    """With one follower of two, the block is committed when the leader's own save ends.
+    """With one of two followers, the block commits when the leader's own save ends.
 
-    The leader writes in parallel with its followers (dissertation §10.2.1), and what is not yet on
-    its disk is not on a majority of disks.
+    The leader writes in parallel with its followers (dissertation §10.2.1), and its unsaved block
+    does not count towards the majority.
     """
     network = led_network(without="c")
     network.propose("a", transaction(1))
@@ -214,7 +213,7 @@ def test_leader_counts_itself_only_once_saved():
 
 
 def test_followers_commit_before_the_leader_has_saved():
-    """But the leader hands nothing out that is not on its own disk (dissertation §10.2.1)."""
+    """The leader still applies only blocks that are on its own disk (dissertation §10.2.1)."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a")
@@ -227,7 +226,7 @@ def test_followers_commit_before_the_leader_has_saved():
 
 
 def test_heartbeat_names_no_commit_beyond_what_matched():
-    """A follower that lags must not take its own old blocks for committed ones."""
+    """A lagging follower must not treat its own stale blocks as committed."""
     network = led_network(without="c")
     for number in range(3):
         network.propose("a", transaction(number))
@@ -239,7 +238,7 @@ def test_heartbeat_names_no_commit_beyond_what_matched():
     assert heartbeat == Heartbeat(1, commit_index=1, round=2, fetch_through=0)
 
 
-def test_commit_news_wants_no_reply():
+def test_commit_notification_gets_no_reply():
     """A heartbeat of round 0 spreads the commit index at once, and is not answered."""
     network = led_network()
     network.step("b", "a", Heartbeat(1, commit_index=1, round=0, fetch_through=0))
@@ -247,7 +246,7 @@ def test_commit_news_wants_no_reply():
 
 
 def test_committed_blocks_come_in_slices():
-    """Catching up does not hand out everything at once."""
+    """A member that catches up does not release all blocks at once."""
     network = led_network(without="c")
     large = [transaction(number, size_bytes=60_000) for number in range(3)]
     for _ in range(9):
@@ -271,7 +270,7 @@ def test_committed_blocks_come_in_slices():
 
 
 def broken(block, rule):
-    """The bytes of the block with one thing wrong."""
+    """Returns the block's bytes with one rule violated."""
     if rule == "encoding":
         return b"garbage"
     if rule == "signature":
@@ -290,7 +289,7 @@ def broken(block, rule):
     "rule", ["encoding", "signature", "previous_hash", "index", "cluster", "sealer"]
 )
 def test_block_that_breaks_a_rule_is_not_appended(rule):
-    """It is counted; what stood before it in the same append is kept."""
+    """The block is counted as dropped, and earlier blocks of the same append are kept."""
     network = Network(3)
     good = append_of([1, 1, 1], 0, term=1)
     log = log_of_terms(3, (1, 1, 1))
@@ -311,7 +310,7 @@ def test_block_of_a_future_term_is_not_appended():
 
 
 def test_leader_with_a_refused_block_does_not_flood():
-    """A follower that keeps refusing a block is sent it a few times a heartbeat, not in a loop."""
+    """A block that a follower keeps rejecting is resent a few times per heartbeat at most."""
     network = led_network(without="c")
     network["b"].appends.cluster_id = bytes(32)
     network.propose("a", transaction(1))
@@ -324,7 +323,7 @@ def test_leader_with_a_refused_block_does_not_flood():
 
 
 def test_hostile_follower_cannot_break_the_leader():
-    """Replies with any numbers are taken without an error."""
+    """Replies with arbitrary numbers cause no error."""
     network = led_network(5)
     for number in range(3):
         network.propose("a", transaction(number))

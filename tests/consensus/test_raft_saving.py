@@ -1,7 +1,7 @@
-"""What a member says only once it is durable, and what it knows again after a crash.
+"""Messages that wait for a save, and the state that a member recovers after a crash.
 
-"Updated on stable storage before responding to RPCs" (Raft paper, figure 2). `Network` checks that
-of every message of every test; here it is shown step by step.
+"Updated on stable storage before responding to RPCs" (Raft paper, figure 2). `Network` checks this
+for every message in every test, and these tests show it step by step.
 """
 
 import pytest
@@ -20,11 +20,11 @@ from tests.consensus.raft_chains import append_of, log_of_terms, member_id, tran
 from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
 from tests.consensus.raft_network import Network, led_network
 
-# Nothing leaves before its save
+# No message is sent before its save
 
 
 def test_vote_waits_for_its_save():
-    """The vote and the term are on disk before the candidate hears of them."""
+    """The vote and the term are on disk before the reply is sent."""
     network = Network(3)
     network.step("a", "b", VoteRequest(1, last_index=0, last_term=0, transfer=False, wall_us=0))
     assert network.sent("a") == []
@@ -44,7 +44,7 @@ def test_vote_waits_for_its_save():
     ids=["append", "heartbeat", "refused vote"],
 )
 def test_answers_wait_for_the_term(message, answer):
-    """Nobody is told of a term that a crash would make this member forget."""
+    """No message reveals a term that a crash could lose."""
     network = Network(3, logs={"a": [1]})
     network.step("a", "b", message)
     assert network.sent("a") == []
@@ -53,7 +53,7 @@ def test_answers_wait_for_the_term(message, answer):
 
 
 def test_acknowledgement_waits_for_the_blocks():
-    """And each one only for its own."""
+    """Each acknowledgement waits only for its own blocks."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a", "b")
@@ -80,7 +80,7 @@ def test_heartbeats_are_answered_while_blocks_are_saved():
 
 
 def test_answers_to_heartbeats_do_not_pile_up():
-    """While the term is being saved the last answer takes the place of those before it."""
+    """While the term is being saved, each reply replaces the previous reply."""
     network = Network(3, states={"a": HardState(term=1)})
     for contact_round in range(1, 100):
         network.step("a", "b", Heartbeat(2, commit_index=0, round=contact_round, fetch_through=0))
@@ -98,7 +98,7 @@ def test_answers_to_heartbeats_do_not_pile_up():
 
 
 def test_blocks_arriving_during_a_save_join_the_next():
-    """One save at a time; the next takes all that gathered (group commit)."""
+    """One save runs at a time, and the next takes all waiting blocks (group commit)."""
     network = led_network()
     for number in range(5):
         network.propose("a", transaction(number))
@@ -110,7 +110,7 @@ def test_blocks_arriving_during_a_save_join_the_next():
 
 
 def test_saves_end_in_order():
-    """A save that was not given, or is over, cannot end."""
+    """Only the save in flight can be reported as finished."""
     network = led_network()
     network.propose("a", transaction(1))
     save = network.hosts["a"].save
@@ -119,11 +119,11 @@ def test_saves_end_in_order():
         network["a"].saved(save)
 
 
-# Promises of an earlier term
+# Replies of an earlier term
 
 
 def test_vote_of_an_earlier_term_is_void():
-    """A vote whose save ends when its term is over is not sent."""
+    """A vote is not sent if its term ends before its save does."""
     network = Network(3)
     network.step("a", "b", VoteRequest(1, last_index=0, last_term=0, transfer=False, wall_us=0))
     network.step("a", "c", VoteRequest(2, last_index=0, last_term=0, transfer=False, wall_us=0))
@@ -137,7 +137,7 @@ def test_vote_of_an_earlier_term_is_void():
 
 
 def test_acknowledgement_of_an_earlier_term_is_void():
-    """What a new leader truncates must not be acknowledged to the old one."""
+    """Blocks that a new leader truncates must not be acknowledged to the old leader."""
     network = Network(3)
     network.step("a", "b", append_of([1, 1], 0, term=1))
     network.step("a", "c", append_of([2], 0, term=2))
@@ -149,7 +149,7 @@ def test_acknowledgement_of_an_earlier_term_is_void():
 
 
 def test_pre_votes_of_an_earlier_term_are_void():
-    """Neither a grant for a term that came to pass nor a refusal from one that did not last."""
+    """Pending grants and refusals are both dropped when the term changes."""
     network = Network(3, logs={"a": [1]}, states={"a": HardState(term=1)})
     network.step("a", "b", Heartbeat(2, commit_index=0, round=0, fetch_through=0))
     network["a"]._election_timer.contact_us = -network.config.election_min_us
@@ -162,11 +162,11 @@ def test_pre_votes_of_an_earlier_term_are_void():
     assert network.sent("a", kind=PreVoteReply) == []
 
 
-# Truncation and saves under way
+# Truncation during a save
 
 
 def test_truncation_while_the_old_blocks_are_saved():
-    """A save that ends after its blocks were truncated makes only the others count as saved."""
+    """If some blocks are truncated during their save, only the others count as saved."""
     network = Network(3)
     network.step("a", "b", append_of([1, 1, 1], 0, term=1))
     network.finish_save("a")
@@ -185,8 +185,8 @@ def test_truncation_while_the_old_blocks_are_saved():
     assert network.hosts["a"].chain.last_index == 3
 
 
-def test_block_that_returns_is_saved_anew():
-    """Truncated while its save ran, and sent again: the old save does not count for it."""
+def test_block_received_again_after_truncation_is_saved_again():
+    """The old save does not count for a block that was truncated and received again."""
     network = Network(3)
     network.step("a", "b", append_of([1], 0, term=1))
     network.step("a", "c", append_of([2], 0, term=2))
@@ -202,7 +202,7 @@ def test_block_that_returns_is_saved_anew():
 
 
 def test_commit_index_is_saved_with_its_blocks():
-    """Never ahead of the blocks that the same save makes durable."""
+    """The saved commit index never exceeds the blocks that are durable after the same save."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a")
@@ -221,7 +221,7 @@ def test_commit_index_is_saved_with_its_blocks():
 @pytest.mark.parametrize("applied_index", range(4))
 @pytest.mark.parametrize("commit_index", range(4))
 def test_restart_at_every_boundary(commit_index, applied_index):
-    """From any commit index that was saved and any applied index, the rest is handed out once."""
+    """For any saved commit index and applied index, each remaining block is applied once."""
     state = HardState(term=2, vote=member_id("b"), commit_index=commit_index)
     states = {"a": HardState(2, None, 3), "b": HardState(2, None, 3), "c": state}
     network = Network(3, logs=dict.fromkeys("abc", (1, 1, 2)), states=states)
@@ -236,9 +236,9 @@ def test_restart_at_every_boundary(commit_index, applied_index):
 
 
 def test_nothing_is_applied_in_a_term_that_may_be_forgotten():
-    """What was applied counts as committed after a restart; the old leader may not know of it.
+    """Applied blocks count as committed after a restart, but the old leader may lack them.
 
-    Of five, c, d and e have committed in term 3, and b hears of it; a still leads term 2.
+    Of five members, c, d and e have committed in term 3, and b learns of it. a still leads term 2.
     """
     state = HardState(3, None, 3)
     network = Network(
@@ -260,7 +260,6 @@ def test_nothing_is_applied_in_a_term_that_may_be_forgotten():
 
 
 def test_vote_survives_a_crash():
-    """A member that voted, crashed and came back votes for nobody else in that term."""
     network = Network(3)
     network.step("a", "b", VoteRequest(1, last_index=0, last_term=0, transfer=False, wall_us=0))
     network.crash_after_save("a")
@@ -272,7 +271,7 @@ def test_vote_survives_a_crash():
 
 
 def test_leader_never_leads_its_term_twice():
-    """After a crash its unsaved blocks exist elsewhere, so no two may have one index and term."""
+    """Its unsaved blocks may exist elsewhere, so it could reuse their index and term."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a", "b")
@@ -284,7 +283,7 @@ def test_leader_never_leads_its_term_twice():
 
 
 def play(events, victim, *, after_save):
-    """Runs a scripted life for so many events, crashes a member there, and starts it again."""
+    """Runs a scripted scenario for `events` events, then crashes and restarts a member."""
     network = Network(3, seed=7)
     proposals = iter(range(1_000))
     for event in range(events):
@@ -303,7 +302,7 @@ def play(events, victim, *, after_save):
 @pytest.mark.parametrize("victim", ["a", "b", "c"])
 @pytest.mark.parametrize("after_save", [False, True])
 def test_crash_at_many_moments(victim, *, after_save):
-    """A crash between any two events, before or after the save under way, loses nothing."""
+    """A crash between any two events, before or after the save in flight, loses nothing."""
     for events in range(1, 150, 6):
         network = play(events, victim, after_save=after_save)
         committed = network.commit_index

@@ -1,8 +1,8 @@
-"""Networks in which some links are down for good: a stable leader is found, and kept.
+"""Networks with permanently broken links elect a stable leader and keep it.
 
-In 2020 a switch at Cloudflare cut one link of three etcd members for hours, and they deposed one
-leader after the other. Pre-vote and check-quorum (dissertation §9.6 and §6.2) let such a cluster
-settle: ten virtual seconds after the cut, one leader leads one term for five seconds and commits.
+In 2020 a switch at Cloudflare cut one link between three etcd members for hours, and they deposed
+one leader after another. Pre-vote and check-quorum (dissertation §9.6 and §6.2) let such a cluster
+settle: ten virtual seconds after the cut, one leader keeps its term for five seconds and commits.
 """
 
 from itertools import combinations
@@ -19,13 +19,13 @@ RUNS = [
     *(pytest.param(seed, True, marks=pytest.mark.thorough) for seed in range(1, 20)),
     *(pytest.param(seed, False, marks=pytest.mark.thorough) for seed in range(1, 5)),
 ]
-"""Seeds, and whether there is work: who hears no leader is not far behind in an idle cluster."""
+"""Seeds, and whether there is load. In an idle cluster, a cut-off member's log stays current."""
 MESHED = {frozenset(link) for link in ("ab", "ac", "bc", "bd", "ce")}
-"""The links of five members: three know one another, each of the others knows one of those."""
+"""The links of five members: three are fully connected, and two have one link each."""
 
 
 def only(links):
-    """What is cut where only these links of five members are up."""
+    """Returns the cuts that leave only these links of five members up."""
     down = [pair for pair in combinations("abcde", 2) if frozenset(pair) not in links]
     return {link for pair in down for link in (pair, pair[::-1])}
 
@@ -37,13 +37,13 @@ CUTS = {
 
 
 def leadership(network):
-    """Who leads, in which term."""
+    """Returns the leader and its term."""
     leader = network.leader
     return (leader, network[leader].term) if leader else None
 
 
 def settles(network, *, is_busy):
-    """Whether one leadership lasts five of the next fifteen seconds, and commits what there is."""
+    """Whether one leader keeps its term and commits for five of the next fifteen seconds."""
     end_us = network.now_us + 15 * SECOND_US
     since_us, present = network.now_us, leadership(network)
     while network.now_us < end_us:
@@ -63,7 +63,7 @@ def settles(network, *, is_busy):
 @pytest.mark.parametrize("case", CUTS)
 @pytest.mark.parametrize(("seed", "is_busy"), RUNS)
 def test_cut_from_the_start(case, seed, *, is_busy):
-    """No leader was there before: one is elected, and stays."""
+    """A leader is elected despite the cut, and stays."""
     size, cut = CUTS[case]
     network = Network(size, seed=seed)
     network.cut = set(cut)
@@ -73,7 +73,7 @@ def test_cut_from_the_start(case, seed, *, is_busy):
 @pytest.mark.parametrize("case", CUTS)
 @pytest.mark.parametrize(("seed", "is_busy"), RUNS)
 def test_cut_under_a_leader(case, seed, *, is_busy):
-    """Whoever led and reaches a majority leads on; after the others, one that does leads soon."""
+    """A leader that reaches a majority stays, and any other leader is soon replaced."""
     size, cut = CUTS[case]
     for leader in "abcde"[:size]:
         network = Network(size, seed=seed)

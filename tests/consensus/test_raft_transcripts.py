@@ -1,10 +1,10 @@
-"""Whole scenarios as texts that a person can follow, compared exactly.
+"""Whole scenarios as readable transcripts that are compared exactly.
 
-Each scenario runs by virtual time and writes down every message that arrives or is lost (→, ✗), and
-what it leads to. A change of the core that changes a text is reviewed as a change of that text; to
-write the texts anew:
+Each scenario runs in virtual time and records every delivered (→) or lost (✗) message and its
+effects. A scenario's docstring is the first line of its transcript. If a change to the core alters
+a transcript, review the diff. To regenerate the transcripts:
 
-    BITNEXUS_WRITE_TRANSCRIPTS=1 pytest tests/consensus/test_raft_transcripts.py
+BITNEXUS_WRITE_TRANSCRIPTS=1 pytest tests/consensus/test_raft_transcripts.py
 """
 
 import os
@@ -22,7 +22,7 @@ FOLDER = Path(__file__).parent / "transcripts"
 
 
 def settled(network):
-    """Whether all members that run have applied one log."""
+    """Whether all running members have applied the same log."""
     hosts = [network.hosts[name] for name in network.up]
     ends = {host.running.log.last_tip.hash for host in hosts}
     return len(ends) == 1 and all(h.applied_index == h.running.log.last_index for h in hosts)
@@ -35,7 +35,6 @@ def split(network, one, other):
 
 
 def reconnect(network):
-    """The network is whole again."""
     network.cut.clear()
     network.say("the network is whole again")
 
@@ -123,7 +122,6 @@ SCENARIOS = [election, slow_follower, failover, partition_heal, replacement, han
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_transcript(scenario):
-    """The scenario happens as it is written down."""
     path = FOLDER / f"{scenario.__name__}.txt"
     text = transcript(scenario)
     if os.environ.get("BITNEXUS_WRITE_TRANSCRIPTS") == "1":
@@ -132,7 +130,7 @@ def test_transcript(scenario):
 
 
 def transcript(scenario):
-    """The title, what happens at which millisecond, and where every member stands in the end."""
+    """Returns the title, the trace, and each member's final state."""
     network = scenario()
     ends = []
     for name in network.up:

@@ -1,6 +1,7 @@
-"""The leader hands over (dissertation §3.10), and no election timeout passes.
+"""Leadership transfer (dissertation §3.10), which needs no election timeout.
 
-It brings its successor up to date and tells it to campaign at once; §4.2.3 lets the others vote.
+The leader brings its successor up to date and sends it TimeoutNow. The others may vote despite
+stickiness (§4.2.3).
 """
 
 import pytest
@@ -9,19 +10,19 @@ from bitnexus.consensus.membership.changes import ChangeError, ChangeKind, Chang
 from bitnexus.consensus.messages import Append, TimeoutNow, VoteReply, VoteRequest
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import member_id, transaction
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Weather
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Delays
 from tests.consensus.raft_network import led_network
 
 
 def refusal(network, target, *, by="a"):
-    """Why a leadership is not handed over."""
+    """Returns the reason why a transfer is refused."""
     with pytest.raises(ChangeError) as error:
         network.transfer(by, target)
     return error.value.reason
 
 
 def test_hand_over_takes_no_election_timeout():
-    """A few round trips and saves, and the successor has committed in its own term (§3.10)."""
+    """The successor commits in its own term after a few round trips and saves (§3.10)."""
     network = led_network()
     assert "b" == network.transfer("a", "b")
     assert network.run(10 * MILLISECOND_US, lambda: network.role("b") is Role.LEADER)
@@ -73,7 +74,7 @@ def test_transfer_is_aborted_after_an_election_timeout():
 
 
 def test_lost_request_is_repeated():
-    """After a heartbeat's time, and no sooner."""
+    """The request is repeated after one heartbeat interval, and no sooner."""
     network = led_network()
     network.transfer("a", "b")
     assert network.drop("a", "b", TimeoutNow) == 1
@@ -82,8 +83,8 @@ def test_lost_request_is_repeated():
     assert network.run(2 * network.config.heartbeat_us, lambda: network.leader == "b")
 
 
-def test_living_leader_does_not_keep_members_from_it():
-    """Members that hear a leader vote all the same where it asked for the election (§4.2.3)."""
+def test_transfer_overrides_stickiness():
+    """Members with a live leader still vote if that leader requested the election (§4.2.3)."""
     network = led_network()
     vote = VoteRequest(2, last_index=1, last_term=1, transfer=True, wall_us=0)
     network.step("c", "b", vote)
@@ -91,7 +92,7 @@ def test_living_leader_does_not_keep_members_from_it():
     assert [VoteReply(2, granted=True, wall_us=0)] == network.sent("c", "b", VoteReply)
 
 
-def test_others_are_still_kept_from_it():
+def test_ordinary_vote_request_does_not_override_stickiness():
     """A vote request that no leader asked for changes nothing (§4.2.3)."""
     network = led_network()
     network.step("c", "b", VoteRequest(2, last_index=1, last_term=1, transfer=False, wall_us=0))
@@ -102,8 +103,8 @@ def test_others_are_still_kept_from_it():
     )
 
 
-def test_candidate_by_transfer_says_so():
-    """And one that lost its leader by itself does not."""
+def test_vote_request_has_the_transfer_flag():
+    """A candidate whose timeout fired does not set the flag."""
     network = led_network()
     network.step("b", "a", TimeoutNow(1))
     network.finish_save("b")
@@ -113,7 +114,6 @@ def test_candidate_by_transfer_says_so():
 
 
 def test_request_of_an_earlier_term_is_stale():
-    """Its sender leads no longer."""
     network = led_network()
     network.elect("b")
     network.step("c", "a", TimeoutNow(1))
@@ -124,8 +124,7 @@ def test_request_of_an_earlier_term_is_stale():
     )
 
 
-def test_request_of_another_than_the_leader():
-    """Nobody but its own leader sends a follower into an election."""
+def test_timeout_now_from_a_non_leader_is_ignored():
     network = led_network()
     network.step("c", "b", TimeoutNow(1))
     network.step("a", "b", TimeoutNow(1))
@@ -135,7 +134,7 @@ def test_request_of_another_than_the_leader():
 
 
 def test_request_to_a_member_with_a_slow_disk():
-    """It could not even save its own vote."""
+    """The member could not save its own vote in time."""
     network = led_network()
     network.propose("a", transaction(1))
     network.deliver("a", "b", Append)
@@ -145,8 +144,7 @@ def test_request_to_a_member_with_a_slow_disk():
     assert (Role.FOLLOWER, 1) == (network.role("b"), network["b"].dropped["untimely handover"])
 
 
-def test_request_to_a_learner():
-    """One that may not lead does not, whoever asks."""
+def test_learner_ignores_timeout_now():
     network = led_network()
     network.join("d")
     network.change("a", ChangeKind.ADD, "d")
@@ -156,7 +154,7 @@ def test_request_to_a_learner():
 
 
 def test_unfit_targets():
-    """The leader itself, a learner, a member that was removed, and a stranger."""
+    """The targets are the leader itself, a learner, a removed member and an unknown node."""
     network = led_network(4)
     network.change("a", ChangeKind.REMOVE, "d")
     network.settle()
@@ -167,7 +165,7 @@ def test_unfit_targets():
 
 
 def test_target_out_of_contact():
-    """Nothing is held up for a member that cannot take over."""
+    """Proposals are not blocked for a target that cannot take over."""
     network = led_network()
     network.crash("c")
     network.run(network.config.election_max_us)
@@ -176,19 +174,18 @@ def test_target_out_of_contact():
 
 
 def test_one_transfer_at_a_time():
-    """A second one would renew the time in which nothing is sealed."""
+    """A second transfer would extend the time in which nothing is sealed."""
     network = led_network()
     network.transfer("a", "b")
     assert [ChangeRefusal.TRANSFER_UNDER_WAY] * 2 == [refusal(network, to) for to in ("c", None)]
 
 
 def test_only_a_leader_hands_over():
-    """Others say so."""
     assert ChangeRefusal.NOT_LEADER is refusal(led_network(), "c", by="b")
 
 
-def test_nobody_to_hand_over_to():
-    """Alone, or out of contact with all others."""
+def test_transfer_without_a_reachable_voter_is_refused():
+    """The leader is the only member, or has lost contact with all others."""
     assert ChangeRefusal.NO_QUORUM is refusal(led_network(1), None)
     network = led_network()
     for name in "bc":
@@ -198,7 +195,7 @@ def test_nobody_to_hand_over_to():
 
 
 def test_successor_has_the_longest_log():
-    """Of those in contact: it has the least to wait for."""
+    """Of the members in contact, that member needs the least time to catch up."""
     network = led_network(4)
     network.propose("a", transaction(1))
     network.cut = {("a", "c"), ("a", "d")}
@@ -207,7 +204,7 @@ def test_successor_has_the_longest_log():
 
 
 def test_successor_is_in_contact():
-    """The longest log is of no use on a machine that is down."""
+    """A member that is down is not chosen, even with the longest log."""
     network = led_network()
     network.propose("a", transaction(1))
     network.cut = {("a", "c")}
@@ -218,19 +215,18 @@ def test_successor_is_in_contact():
     assert "c" == network.transfer("a")
 
 
-class Distance(Weather):
-    """`b` is far from all others."""
+class DistantMember(Delays):
+    """Messages to and from `b` take 20 ms, and the others 1 ms."""
 
     def delays_us(self, source, target):
-        """One millisecond among the others."""
         return (
             [20 * MILLISECOND_US] if "b" in (source, target) else super().delays_us(source, target)
         )
 
 
 def test_successor_is_near():
-    """Of equal logs, the quickest to answer."""
-    network = led_network(weather=Distance())
+    """Among members with equal logs, the fastest to respond is chosen."""
+    network = led_network(weather=DistantMember())
     network.propose("a", transaction(1))
     network.run(100 * MILLISECOND_US)
     followers = network.hosts["a"].running.leadership
@@ -239,7 +235,7 @@ def test_successor_is_near():
 
 
 def test_vote_of_the_leader_that_hands_over():
-    """It steps down for the term that it asked for, and votes."""
+    """The old leader steps down for the new term, and grants its vote."""
     network = led_network()
     network.transfer("a", "b")
     network.deliver("a", "b", TimeoutNow)

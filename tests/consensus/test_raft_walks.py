@@ -1,12 +1,12 @@
-"""Random walks through what the network could do next, without any sense of time.
+"""Random walks through the network's possible next events, without realistic timing.
 
-Where `test_raft_random.py` lives through plausible storms, a walk delivers, repeats and loses any
-message at any moment, lets any save end or any member crash, and lets any clock run out: elections
-follow one another so closely that logs contradict each other again and again, as in figure 8 of
-the Raft paper, and members come and go meanwhile. `Network` checks every invariant after every
-event. A failure prints its seed; to see it:
+Unlike the plausible faults in `test_raft_random.py`, a walk may at any moment deliver, duplicate or
+lose any message, finish any save, crash any member or fire any timeout. Elections follow each other
+so closely that logs conflict repeatedly, as in figure 8 of the Raft paper, while the membership
+changes too. `Network` checks every invariant after every event. A failure prints its seed. To
+reproduce it:
 
-    BITNEXUS_RAFT_WALKS=4711:1 pytest tests/consensus/test_raft_walks.py
+BITNEXUS_RAFT_WALKS=4711:1 pytest tests/consensus/test_raft_walks.py
 """
 
 import os
@@ -27,11 +27,11 @@ STEPS = 400
 MAX_BAG = 40
 
 QUICK = RaftConfig(heartbeat_us=1, election_min_us=3, election_max_us=5)
-"""So few microseconds that a single tick may let any timeout run out."""
+"""Timeouts so short that a single tick may fire any of them."""
 
 
 class Walk:
-    """One cluster from its seed, and what may happen to it next."""
+    """One seeded cluster and its possible next events."""
 
     def __init__(self, seed):
         self.random = Random(seed)
@@ -56,40 +56,37 @@ class Walk:
         )
 
     def step(self):
-        """One random event, and only so many messages in the bag."""
+        """Runs one random event, and limits the number of undelivered messages."""
         self.random.choice(self.actions)()
         while len(self.network.bag) > MAX_BAG:
             self.lose()
 
     def deliver(self):
-        """Any message arrives."""
         if self.network.bag:
             self.network.deliver_one(self.random.choice(self.network.bag))
 
     def repeat(self):
-        """Any message arrives, and will arrive once more."""
+        """Delivers a random message and keeps a copy."""
         if self.network.bag:
             self.network.deliver_one(self.random.choice(self.network.bag), keep=True)
 
     def lose(self):
-        """Any message is lost."""
         if self.network.bag:
             self.network.bag.remove(self.random.choice(self.network.bag))
 
     def finish_save(self):
-        """Any save under way ends."""
         saving = [name for name in self.network.up if self.network.hosts[name].save is not None]
         if saving:
             self.network.finish_save(self.random.choice(saving))
 
     def tick(self):
-        """Any member's clock moves, perhaps beyond its timeouts."""
+        """Advances a random member's clock, possibly past its timeouts."""
         if self.network.up:
             self.network.now_us += self.random.randrange(4)
             self.network.tick(self.random.choice(self.network.up))
 
     def campaign(self):
-        """Any member's election timeout runs out, and it talks to some others about it."""
+        """Fires a random member's election timeout, and lets it exchange messages."""
         if self.network.up:
             name = self.random.choice(self.network.up)
             self.network.now_us += QUICK.election_max_us
@@ -97,11 +94,11 @@ class Walk:
             self.talk(name)
 
     def talk(self, first=None):
-        """Some members hear and answer one another for a while; the others hear nothing."""
+        """Lets a random subset of members exchange messages for a few rounds."""
         up = self.network.up
         names = {first or "", *self.random.sample(up, self.random.randint(0, len(up)))}
         for name in sorted(names.intersection(up)):
-            self.network.advance(name)  # so that none of them sticks to a leader that is silent
+            self.network.advance(name)  # so that none sticks to a silent leader
         for _ in range(self.random.randrange(8)):
             for name in sorted(names.intersection(up)):
                 if self.network.hosts[name].save is not None and self.random.random() < 0.8:
@@ -111,7 +108,7 @@ class Walk:
                     self.network.deliver_one(envelope)
 
     def propose(self):
-        """Any leader, deposed or not, seals a block."""
+        """Has a random leader seal blocks, even if it is already deposed."""
         leaders = [n for n in self.network.up if self.network[n].may_propose]
         if leaders:
             leader = self.random.choice(leaders)
@@ -120,7 +117,7 @@ class Walk:
                 self.network.propose(leader, transaction(self.count))
 
     def change(self):
-        """Any leader, deposed or not, makes a change of any kind, if it may."""
+        """Has a random leader attempt a random change, even if it is already deposed."""
         leaders = [n for n in self.network.up if self.network.role(n) is Role.LEADER]
         if not leaders:
             return
@@ -138,31 +135,29 @@ class Walk:
             self.network.join(subject)
 
     def transfer(self):
-        """Any leader hands over to whoever is closest."""
+        """Has every leader transfer to its most up-to-date follower."""
         for name in self.network.up:
             if self.network.role(name) is Role.LEADER:
                 with suppress(ChangeError):
                     self.network.transfer(name)
 
     def look_around(self):
-        """Any member fetches what another has committed."""
         if self.network.up:
             self.network.look_around(self.random.choice(self.network.up))
 
     def read(self):
-        """Any member asks for a read; its tokens begin anew with each of its lives."""
+        """Requests a read on a random member. Tokens start over when a member restarts."""
         if self.network.up:
             name = self.random.choice(self.network.up)
             self.network.read(name, len(self.network.hosts[name].read_floors) + 1)
 
     def crash(self):
-        """Any member crashes, before or after its save became durable."""
         if self.network.up:
             crash = self.random.choice([self.network.crash, self.network.crash_after_save])
             crash(self.random.choice(self.network.up))
 
     def restart(self):
-        """Any member that is down starts again, with some of what it applied."""
+        """Restarts a random member with any applied index that it may have saved."""
         down = sorted(set(self.network.hosts) - set(self.network.up))
         if down:
             name = self.random.choice(down)
@@ -172,7 +167,7 @@ class Walk:
 
 
 def run_walk(seed):
-    """One walk; an assertion of any kind names the seed and shows the end of the trace."""
+    """Runs one walk. A failure shows the seed and the end of the trace."""
     walk = Walk(seed)
     try:
         for _ in range(STEPS):
@@ -191,7 +186,7 @@ def _seeds():
     return [range(int(first), int(first) + int(count))]
 
 
-@pytest.mark.timeout(0)  # the number of walks is the caller's to choose
+@pytest.mark.timeout(0)  # the caller chooses the number of walks
 @pytest.mark.parametrize("seeds", _seeds(), ids=str)
 def test_random_walks(seeds):
     """No walk breaks an invariant or changes a committed block."""

@@ -1,4 +1,4 @@
-"""The memberships of one chain: which is in force where, who may seal, and whose key is spent.
+"""A chain's memberships: which applies at each index, who may seal, and which keys are retired.
 
 "A server always uses the latest configuration in its log, regardless of whether the entry is
 committed" (Ongaro's dissertation, §4.1).
@@ -31,7 +31,7 @@ ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
 
 
 class Chain:
-    """A chain of three members that grows block by block, and the roster of it."""
+    """A growing chain of three members, with its roster."""
 
     def __init__(self):
         self.blocks = [genesis_of_size(3)]
@@ -51,7 +51,7 @@ class Chain:
         return self.seal(raw, sealer=sealer)
 
     def take(self, block):
-        """The block stands in the chain, and in the roster where it is lawful."""
+        """Verifies the block, and appends it to the chain and the roster."""
         self.roster.verify(block)
         self.roster.append(block)
         self.tip = tip_after(self.tip, block)
@@ -59,12 +59,10 @@ class Chain:
         return block
 
     def change(self, kind, name):
-        """The chain grows by that change."""
         return self.take(self.changing(kind, name))
 
 
 def ids(names):
-    """The ids of these members."""
     return frozenset(map(member_id, names))
 
 
@@ -81,7 +79,7 @@ def long_chain():
 
 
 def refusal_of(roster, block):
-    """The rule that a block breaks where it would stand."""
+    """Returns the rule that a block violates at its index, or None."""
     try:
         roster.verify(block)
     except InvalidBlockError as error:
@@ -90,7 +88,7 @@ def refusal_of(roster, block):
 
 
 def test_genesis_is_the_first_membership():
-    """Its members vote, and its hash is the incarnation."""
+    """All genesis members vote, and the genesis hash is the incarnation."""
     roster = Chain().roster
     assert Membership(tuple(map(member_of, "abc"))) == roster.latest
     assert (0, [], genesis_of_size(3).hash) == (
@@ -101,7 +99,7 @@ def test_genesis_is_the_first_membership():
 
 
 def test_membership_is_in_force_from_its_block_on():
-    """At the block before, the one before it is (§4.1)."""
+    """The previous membership applies up to the preceding block (§4.1)."""
     roster = long_chain().roster
     voters = [roster.at(index).voters for index in range(7)]
     assert [ids("abc")] * 4 + [ids("abcd"), ids("bcd"), ids("bcd")] == voters
@@ -115,7 +113,6 @@ def test_membership_is_in_force_from_its_block_on():
 
 
 def test_append_says_whether_it_was_a_change():
-    """An ordinary block leaves the roster as it is."""
     chain = Chain()
     before = chain.roster.latest
     assert not chain.roster.append(chain.seal(transaction(1)))
@@ -124,7 +121,7 @@ def test_append_says_whether_it_was_a_change():
 
 
 def test_roster_is_read_from_the_blocks_that_hold_changes():
-    """A start reads only them, and has the same memberships."""
+    """Startup reads only these blocks, and gets the same memberships."""
     chain = long_chain()
     changes = [chain.blocks[index] for index in chain.roster.change_indexes]
     again = Roster(chain.blocks[0], changes)
@@ -133,7 +130,7 @@ def test_roster_is_read_from_the_blocks_that_hold_changes():
 
 
 def test_saved_changes_are_checked_again():
-    """A chain on disk in which a change is missing is refused."""
+    """A stored chain that lacks a change is rejected."""
     chain = long_chain()
     with pytest.raises(InvalidBlockError) as refusal:
         Roster(chain.blocks[0], [chain.blocks[4]])
@@ -144,7 +141,7 @@ def test_saved_changes_are_checked_again():
     ("index", "left"), [(1, []), (2, []), (3, [2]), (4, [2]), (5, [2, 4]), (6, [2, 4, 5])]
 )
 def test_truncation_goes_back(index, left):
-    """To the membership before the first change that is gone (§4.1)."""
+    """The roster reverts to the membership before the first truncated change (§4.1)."""
     chain = long_chain()
     expected = [chain.roster.at(i) for i in range(index)]
     chain.roster.truncate_from(index)
@@ -154,9 +151,9 @@ def test_truncation_goes_back(index, left):
 
 
 def test_electors_are_the_members_by_the_last_two_memberships():
-    """A leader that removes itself seals until that is committed (§4.2.2), and not for ever.
+    """A leader that removes itself may seal only until that is committed (§4.2.2).
 
-    A learner may have to lead, too.
+    Learners are included, because a learner may have to lead.
     """
     chain = long_chain()
     electors = [chain.roster.electors(index) for index in range(1, 8)]
@@ -166,7 +163,7 @@ def test_electors_are_the_members_by_the_last_two_memberships():
 
 
 def test_former_members():
-    """Who was one before that block and is none at it, and what removed it."""
+    """`former` returns the members removed up to an index, with the index of each removal."""
     chain = long_chain()
     chain.take(chain.changing(REMOVE, "d", sealer="b"))
     gone_a = {member_id("a"): (member_of("a"), 5)}
@@ -176,7 +173,7 @@ def test_former_members():
 
 
 def test_key_of_a_former_member_is_refused():
-    """Whoever comes back with it has forgotten its votes, whatever its name is by now."""
+    """A node that returns with that key has lost its votes, whatever its name."""
     chain = long_chain()
     returned = msgspec.structs.replace(member_of("a"), name="z")
     change = Change(ADD, returned)
@@ -191,7 +188,7 @@ def test_key_of_a_former_member_is_refused():
     ("name", "reason"), [("a", ChangeRefusal.FORMER_MEMBER), ("b", ChangeRefusal.INVALID)]
 )
 def test_key_that_is_a_members_on_the_wire_is_refused(name, reason):
-    """With the other sign it has the same CURVE key: peers would take one for the other."""
+    """The key with the opposite sign has the same CURVE key, so peers would confuse the two."""
     roster = long_chain().roster
     key = member_id(name)
     twin = key[:-1] + bytes([key[-1] ^ 0x80])
@@ -202,7 +199,7 @@ def test_key_that_is_a_members_on_the_wire_is_refused(name, reason):
 
 
 def test_name_of_a_former_member_may_return():
-    """With a new key: a machine that lost its disk keeps its name and its addresses."""
+    """A machine that lost its disk keeps its name and addresses, with a new key."""
     chain = long_chain()
     old = member_of("a")
     change = Change(ADD, Member(old.name, member_id("e"), old.peer, old.http))
@@ -212,15 +209,14 @@ def test_name_of_a_former_member_may_return():
 
 
 def test_invalid_change_is_not_planned():
-    """The latest membership decides."""
     chain = long_chain()
     with pytest.raises(ChangeError) as refusal:
         chain.roster.plan(Change(PROMOTE, member_of("d")))
     assert ChangeRefusal.INVALID is refusal.value.reason
 
 
-def test_block_is_judged_where_it_stands():
-    """A change that takes another one's place follows from what is before it, not from that."""
+def test_block_is_verified_against_the_membership_at_its_index():
+    """A change is verified against the membership before it, not the change that it replaces."""
     chain = long_chain()
     other = Chain()
     other.take(chain.blocks[1])
@@ -232,13 +228,12 @@ def test_block_is_judged_where_it_stands():
     assert Rule.MEMBERSHIP is refusal_of(chain.roster, other.changing(PROMOTE, "e"))
 
 
-def test_ordinary_blocks_are_not_judged():
-    """They change nothing."""
+def test_ordinary_blocks_pass():
     assert refusal_of(Chain().roster, Chain().seal(transaction(1))) is None
 
 
 def test_change_stands_alone_in_its_block():
-    """Elsewhere it would look like one to readers, and have no force; words about one are free."""
+    """A change among other transactions would mislead readers. Mentioning one is allowed."""
     chain = Chain()
     change = chain.changing(ADD, "d").transactions[0]
     others = [
@@ -251,7 +246,7 @@ def test_change_stands_alone_in_its_block():
 
 
 def test_survivor_seals_its_recovery_itself():
-    """Nobody makes another one the only member."""
+    """No member can make another member the only survivor."""
     chain = long_chain()
     recovery = Change(ChangeKind.RECOVER, member_of("c"))
     raw = change_transaction(recovery, chain.roster.latest, change_id=bytes(16))
@@ -260,7 +255,7 @@ def test_survivor_seals_its_recovery_itself():
 
 
 def test_recovery_begins_another_incarnation():
-    """Its hash names it until the next one, or until it is truncated; other changes keep it."""
+    """The recovery's hash is the incarnation until the next recovery or its truncation."""
     chain = long_chain()
     recovery = Change(ChangeKind.RECOVER, member_of("c"))
     raw = change_transaction(recovery, chain.roster.latest, change_id=bytes(16))

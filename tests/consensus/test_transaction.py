@@ -1,4 +1,4 @@
-"""Transactions from Python values: recorded exactly as given, or refused with the fault's path."""
+"""Python values are recorded exactly as given, or rejected with the path of the error."""
 
 import datetime as dt
 import decimal
@@ -37,7 +37,7 @@ def encode(payload):
 
 
 def around(payload):
-    """Put the bytes of a payload into a transaction, whatever they are."""
+    """Wrap arbitrary payload bytes in a transaction."""
     return b"\x94\xc4\x10" + IDENTIFIER + b"\xa5alice\xa7deposit" + payload
 
 
@@ -74,7 +74,7 @@ payloads = st.recursive(
 
 
 def same(left, right):
-    """Say whether two values are equal and of equal types, all the way down."""
+    """Return True if two values are equal and have the same types at every level."""
     if type(left) is not type(right):
         return False
     if isinstance(left, dict) and isinstance(right, dict):
@@ -89,7 +89,7 @@ def same(left, right):
 @PROPERTY
 @given(payload=payloads, user_id=texts.filter(bool), kind=st.sampled_from(["a", "k" * 64]))
 def test_payload_is_recorded_as_given(payload, user_id, kind):
-    """Every payload JSON could say comes back the same, in bytes that any member accepts."""
+    """Every JSON payload round-trips, in bytes that every member accepts."""
     raw = encode_transaction(transaction_id=IDENTIFIER, user_id=user_id, kind=kind, payload=payload)
 
     checked = check_transaction(raw)
@@ -102,7 +102,7 @@ def test_payload_is_recorded_as_given(payload, user_id, kind):
 @PROPERTY
 @given(st.decimals(allow_nan=False, allow_infinity=False))
 def test_a_decimal_is_recorded_as_text_with_all_its_digits(amount):
-    """Within whatever it stands; the caller's own payload stays as it is."""
+    """This holds at any depth, and the caller's payload is not modified."""
     payload = {"lines": [{"amount": amount}, 1], "total": amount}
 
     recorded = msgspec.msgpack.decode(check_transaction(encode(payload)).payload)
@@ -124,7 +124,7 @@ def test_a_decimal_is_recorded_as_text_with_all_its_digits(amount):
     ],
 )
 def test_a_decimal_has_no_exponent_that_its_reader_would_refuse(written, recorded):
-    """`Decimal("1000").normalize()` is written 1E+3, and is an amount all the same."""
+    """`Decimal("1000").normalize()` prints as 1E+3, but is still a valid amount."""
     payload = check_transaction(encode(decimal.Decimal(written))).payload
 
     assert recorded == msgspec.msgpack.decode(payload)
@@ -133,7 +133,6 @@ def test_a_decimal_has_no_exponent_that_its_reader_would_refuse(written, recorde
 @PROPERTY
 @given(st.dictionaries(texts, scalars, max_size=8), st.randoms(use_true_random=False))
 def test_the_order_of_keys_makes_no_difference(payload, random):
-    """Equal payloads are equal bytes, in whatever order their keys were set."""
     keys = list(payload)
     random.shuffle(keys)
 
@@ -154,14 +153,13 @@ class Colour(enum.Enum):
     RED = "red"
 
 
-class Moody(dict[str, int]):
-    """A map that is not even equal to itself."""
+class NeverEqual(dict[str, int]):
+    """A dict that is not equal to itself."""
 
     def __eq__(self, other):
-        """Deny it."""
         return False
 
-    __hash__ = None  # as every map has it
+    __hash__ = None  # dicts are unhashable
 
 
 anything = st.recursive(
@@ -174,7 +172,7 @@ anything = st.recursive(
         st.sampled_from(
             [
                 Colour.RED,
-                Moody(a=1),
+                NeverEqual(a=1),
                 decimal.Decimal("1.5"),
                 uuid.UUID(int=1),
                 dt.date(2025, 1, 31),
@@ -200,7 +198,7 @@ anything = st.recursive(
 
 
 def with_texts(value):
-    """A value as it is read back: Decimals are text."""
+    """Return a value as it is read back, with Decimals as text."""
     if isinstance(value, dict):
         return {key: with_texts(item) for key, item in value.items()}
     if isinstance(value, list):
@@ -211,7 +209,7 @@ def with_texts(value):
 @settings(PROPERTY, max_examples=500)
 @given(anything)
 def test_unrecordable_value_is_refused(payload):
-    """Whatever Python value is given, it comes back the same or raises the typed error."""
+    """Any Python value round-trips or raises the typed error."""
     try:
         raw = encode(payload)
     except InvalidTransactionError as error:
@@ -265,12 +263,11 @@ def test_unrecordable_value_is_refused(payload):
         ({"a b": {"": b""}}, "payload['a b']['']", "must not be of type bytes"),
         ({"k" * 40: b""}, f"payload.{'k' * 40}", "must not be of type bytes"),
         ({"k" * 41: b""}, f"payload['{'k' * 40}...']", "must not be of type bytes"),
-        ({"moody": Moody(a=1)}, "payload", "changes when encoded and decoded"),
+        ({"moody": NeverEqual(a=1)}, "payload", "changes when encoded and decoded"),
         ({"a": "x" * 65_536}, "payload", "the transaction has 65577 bytes; the limit is 65536"),
     ],
 )
 def test_a_payload_is_refused_with_the_path_of_its_fault(payload, field, detail):
-    """The error names where in the payload the fault is, and what it is."""
     with pytest.raises(InvalidTransactionError) as caught:
         encode(payload)
 
@@ -280,13 +277,13 @@ def test_a_payload_is_refused_with_the_path_of_its_fault(payload, field, detail)
 
 
 class Word(str):
-    """Text of a type that msgspec does not encode."""
+    """A subclass of str that msgspec does not encode."""
 
     __slots__ = ()
 
 
 def test_a_value_that_cannot_be_encoded_is_refused():
-    """What the encoder refuses is refused, though the walk finds nothing to point at."""
+    """The encoder's error is reported even though the walk finds no invalid path."""
     with pytest.raises(InvalidTransactionError, match=r"^payload: Encoding objects of type Word"):
         encode({"word": Word("x")})
 
@@ -311,7 +308,7 @@ def test_a_value_that_cannot_be_encoded_is_refused():
     ],
 )
 def test_a_field_is_refused_by_its_name(changes, field, detail):
-    """Each field outside the payload has its own limits, and the error says which broke them."""
+    """Each field outside the payload has its own limits, and the error names the field."""
     fields = {
         "transaction_id": IDENTIFIER,
         "user_id": "alice",
@@ -326,7 +323,6 @@ def test_a_field_is_refused_by_its_name(changes, field, detail):
 
 
 def test_the_limits_themselves_are_allowed():
-    """The longest user id and kind, the extreme integers and the largest transaction pass."""
     raw = encode_transaction(
         transaction_id=IDENTIFIER,
         user_id="é" * (MAX_USER_ID_BYTES // 2),
@@ -342,7 +338,7 @@ def test_the_limits_themselves_are_allowed():
 
 @pytest.mark.parametrize("kind", sorted(RESERVED_KINDS))
 def test_reserved_kinds_can_be_encoded(kind):
-    """The cluster records them itself, so it is the API that refuses them and not the encoder."""
+    """The cluster records these kinds itself, so the API rejects them instead of the encoder."""
     raw = encode_transaction(transaction_id=IDENTIFIER, user_id="cluster", kind=kind, payload=None)
 
     assert kind == check_transaction(raw).kind
@@ -351,7 +347,7 @@ def test_reserved_kinds_can_be_encoded(kind):
 @pytest.mark.parametrize("core", [None, [], {}, "text"], ids=repr)
 @pytest.mark.parametrize("in_maps", [False, True])
 def test_nesting_has_a_limit(core, in_maps):
-    """Thirty-two containers within each other are allowed; one more, empty or not, is not."""
+    """32 nested containers are allowed, and a 33rd is rejected even if it is empty."""
     allowed = MAX_PAYLOAD_DEPTH - isinstance(core, list | dict)
     deepest = nest(allowed, in_maps=in_maps, core=core)
     too_deep = nest(allowed + 1, in_maps=in_maps, core=core)
@@ -365,7 +361,7 @@ def test_nesting_has_a_limit(core, in_maps):
 
 @pytest.mark.parametrize("in_maps", [False, True])
 def test_wide_containers_count_as_much_as_narrow_ones(in_maps):
-    """Containers of more than fifteen items are marked otherwise, and nest as deep."""
+    """Containers of more than 15 items have other type markers, but the same depth limit."""
     nested = None
     for _ in range(MAX_PAYLOAD_DEPTH):
         items = [None] * 15 + [nested]
@@ -390,7 +386,6 @@ def test_absurd_nesting_is_refused_like_any_other(in_maps):
 
 
 def test_a_payload_that_holds_itself_is_refused():
-    """A list within itself has no end, and is refused for its depth."""
     endless = [1]
     endless.append(endless)
 

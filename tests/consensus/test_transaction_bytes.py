@@ -1,7 +1,7 @@
-"""Transactions as bytes from elsewhere: accepted exactly when they are canonical and within limits.
+"""Transaction bytes from other sources are accepted only if canonical and within the limits.
 
-An oracle that shares no code with the ledger, a strict reader of canonical msgpack, says for any
-bytes whether they are a transaction; random, mutated and forged bytes must be judged alike.
+The oracle is a strict reader of canonical msgpack that shares no code with the ledger. Both must
+agree on random, mutated and forged bytes.
 """
 
 import math
@@ -39,11 +39,11 @@ from tests.consensus.test_transaction import (
 
 
 class NotCanonicalError(Exception):
-    """The oracle's verdict on bytes that are no transaction."""
+    """The oracle found that the bytes are not a transaction."""
 
 
 def require(condition):
-    """Give the verdict unless a condition holds."""
+    """Raise NotCanonicalError unless the condition holds."""
     if not condition:
         raise NotCanonicalError
 
@@ -69,7 +69,7 @@ class Oracle:
         return value
 
     def text(self, mark):
-        """Take text after its mark."""
+        """Take the text that follows this type marker."""
         if 0xA0 <= mark <= 0xBF:
             size = mark - 0xA0
         elif mark == 0xD9:
@@ -129,7 +129,7 @@ class Oracle:
 
 
 def is_transaction(raw):
-    """Say whether bytes are a transaction, without the ledger's help."""
+    """Return whether bytes are a transaction, without using the ledger's code."""
     oracle = Oracle(raw)
     try:
         require(len(raw) <= MAX_TRANSACTION_BYTES)
@@ -143,8 +143,8 @@ def is_transaction(raw):
     return oracle.at == len(raw)
 
 
-def judged_alike(raw):
-    """Say whether the ledger and the oracle agree on bytes, and what is accepted is unchanged."""
+def agrees_with_oracle(raw):
+    """Return whether the ledger and the oracle agree, and accepted bytes round-trip."""
     decoded = None
     try:
         decoded = decode_transaction(raw)
@@ -176,7 +176,7 @@ GOOD = encode({"a": 1, "b": [300, "text", -1, 0.5]})
         (b"\xdc\x00\x00", "payload"),  # an empty list with a long length
         (b"\xde\x00\x00", "payload"),  # an empty map with a long length
         (b"\x82\xa1b\xc0\xa1a\xc0", "payload"),  # keys that descend
-        (b"\x82\xa1a\xc0\xa1a\xc0", "payload"),  # a key that is there twice
+        (b"\x82\xa1a\xc0\xa1a\xc0", "payload"),  # a duplicate key
         (b"\x82\xa1a\x01\xa1a\x02", "payload"),  # ... with two values
         (b"\x81\xa1a\x82\xa1b\xc0\xa1b\xc0", "payload"),  # ... deeper
         (b"\x81\x01\xc0", "payload"),  # a number as a key
@@ -191,39 +191,39 @@ GOOD = encode({"a": 1, "b": [300, "text", -1, 0.5]})
         (b"\x91\xd6\xff\xff\xff\xff\xff", "payload[0]"),  # ... late
         (b"\x91\xc7\x0c\xff" + b"\xff" * 12, "payload"),  # ... beyond any calendar
         (b"\xcb\x7f\xf8" + bytes(6), "payload"),  # not a number
-        (b"\xcb\xff\xf8\x00\x00\x00\x00\x00\x01", "payload"),  # not a number, with a message
+        (b"\xcb\xff\xf8\x00\x00\x00\x00\x00\x01", "payload"),  # NaN with a payload
         (b"\xcb\x7f\xf0" + bytes(6), "payload"),  # infinity
         (b"\xcb\xff\xf0" + bytes(6), "payload"),  # minus infinity
         (b"\xa1\x00", "payload"),  # NUL
         (b"\x81\xa1\x00\xc0", "payload"),  # NUL in a key
-        (b"\x81\xa1k\xa5\\u\x0000", "payload.k"),  # NUL beside what looks like its escape
+        (b"\x81\xa1k\xa5\\u\x0000", "payload.k"),  # NUL next to text that resembles its escape
         (b"\xa2\xc3\x28", "payload"),  # not UTF-8
         (b"\xa3\xed\xa0\x80", "payload"),  # a surrogate
         (b"\xa2\xc0\x80", "payload"),  # NUL in an overlong form
         (b"\xc1", "transaction"),  # never used in msgpack
         (b"", "transaction"),  # nothing
-        (b"\xa2a", "transaction"),  # cut
-        (b"\xdd\xff\xff\xff\xff", "transaction"),  # four thousand million items, absent
-        (b"\xc0\xc0", "transaction"),  # more than there should be
+        (b"\xa2a", "transaction"),  # truncated
+        (b"\xdd\xff\xff\xff\xff", "transaction"),  # four billion missing items
+        (b"\xc0\xc0", "transaction"),  # trailing bytes
     ],
 )
 def test_a_payload_from_elsewhere_is_refused(payload, field):
-    """Every fault and every other spelling than the canonical one is refused, with its field."""
+    """Invalid values and non-canonical encodings are rejected with their field."""
     raw = around(payload)
 
     assert field == refusal_of(raw).field
-    assert judged_alike(raw)
+    assert agrees_with_oracle(raw)
 
 
 @pytest.mark.parametrize(
     "text", ["\\u0000", "\\\\u0000", "Łódź ĄĆĘ ıİş אבג عربي", "é" * 60, "\x7f"]
 )
 def test_text_that_only_resembles_a_fault_is_accepted(text):
-    """Text whose bytes or whose JSON look like a fault is told from one, beside zeros too."""
+    """Text whose bytes or JSON resemble an invalid value is accepted, also next to zeros."""
     raw = encode({text: [text, 0, 256, 0.0, -1, 127, {}]})
 
     assert is_transaction(raw)
-    assert judged_alike(raw)
+    assert agrees_with_oracle(raw)
 
 
 def test_many_shallow_containers_are_accepted():
@@ -231,7 +231,7 @@ def test_many_shallow_containers_are_accepted():
     raw = encode([[[], {}]] * 100)
 
     assert is_transaction(raw)
-    assert judged_alike(raw)
+    assert agrees_with_oracle(raw)
 
 
 @pytest.mark.parametrize(
@@ -264,17 +264,17 @@ def test_many_shallow_containers_are_accepted():
     ],
 )
 def test_a_record_from_elsewhere_is_refused(raw, field):
-    """A record that is cut, padded, misspelt, mistyped or too large is refused, with its field."""
+    """A truncated, padded, non-canonical, mistyped or oversized record is rejected."""
     assert field == refusal_of(raw).field
-    assert judged_alike(raw)
+    assert agrees_with_oracle(raw)
 
 
 @settings(PROPERTY, max_examples=300)
 @given(st.binary(max_size=200))
 def test_random_bytes_raise_only_the_typed_error(noise):
-    """Noise, by itself and as a payload, is judged as the oracle judges it."""
-    assert judged_alike(noise)
-    assert judged_alike(around(noise))
+    """The ledger agrees with the oracle on random bytes, alone and as a payload."""
+    assert agrees_with_oracle(noise)
+    assert agrees_with_oracle(around(noise))
 
 
 pieces = st.one_of(
@@ -287,7 +287,7 @@ pieces = st.one_of(
 
 
 def join(items, mark, per_item):
-    """Write a container with a one-byte mark."""
+    """Encode a container with a one-byte type marker."""
     return bytes([mark + len(items) // per_item]) + b"".join(items)
 
 
@@ -306,19 +306,17 @@ structures = st.recursive(
 
 @settings(PROPERTY, max_examples=300)
 @given(structures)
-def test_forged_payloads_are_judged_rightly(payload):
-    """Payloads built of right and wrong pieces are accepted exactly when the oracle does."""
-    assert judged_alike(around(payload))
+def test_forged_payloads_agree_with_the_oracle(payload):
+    assert agrees_with_oracle(around(payload))
 
 
 @settings(PROPERTY, max_examples=200)
 @given(payload=payloads, at=st.floats(0, 1, exclude_max=True), noise=st.binary(max_size=2))
-def test_mutated_transactions_are_judged_rightly(payload, at, noise):
-    """A good transaction with a byte overwritten, cut or slipped in is judged rightly."""
+def test_mutated_transactions_agree_with_the_oracle(payload, at, noise):
     raw = encode(payload)
     place = int(at * len(raw))
 
     assert is_transaction(raw)
-    assert judged_alike(raw[:place] + noise + raw[place + len(noise) :])
-    assert judged_alike(raw[:place] + noise + raw[place:])
-    assert judged_alike(raw[:place] + noise)
+    assert agrees_with_oracle(raw[:place] + noise + raw[place + len(noise) :])
+    assert agrees_with_oracle(raw[:place] + noise + raw[place:])
+    assert agrees_with_oracle(raw[:place] + noise)

@@ -132,7 +132,7 @@ def test_transactions(vector):
     ],
 )
 def test_limits(limit, value):
-    """The limits are rules too: a node with others would refuse what its peers accept."""
+    """The limits are consensus rules: a node with other limits would reject valid blocks."""
     assert value == getattr(bitnexus.consensus.block, limit)
 
 

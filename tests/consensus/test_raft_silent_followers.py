@@ -1,4 +1,4 @@
-"""What a leader tells those that it does not hear. Relies on the network in `raft_network.py`."""
+"""The leader's heartbeats to followers that do not reply."""
 
 from tests.consensus.raft_network import Network
 
@@ -6,7 +6,7 @@ SECOND_US = 1_000_000
 
 
 def test_silent_follower_is_told_to_fetch():
-    """It may hear all the same, and lack the block that says where the leader is since it moved."""
+    """The follower may still receive, but lack the block with the leader's new address."""
     network = Network()
     network.elect("a")
     network.cut = {("c", "a")}
