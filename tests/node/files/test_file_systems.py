@@ -1,4 +1,4 @@
-"""A node's folder on the file system of a network."""
+"""Detection of a data directory on a network file system."""
 
 import asyncio
 import os
@@ -13,7 +13,7 @@ from bitnexus.node.files.file_systems import network_file_system
 
 
 def mounts_in(folder, kind):
-    """What Linux lists where the folder is on a file system of this kind."""
+    """Return Linux's mount list with the directory on a file system of this type."""
     device = folder.stat().st_dev
     place = f"{os.major(device)}:{os.minor(device)}"
     file = folder / "mountinfo"
@@ -30,7 +30,7 @@ def test_network_file_system_is_found(tmp_path, kind):
 
 
 @pytest.mark.parametrize("kind", ["ext4", "xfs", "overlay", "fuseblk", "tmpfs"])
-def test_local_file_system_is_none_of_a_network(tmp_path, kind):
+def test_local_file_system_is_not_reported(tmp_path, kind):
     assert None is network_file_system(tmp_path, mounts=mounts_in(tmp_path, kind))
 
 

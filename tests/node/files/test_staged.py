@@ -1,4 +1,4 @@
-"""A folder that is filled: what is there at each moment, and what an interrupted run leaves."""
+"""Staged creation of a directory: its intermediate states, and cleanup after an interrupted run."""
 
 import os
 import subprocess
@@ -34,7 +34,7 @@ fill(Path(sys.argv[1]), "old")
 
 
 def fill(folder, text):
-    """Make the folder with all its contents."""
+    """Create the directory with all its contents."""
     with staged_directory(folder, contents=CONTENTS, last=LAST) as building:
         (building / "chain").mkdir()
         for name in ("chain/data", "key", "settings"):
@@ -42,25 +42,24 @@ def fill(folder, text):
 
 
 def kill_at_a_rename(folder, renames):
-    """As `fill`, in a process that dies after so many renames."""
+    """Run `fill` in a process that dies after the given number of renames."""
     command = [sys.executable, "-c", KILLED_AT_A_RENAME, str(folder), str(renames)]
     assert 9 == subprocess.run(command, check=False).returncode
 
 
 def texts(folder):
-    """Every file within, by its path."""
+    """Return the text of every file by path."""
     files = (path for path in folder.rglob("*") if path.is_file())
     return {str(path.relative_to(folder)): path.read_text() for path in files}
 
 
 def whole(text):
-    """What `fill` makes."""
+    """Return the contents that `fill` creates."""
     return dict.fromkeys(("chain/data", "key", "settings"), text)
 
 
 @pytest.mark.parametrize("is_there", [False, True])
-def test_a_folder_is_made_or_filled(tmp_path, *, is_there):
-    """With nothing left beside or within it."""
+def test_directory_is_created_or_filled_without_leftovers(tmp_path, *, is_there):
     folder = tmp_path / "x"
     if is_there:
         folder.mkdir()
@@ -70,8 +69,8 @@ def test_a_folder_is_made_or_filled(tmp_path, *, is_there):
     assert sorted(CONTENTS) == sorted(path.name for path in folder.iterdir())
 
 
-def test_a_folder_that_is_there_is_filled_from_within(tmp_path):
-    """It may be a mount point, or all that its user may write."""
+def test_existing_directory_is_filled_in_place(tmp_path):
+    """It may be a mount point, or the only directory that its user can write."""
     folder = tmp_path / "x"
     folder.mkdir()
     before = folder.stat().st_ino
@@ -82,8 +81,8 @@ def test_a_folder_that_is_there_is_filled_from_within(tmp_path):
 
 
 @pytest.mark.parametrize("renames", range(3))
-def test_the_next_run_takes_away_what_a_killed_one_left(tmp_path, renames):
-    """Wherever that was; and the last part, which makes it whole, is not there before."""
+def test_next_run_removes_the_leftovers_of_a_killed_run(tmp_path, renames):
+    """The part that marks the directory as complete appears last, wherever the run is killed."""
     folder = tmp_path / "x"
     folder.mkdir()
     kill_at_a_rename(folder, renames)
@@ -93,8 +92,7 @@ def test_the_next_run_takes_away_what_a_killed_one_left(tmp_path, renames):
     assert whole("new") == texts(folder)
 
 
-def test_a_part_that_cannot_be_moved_leaves_an_empty_folder(tmp_path, monkeypatch):
-    """Those moved before go as well."""
+def test_failed_move_leaves_an_empty_directory(tmp_path, monkeypatch):
     rename = Path.rename
 
     def refuse_last(path, target):
@@ -109,7 +107,7 @@ def test_a_part_that_cannot_be_moved_leaves_an_empty_folder(tmp_path, monkeypatc
 
 
 def test_complete_or_foreign_files_are_kept(tmp_path):
-    """Also where a killed run had not yet taken away its empty folder."""
+    """This also holds if a killed run left its empty staging directory."""
     fill(tmp_path, "old")
     (tmp_path / ".partial").mkdir()
     with pytest.raises(TargetExistsError, match="already exists"):
@@ -121,8 +119,8 @@ def test_complete_or_foreign_files_are_kept(tmp_path):
     assert {"chain/data", "key", "letters"} == texts(tmp_path).keys()
 
 
-def test_a_key_put_beside_what_a_killed_run_left_stays(tmp_path):
-    """It has the name of a part, but that run was still filling its folder."""
+def test_key_added_next_to_the_leftovers_of_a_killed_run_is_kept(tmp_path):
+    """The key has the name of a part, but the killed run had not started to move its parts."""
     (tmp_path / ".partial" / "chain").mkdir(parents=True)
     (tmp_path / "key").write_text("mine")
     with pytest.raises(TargetExistsError, match="already exists"):
@@ -132,7 +130,7 @@ def test_a_key_put_beside_what_a_killed_run_left_stays(tmp_path):
 
 @pytest.mark.parametrize("name", ["key", "letters"])
 def test_foreign_file_is_not_taken_for_a_killed_runs_part(tmp_path, name):
-    """It was renaming its parts, and still has that one, or never had it."""
+    """The run was moving its parts, and either still has that part or never had it."""
     kill_at_a_rename(tmp_path, 0)
     (tmp_path / name).write_text("mine")
     before = texts(tmp_path)
@@ -142,7 +140,7 @@ def test_foreign_file_is_not_taken_for_a_killed_runs_part(tmp_path, name):
 
 
 def test_the_root_of_a_new_file_system_is_filled(tmp_path):
-    """It is not quite empty; also where a run was killed there."""
+    """The root is not quite empty, and may also hold the leftovers of a killed run."""
     (tmp_path / "lost+found").mkdir()
     kill_at_a_rename(tmp_path, 1)
     fill(tmp_path, "new")
@@ -151,7 +149,6 @@ def test_the_root_of_a_new_file_system_is_filled(tmp_path):
 
 
 def test_file_created_meanwhile_is_not_overwritten(tmp_path):
-    """Somebody puts a file there while the folder is being filled."""
     with ExitStack() as filling:
         building = filling.enter_context(staged_directory(tmp_path, contents=CONTENTS, last=LAST))
         (building / "key").write_text("new")
@@ -163,7 +160,7 @@ def test_file_created_meanwhile_is_not_overwritten(tmp_path):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
 def test_a_file_that_is_replaced_keeps_its_owner(tmp_path):
-    """Else a node could not read any more what root has written anew for it."""
+    """Otherwise a node could not read a file that root has rewritten."""
     file = tmp_path / "x"
     file.write_text("old")
     file.chmod(0o600)

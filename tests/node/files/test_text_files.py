@@ -1,4 +1,4 @@
-"""Text files as people save them: recognised, or refused with the cause."""
+"""Text files in common encodings are recognized, or refused with the cause."""
 
 import io
 
@@ -18,11 +18,11 @@ def test_unicode_is_recognised(encoding, tmp_path):
     assert TEXT == read_text(file)
 
 
-def test_a_second_byte_order_mark_is_no_text():
+def test_second_byte_order_mark_is_removed():
     assert "a" == decode_text(b"\xff\xfe\xff\xfea\0")
 
 
-def test_old_line_ends_are_taken():
+def test_old_line_endings_are_accepted():
     assert "a\nb\n" == decode_text(b"a\rb\r")
 
 
@@ -54,14 +54,14 @@ def test_undecodable_file_is_refused_with_the_cause(data, encoding, words):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
-def test_characters_cut_by_a_piece_are_whole(encoding, monkeypatch):
+def test_characters_split_across_chunks_are_decoded(encoding, monkeypatch):
     monkeypatch.setattr("bitnexus.node.files.text._READ_BYTES", 5)
     text = "äöüß€ " * 50
     named = "cp1252" if encoding == "cp1252" else None
     assert text.encode() == b"".join(utf8_chunks(io.BytesIO(text.encode(encoding)), named))
 
 
-def test_a_fault_in_a_later_piece_has_its_line(monkeypatch):
+def test_error_in_a_later_chunk_reports_its_line(monkeypatch):
     monkeypatch.setattr("bitnexus.node.files.text._READ_BYTES", 5)
     with pytest.raises(TextFileError, match="line 7: "):
         list(utf8_chunks(io.BytesIO(b"abc\n" * 6 + b"\xff\n")))

@@ -1,6 +1,6 @@
-"""Fair turns of the loop: bounded work in each, and no source that keeps the others waiting.
+"""Fair scheduling: each event-loop iteration does bounded work, and no source starves the others.
 
-The clock stands still but for what work adds to it, so every turn is the same on every machine.
+The fake clock advances only by the work done, so the results are the same on every machine.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ PER_TURN = 5
 
 
 class Clock:
-    """Goes on by the work that is done, and counts how much that was in each turn of the loop."""
+    """Advances with the work done, and records the work of each event-loop iteration."""
 
     def __init__(self):
         self.now_s = 0.0
@@ -57,7 +57,7 @@ def turns(clock):
     return FairScheduler(turn_s=TURN_S, clock=clock)
 
 
-async def test_lone_work_runs_at_once(turns, clock):
+async def test_single_job_runs_immediately(turns, clock):
     for _ in range(3):
         turns.run("a", lambda: clock.work("a"))
         assert 0 == turns.waiting
@@ -65,7 +65,7 @@ async def test_lone_work_runs_at_once(turns, clock):
     assert 3 == len(clock.done)
 
 
-async def test_a_turn_has_no_more_functions_than_it_has_time_for(turns, clock):
+async def test_iteration_runs_only_the_functions_that_fit_its_time_slice(turns, clock):
     for number in range(100):
         turns.run("a", lambda number=number: clock.work(number))
     assert PER_TURN == len(clock.done)
@@ -74,7 +74,7 @@ async def test_a_turn_has_no_more_functions_than_it_has_time_for(turns, clock):
     assert TURN_S + PIECE_S >= longest_s
 
 
-async def test_a_turn_has_no_more_steps_of_coroutines_than_it_has_time_for(turns, clock):
+async def test_iteration_runs_only_the_coroutine_steps_that_fit_its_time_slice(turns, clock):
     async def ask():
         for _ in range(3):
             await turns.take("a")
@@ -86,7 +86,7 @@ async def test_a_turn_has_no_more_steps_of_coroutines_than_it_has_time_for(turns
     assert TURN_S + PIECE_S >= longest_s
 
 
-async def test_short_steps_share_turns_and_a_first_long_one_is_bounded(turns, clock):
+async def test_short_steps_share_an_iteration_and_a_first_long_step_is_bounded(turns, clock):
     async def ask(seconds):
         await turns.take("a")
         clock.work("a", seconds)
@@ -97,7 +97,7 @@ async def test_short_steps_share_turns_and_a_first_long_one_is_bounded(turns, cl
     assert (MAX_STEPS + 1) * PIECE_S >= longest_s
 
 
-async def test_a_newcomer_goes_before_hundreds_of_another_source(turns, clock):
+async def test_new_source_runs_before_the_backlog_of_another_source(turns, clock):
     for _ in range(500):
         turns.run("busy", lambda: clock.work("busy"))
     turns.run("lone", lambda: clock.work("lone"))
@@ -114,7 +114,7 @@ async def test_sources_have_equal_time_not_equal_counts(turns, clock):
     assert 17 <= longs <= 23
 
 
-async def test_a_source_is_not_starved_by_ever_new_ones(turns, clock):
+async def test_source_is_not_starved_by_a_stream_of_new_sources(turns, clock):
     for _ in range(20):
         turns.run("old", lambda: clock.work("old"))
     for number in range(1_000):
@@ -124,14 +124,14 @@ async def test_a_source_is_not_starved_by_ever_new_ones(turns, clock):
     assert 20 == clock.done.count("old")
 
 
-async def test_work_that_asks_for_more_work_waits_for_it(turns, clock):
+async def test_job_that_schedules_another_job_waits_for_it(turns, clock):
     turns.run("a", lambda: (turns.run("a", lambda: clock.work("inner")), clock.work("outer")))
     assert ["outer"] == clock.done
     await asyncio.sleep(0)
     assert ["outer", "inner"] == clock.done
 
 
-async def test_departed_client_takes_no_turn(turns, clock):
+async def test_disconnected_client_uses_no_time_slice(turns, clock):
     async def ask(name):
         await turns.take("a")
         clock.work(name)
@@ -143,7 +143,7 @@ async def test_departed_client_takes_no_turn(turns, clock):
     assert [0, 2, 3] == clock.done
 
 
-async def test_a_fault_of_one_does_not_stop_the_others(turns, clock):
+async def test_failing_job_does_not_stop_other_jobs(turns, clock):
     faults = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: faults.append(context))
     turns.run("a", lambda: clock.work("first", TURN_S))
@@ -165,7 +165,7 @@ async def test_state_kept_about_sources_is_bounded():
     assert 3_000 > len(queue._sources)
 
 
-async def test_slots_go_to_sources_in_turn(clock):
+async def test_slots_are_assigned_to_sources_round_robin(clock):
     slots = FairSemaphore(2, clock=clock)
     most = 0
     held = 0
@@ -209,19 +209,17 @@ async def test_waiter_cancelled_as_it_gets_a_slot_releases_it():
     async with slots.take("a", timeout_s=10):
         leaving = asyncio.create_task(read())
         await asyncio.sleep(0)
-    leaving.cancel()  # its turn has come, and it has not gone on
+    leaving.cancel()  # it has the slot, but has not resumed yet
     await asyncio.gather(leaving, return_exceptions=True)
     await read()
 
 
 async def work(turns, name, done):
-    """One piece of work."""
     await turns.take()
     done.append(name)
 
 
-async def test_a_burst_is_spread_over_turns_of_the_loop():
-    """Ten at once, three in a turn, in the order in which they came."""
+async def test_burst_is_spread_over_iterations_in_arrival_order():
     turns = StepLimiter(per_turn=3)
     done = []
     tasks = [asyncio.create_task(work(turns, name, done)) for name in range(10)]
@@ -234,8 +232,7 @@ async def test_a_burst_is_spread_over_turns_of_the_loop():
     assert 3 == most
 
 
-async def test_one_alone_does_not_wait():
-    """Nor when it comes again, once the loop has got round."""
+async def test_one_request_per_iteration_does_not_wait():
     turns = StepLimiter(per_turn=1)
     for _ in range(3):
         taking = turns.take()
@@ -244,8 +241,7 @@ async def test_one_alone_does_not_wait():
         await asyncio.sleep(0)
 
 
-async def test_departed_client_takes_no_counted_turn():
-    """The next one has it."""
+async def test_disconnected_client_does_not_count_toward_the_iteration_limit():
     turns = StepLimiter(per_turn=1)
     done = []
     tasks = [asyncio.create_task(work(turns, name, done)) for name in range(4)]
@@ -256,20 +252,20 @@ async def test_departed_client_takes_no_counted_turn():
 
 
 class Node:
-    """What an API tells of transactions to come."""
+    """Records the incoming transactions that the API announces."""
 
     arriving = decoding = 0
     credentials_alarm = None
 
 
 async def read(turns, node, size_bytes, gate):
-    """One body, decoded when the gate is open."""
+    """Decode one body once the gate is open."""
     async with turns.to_read(node, size_bytes):
         await gate.wait()
 
 
 async def announced(turns, sizes_bytes):
-    """How many transactions to come the node is told of, while all but these are read."""
+    """Return how many transactions are announced to the node while these bodies are queued."""
     node, gate = Node(), asyncio.Event()
     sizes_bytes = [1] * READING + sizes_bytes
     tasks = [asyncio.create_task(read(turns, node, size, gate)) for size in sizes_bytes]
@@ -282,7 +278,7 @@ async def announced(turns, sizes_bytes):
 
 
 async def test_queued_bodies_are_announced_to_the_node():
-    """As many transactions as such a body held of late; what is being read is no longer."""
+    """The estimate follows recent bodies, and excludes bodies that are being decoded."""
     turns = BodyDecodeLimiter()
     assert 0 == await announced(turns, [])
     assert 11 == await announced(turns, [10 * FIRST_GUESS_BYTES, 1])
@@ -291,13 +287,12 @@ async def test_queued_bodies_are_announced_to_the_node():
     assert 100 == await announced(turns, [30_100])
 
 
-async def test_no_body_is_taken_for_more_than_a_batch():
-    """However long it is: a client that sends nonsense must not block the others."""
+async def test_estimate_for_a_body_is_at_most_one_batch():
+    """A client that sends a long invalid body must not block other clients."""
     assert MAX_BATCH_TRANSACTIONS == await announced(BodyDecodeLimiter(), [MAX_BODY_BYTES])
 
 
-async def test_queued_body_of_a_departed_client_is_withdrawn():
-    """What it announced is taken back, and its place is free."""
+async def test_queued_body_of_a_disconnected_client_is_withdrawn():
     turns, node, gate = BodyDecodeLimiter(), Node(), asyncio.Event()
     tasks = [asyncio.create_task(read(turns, node, 1, gate)) for _ in range(READING + 2)]
     await asyncio.sleep(0)

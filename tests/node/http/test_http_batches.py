@@ -1,4 +1,4 @@
-"""Requests of one turn of the loop: carried out together, and each answered by itself."""
+"""Requests of one event-loop iteration are executed as a batch and get separate responses."""
 
 import asyncio
 import json
@@ -26,18 +26,18 @@ DEEP = b'{"user_id":"alice","kind":"deposit","payload":' + b"[" * 9 + b"]" * 9 +
 
 
 def body(user, payload=1):
-    """A plain transaction of a user."""
+    """Return a plain transaction of a user."""
     return json.dumps({"user_id": user, "kind": "deposit", "payload": payload}).encode()
 
 
 def receipt_of(identifier, query=b""):
-    """Ask where a transaction stands."""
+    """Request the receipt of a transaction."""
     path = b"/api/v1/ledger/receipts/" + identifier.encode() + query
     return b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n"
 
 
 async def ask_at_once(stage, *requests):
-    """The answers to requests that arrive in one turn, each on a connection of its own."""
+    """Send the requests in one iteration, on separate connections, and return the responses."""
     lines = [await Line(stage).open() for _ in requests]
     for line, request in zip(lines, requests, strict=True):
         line.end.data_received(request)
@@ -48,17 +48,14 @@ async def ask_at_once(stage, *requests):
 
 
 def statuses(answers):
-    """Their status codes."""
     return [int(code) for code in STATUS.findall(b"".join(answers))]
 
 
 def content(answer):
-    """The JSON of an answer."""
     return json.loads(answer.partition(b"\r\n\r\n")[2])
 
 
-async def test_submits_of_one_turn_are_one_call(stage):
-    """In the order in which they came, and each client has the receipt of its own."""
+async def test_submits_of_one_iteration_are_one_call_in_arrival_order(stage):
     answers = await ask_at_once(stage, *(submit(body("alice", number)) for number in range(5)))
     assert [201] * 5 == statuses(answers)
     assert [5] == [len(transactions) for transactions, _, _ in stage.node.submits]
@@ -70,7 +67,6 @@ async def test_submits_of_one_turn_are_one_call(stage):
 
 
 async def test_submits_with_different_options_are_not_batched(stage):
-    """Until what to wait, and how long."""
     line = b"POST " + TRANSACTIONS.encode()
     soon = submit(body("alice")).replace(line, line + b"?wait=accepted")
     quick = submit(body("alice")).replace(line, line + b"?timeout_ms=7")
@@ -94,16 +90,14 @@ async def test_submits_with_different_options_are_not_batched(stage):
     ],
     ids=["missing", "duplicate-key", "no-json", "nul", "deep", "batch", "two"],
 )
-async def test_an_odd_one_is_answered_alone(stage, odd, status):
-    """The others are recorded as if it had not been there."""
+async def test_invalid_or_unusual_submit_does_not_affect_its_batch(stage, odd, status):
     answers = await ask_at_once(stage, submit(body("alice")), submit(odd), submit(body("alice", 2)))
     assert [201, status, 201] == statuses(answers)
     rows = (await stage.get(f"{TRANSACTIONS}/alice", order="asc")).json()["transactions"]
     assert [1, 2] == [row["payload"] for row in rows if not isinstance(row["payload"], list)]
 
 
-async def test_each_hears_what_became_of_its_own(stage):
-    """A refusal is told to the one whom it concerns."""
+async def test_each_client_gets_its_own_outcome(stage):
     refusal = Refusal(bytes(16), RefusalReason.QUEUE_FULL, "for a test", 3)
     stage.node.refusals[b"bob"] = refusal
     answers = await ask_at_once(stage, *(submit(body(user)) for user in ("alice", "bob", "carol")))
@@ -112,10 +106,9 @@ async def test_each_hears_what_became_of_its_own(stage):
 
 
 async def test_submit_of_a_client_that_left_early_is_not_recorded(stage):
-    """And who leaves afterwards is given up, the others not."""
     lines = [await Line(stage).open() for _ in range(3)]
     stage.node.gate = asyncio.Event()
-    lines[0].end.transport.abort()  # the loop says so in its next turn, before its batch begins
+    lines[0].end.transport.abort()  # reported in the next iteration, before the batch starts
     for number, line in enumerate(lines):
         line.end.data_received(submit(body("alice", number)))
     await until(lambda: stage.node.calls)
@@ -130,8 +123,7 @@ async def test_submit_of_a_client_that_left_early_is_not_recorded(stage):
         await line.close()
 
 
-async def test_a_fault_in_one_answer_is_no_others(stage, monkeypatch):
-    """Whom it concerns hears of it, and the others that they are recorded."""
+async def test_error_in_one_response_does_not_affect_other_responses(stage, monkeypatch):
     make = single_replies
     made = []
 
@@ -147,8 +139,7 @@ async def test_a_fault_in_one_answer_is_no_others(stage, monkeypatch):
     stage.faults.clear()
 
 
-async def test_a_batch_is_bounded(stage, monkeypatch):
-    """In requests and in bytes; the next batch has its own turn, and all are answered in order."""
+async def test_batch_is_bounded_in_requests_and_bytes(stage, monkeypatch):
     monkeypatch.setattr(jobs, "MAX_REQUESTS", 3)
     monkeypatch.setattr(jobs, "MAX_BYTES", 200)
     requests = [submit(body("alice", number)) for number in range(5)]
@@ -158,8 +149,7 @@ async def test_a_batch_is_bounded(stage, monkeypatch):
     assert [3, 3, 2] == [len(transactions) for transactions, _, _ in stage.node.submits]
 
 
-async def test_receipts_asked_for_in_one_turn_share_a_barrier(stage, monkeypatch):
-    """Those that are at hand, one that nobody knows, and one that is pending."""
+async def test_receipt_requests_of_one_iteration_share_a_barrier(stage, monkeypatch):
     ids = [(await stage.record(payload=number))["id"] for number in range(3)]
     ids += ["0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162", "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405163"]
     stage.node.pending.add(bytes.fromhex(ids[4].replace("-", "")))
@@ -176,8 +166,7 @@ async def test_receipts_asked_for_in_one_turn_share_a_barrier(stage, monkeypatch
     assert [10.0] == barriers
 
 
-async def test_a_receipt_on_a_disk_is_read_by_itself(stage):
-    """With no other barrier than that of all."""
+async def test_receipt_on_disk_is_read_separately_without_another_barrier(stage):
     identifier = (await stage.record())["id"]
     at_hand = await ask_at_once(stage, receipt_of(identifier))
     stage.node.at_hand = False
@@ -185,7 +174,6 @@ async def test_a_receipt_on_a_disk_is_read_by_itself(stage):
 
 
 async def test_local_read_does_not_wait_for_linearizable_ones(stage):
-    """A local read needs no leader; those who do need one all hear that there is none."""
     identifier = (await stage.record())["id"]
     stage.node.leader = None
     short = b"?timeout_ms=1"
@@ -195,7 +183,6 @@ async def test_local_read_does_not_wait_for_linearizable_ones(stage):
 
 
 async def test_shared_read_ends_when_its_last_client_leaves(stage, monkeypatch):
-    """And not with the first."""
     waiting, ended = asyncio.Event(), asyncio.Event()
 
     async def wait(**_):
@@ -215,13 +202,12 @@ async def test_shared_read_ends_when_its_last_client_leaves(stage, monkeypatch):
     for line, is_last in zip(lines, (False, True), strict=True):
         reset(line.writer)
         await line.end.gone
-        await asyncio.sleep(0)  # a task that is cancelled ends in the next turn
+        await asyncio.sleep(0)  # a cancelled task ends in the next iteration
         assert is_last is ended.is_set()
     assert [] == stage.faults
 
 
-async def test_a_client_may_leave_just_as_it_is_read(stage, monkeypatch):
-    """In the very turn in which the leader has answered: nothing is left that nobody awaits."""
+async def test_disconnect_as_the_leader_responds_leaves_nothing_unawaited(stage, monkeypatch):
     confirmed = asyncio.get_running_loop().create_future()
     waiting = asyncio.Event()
 
@@ -240,8 +226,8 @@ async def test_a_client_may_leave_just_as_it_is_read(stage, monkeypatch):
 
 
 @pytest.mark.parametrize("request_bytes", [submit(), receipt_of(ID.decode())])
-async def test_a_batch_forgets_who_has_left(stage, monkeypatch, request_bytes):
-    """One that stays may wait for a minute, and thousands may come and go in that."""
+async def test_batch_releases_disconnected_clients(stage, monkeypatch, request_bytes):
+    """One client may wait for a minute, during which thousands connect and disconnect."""
     gate = stage.node.gate = asyncio.Event()
 
     async def wait(**_):
@@ -263,8 +249,8 @@ async def test_a_batch_forgets_who_has_left(stage, monkeypatch, request_bytes):
     await stays.close()
 
 
-async def test_faults_take_turns(stage, monkeypatch):
-    """To find one takes milliseconds: where there is no time, a turn has one."""
+async def test_validation_errors_are_located_in_separate_iterations(stage, monkeypatch):
+    """Locating an error takes milliseconds, so an iteration without spare time handles only one."""
     monkeypatch.setattr(stage.server.service.api.fair, "_turn_s", 1e-9)
     lines = [await Line(stage).open() for _ in range(3)]
     for line in lines:

@@ -1,4 +1,4 @@
-"""Connections to the HTTP server: the order of answers, and clients that are slow, gone or many."""
+"""HTTP connections: response order, slow and disconnected clients, and connection limits."""
 
 import asyncio
 import contextlib
@@ -47,14 +47,13 @@ CHUNKED = submit(b"", b"Transfer-Encoding: chunked\r\n").replace(b"Content-Lengt
 
 
 class Recorder:
-    """A transport that remembers what is written to it."""
+    """A transport wrapper that records each write."""
 
     def __init__(self, transport):
         self._transport = transport
         self.writes = []
 
     def write(self, data):
-        """Pass on."""
         self.writes.append(data)
         self._transport.write(data)
 
@@ -62,12 +61,12 @@ class Recorder:
         return getattr(self._transport, name)
 
 
-# Answers
+# Responses
 
 
 @pytest.mark.asyncio
-async def test_each_answer_is_one_segment(stage):
-    """A second write would be a second system call."""
+async def test_each_response_is_one_write(stage):
+    """A second write would cost a second system call."""
     line = await Line(stage).open()
     recorder = line.end.transport = Recorder(line.end.transport)
     batch = b'{"transactions":[' + GOOD + b"," + GOOD + b"]}"
@@ -79,8 +78,7 @@ async def test_each_answer_is_one_segment(stage):
 
 
 @pytest.mark.asyncio
-async def test_every_answer_has_its_date(stage):
-    """Refusals too, and each says that it is not to be stored or taken for another type."""
+async def test_every_response_has_date_no_store_and_nosniff_headers(stage):
     for request in (submit(), submit(b"{}"), RECEIPT, LIVE, LIVE.replace(HOST, b""), b"no\r\n\r\n"):
         line = await Line(stage).open()
         answer = await line.ask(request)
@@ -91,8 +89,7 @@ async def test_every_answer_has_its_date(stage):
 
 
 @pytest.mark.asyncio
-async def test_the_date_is_that_of_its_second(stage):
-    """What is made once for many answers is made again when the time changes."""
+async def test_cached_date_header_is_refreshed_each_second(stage):
     line = await Line(stage).open()
     for second in (1, 2):
         line.end._service.responses.set_time(second)
@@ -103,7 +100,7 @@ async def test_the_date_is_that_of_its_second(stage):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("piece_bytes", [1, 100, 1_000])
 async def test_requests_in_a_pipeline_are_answered_in_order(stage, piece_bytes):
-    """However the segments fall, with bodies that look like the end of a head."""
+    """The order holds for any segmentation, and with bodies that look like the end of a head."""
     requests = b""
     for number in range(30):
         body = b'{"user_id":"%d","kind":"k","payload":\r\n\r\n\r\n\r\n1}' % number
@@ -118,8 +115,8 @@ async def test_requests_in_a_pipeline_are_answered_in_order(stage, piece_bytes):
 
 
 @pytest.mark.asyncio
-async def test_one_request_of_a_connection_is_answered_in_a_turn(stage):
-    """Thousands fit into one segment, and others must have their turn in between."""
+async def test_one_request_per_connection_is_handled_per_iteration(stage):
+    """One segment can hold thousands of requests, which must not starve other connections."""
     line = await Line(stage).open()
     recorder = line.end.transport = Recorder(line.end.transport)
     count = 4_000
@@ -137,7 +134,6 @@ async def test_one_request_of_a_connection_is_answered_in_a_turn(stage):
 
 @pytest.mark.asyncio
 async def test_request_text_within_a_body_is_read_as_body(stage):
-    """A body may come in a segment of its own and hold anything."""
     line = await Line(stage).open()
     whole = submit(submit())
     line.end.data_received(whole[: -len(submit())])
@@ -150,7 +146,6 @@ async def test_request_text_within_a_body_is_read_as_body(stage):
 
 @pytest.mark.asyncio
 async def test_request_text_within_a_header_is_read_as_header(stage):
-    """A field may be cut anywhere, and what comes next may look like a whole request."""
     line = await Line(stage).open()
     line.end.data_received(b"GET /livez HTTP/1.1\r\nX: ")
     line.end.data_received(submit())
@@ -161,8 +156,7 @@ async def test_request_text_within_a_header_is_read_as_header(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_refusal_is_answered_once(stage):
-    """What was refused unread is dropped, whatever more of it comes."""
+async def test_refused_request_gets_one_response_and_its_body_is_discarded(stage):
     line = await Line(stage).open()
     line.end.data_received(submit()[:-5])
     let_pass(stage.server, ARRIVAL_TIMEOUT_S)
@@ -177,8 +171,8 @@ async def test_a_refusal_is_answered_once(stage):
 
 
 @pytest.mark.asyncio
-async def test_all_answers_are_counted(stage):
-    """By their status, also those to what is no HTTP, too large or too slow."""
+async def test_responses_are_counted_by_status(stage):
+    """The count includes responses to malformed, oversized and slow requests."""
     for request in (submit(), submit(), submit(b"{}"), HISTORY):
         line = await Line(stage).open()
         await line.ask(request)
@@ -197,8 +191,7 @@ async def test_all_answers_are_counted(stage):
 
 
 @pytest.mark.asyncio
-async def test_little_is_read_ahead(stage):
-    """Whoever sends on while a request is under way must wait; then all is answered."""
+async def test_read_ahead_is_bounded_while_a_request_is_in_flight(stage):
     stage.node.gate = asyncio.Event()
     line = await Line(stage).open()
     count = 1_500
@@ -211,12 +204,12 @@ async def test_little_is_read_ahead(stage):
     await line.close()
 
 
-# Faults of our own
+# Internal errors
 
 
 @pytest.mark.asyncio
-async def test_a_fault_in_reading_a_request_is_answered(stage, monkeypatch):
-    """It is the last answer, since nobody knows where the next request begins."""
+async def test_internal_error_while_parsing_gets_a_final_response(stage, monkeypatch):
+    """The connection must close, because the start of the next request is unknown."""
 
     def fail(*_):
         raise ZeroDivisionError
@@ -231,8 +224,7 @@ async def test_a_fault_in_reading_a_request_is_answered(stage, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_outcomes_that_come_after_a_fault_answer_no_other_request(stage, monkeypatch):
-    """The node failed in the middle of a call, and still tells what became of it."""
+async def test_late_outcome_of_a_failed_call_does_not_answer_another_request(stage, monkeypatch):
     late = []
 
     def fail(*_, on_settled, **__):
@@ -256,8 +248,7 @@ async def test_outcomes_that_come_after_a_fault_answer_no_other_request(stage, m
 
 
 @pytest.mark.asyncio
-async def test_a_node_may_answer_at_once(stage, monkeypatch):
-    """Before `begin_submit` returns; a call that comes too late to be abandoned is not."""
+async def test_node_may_respond_before_begin_submit_returns(stage, monkeypatch):
     receipt = Receipt(bytes(16), 1, 0, bytes(32), 0)
 
     def begin(*_, on_settled, **__):
@@ -273,12 +264,12 @@ async def test_a_node_may_answer_at_once(stage, monkeypatch):
     assert [] == abandoned
 
 
-# Clients that leave
+# Clients that disconnect
 
 
 @pytest.mark.asyncio
-async def test_a_submit_whose_client_is_gone_is_abandoned(stage, monkeypatch):
-    """The node says that its fate is unknown, which is no fault and no answer."""
+async def test_submit_of_a_disconnected_client_is_abandoned(stage, monkeypatch):
+    """The node reports an unknown outcome, which causes neither an error nor a response."""
     stage.node.gate = asyncio.Event()
     line = await Line(stage).open()
     line.end.data_received(submit())
@@ -298,8 +289,8 @@ async def test_a_submit_whose_client_is_gone_is_abandoned(stage, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_a_change_goes_on_without_its_client(stage, monkeypatch):
-    """It may be half made already."""
+async def test_change_continues_after_its_client_disconnects(stage, monkeypatch):
+    """The change may already be partly applied."""
     gate, made = asyncio.Event(), asyncio.Event()
 
     async def remove(_name, *, timeout_s, client):
@@ -320,8 +311,8 @@ async def test_a_change_goes_on_without_its_client(stage, monkeypatch):
     stage.faults.clear()
 
 
-def test_an_answer_to_a_client_that_has_just_left_is_dropped():
-    """On uvloop, as nodes run: there it is an error to write to a connection that is gone."""
+def test_response_to_a_just_disconnected_client_is_dropped():
+    """Nodes run on uvloop, which raises an error on a write to a closed connection."""
 
     async def leave():
         async with api_stage() as stage:
@@ -339,8 +330,8 @@ def test_an_answer_to_a_client_that_has_just_left_is_dropped():
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_a_client_that_resets_at_a_last_answer_is_no_fault(run):
-    """As one does that expected TLS, between the answer and the end of writing."""
+def test_reset_after_the_final_response_is_not_an_error(run):
+    """A client that expected TLS resets between the response and the end of writing."""
 
     class Resetting(Recorder):
         def write(self, data):
@@ -363,12 +354,12 @@ def test_a_client_that_resets_at_a_last_answer_is_no_fault(run):
     run(scenario())
 
 
-# Clients that ask for nothing, or too slowly
+# Idle and slow clients
 
 
 @pytest.mark.asyncio
 async def test_an_idle_connection_is_closed(stage):
-    """Not while a request is under way, and not before its time; empty lines begin no request."""
+    """A request in flight keeps the connection open, but empty lines do not."""
     stage.node.gate = asyncio.Event()
     stage.node.gate.set()
     line = await Line(stage).open()
@@ -388,7 +379,7 @@ async def test_an_idle_connection_is_closed(stage):
 
 @pytest.mark.asyncio
 async def test_pipelined_body_does_not_time_out_while_it_waits(stage):
-    """A body waits for the answer before it, and has all its time after that."""
+    """The timeout of a body starts after the previous response."""
     stage.node.gate = asyncio.Event()
     line = await Line(stage).open()
     line.end.data_received(submit() + submit()[:-5])
@@ -404,8 +395,8 @@ async def test_pipelined_body_does_not_time_out_while_it_waits(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_late_request_is_refused_after_the_answer_before_it(stage):
-    """Else its client would take the refusal for that."""
+async def test_timed_out_request_is_refused_after_the_previous_response(stage):
+    """Otherwise the client would read the refusal as the response to the previous request."""
     stage.node.gate = asyncio.Event()
     line = await Line(stage).open()
     line.end.data_received(submit() + b"GET /li")
@@ -419,8 +410,8 @@ async def test_a_late_request_is_refused_after_the_answer_before_it(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_body_in_tiny_chunks_is_no_long_head(stage):
-    """What frames a chunk does not count, and blank lines within one are white space of JSON."""
+async def test_chunk_framing_does_not_count_toward_the_head_limit(stage):
+    """Blank lines inside a chunk are JSON white space."""
     body = b"\r\n\r\n" * 10_000 + GOOD
     line = await Line(stage).open()
     line.end.data_received(CHUNKED)
@@ -444,7 +435,7 @@ def record_long_history(stage):
 
 
 async def leave_unread(line, rows):
-    """Ask for so many rows and read none; what the system does not keep waits."""
+    """Request rows without reading them, so that the server buffers what the kernel does not."""
     line.reader._transport.pause_reading()
     client = line.writer.get_extra_info("socket")
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_768)
@@ -457,7 +448,7 @@ async def leave_unread(line, rows):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_closing", [False, True])
 async def test_client_that_does_not_read_is_disconnected(stage, *, is_closing):
-    """To close waits until the client has read, which it need not ever do."""
+    """A graceful close would wait until the client reads, which may never happen."""
     record_long_history(stage)
     line = await Line(stage).open()
     await leave_unread(line, 12)
@@ -472,7 +463,7 @@ async def test_client_that_does_not_read_is_disconnected(stage, *, is_closing):
 
 @pytest.mark.asyncio
 async def test_longest_stalled_reader_is_disconnected_first(stage, monkeypatch):
-    """Once more than the bound waits for all together, and no more of them than it takes."""
+    """The server disconnects only as many clients as it takes to get below the shared limit."""
     record_long_history(stage)
     lines = [await Line(stage).open() for _ in range(3)]
     await leave_unread(lines[0], 6)
@@ -495,7 +486,7 @@ async def test_longest_stalled_reader_is_disconnected_first(stage, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_requests_pause_while_a_client_does_not_read(stage):
-    """Its answers would wait in memory; whoever reads on has them."""
+    """Otherwise the responses would accumulate in memory."""
     record_long_history(stage)
     line = await Line(stage).open()
     await leave_unread(line, 6)
@@ -509,12 +500,12 @@ async def test_requests_pause_while_a_client_does_not_read(stage):
     await line.close()
 
 
-# How many there may be
+# Connection limits
 
 
 @pytest.mark.asyncio
 async def test_connections_leave_descriptors_to_the_node(stage):
-    """One too many is turned away and costs the others nothing; where one goes there is room."""
+    """A connection above the limit is refused without affecting the others."""
     line = await Line(stage).open()
     admitted = line.end._service.admitted
     assert 0 < admitted.limit <= resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4
@@ -533,8 +524,8 @@ async def test_connections_leave_descriptors_to_the_node(stage):
 
 
 @pytest.mark.asyncio
-async def test_one_source_keeps_no_other_out(stage):
-    """A newcomer takes the place of a connection at rest; whoever waits for an answer has it."""
+async def test_one_source_cannot_lock_out_other_sources(stage):
+    """A new connection replaces an idle connection, but never one that awaits a response."""
     waiting, resting = [await Line(stage).open() for _ in range(2)]
     waiting.end._service.admitted.limit = 2
     assert (await resting.ask(LIVE)).startswith(b"HTTP/1.1 200 ")
@@ -553,7 +544,7 @@ async def test_one_source_keeps_no_other_out(stage):
 
 @pytest.mark.asyncio
 async def test_when_a_connection_counts_as_idle(stage):
-    """All is answered and read, and nothing has come since; a newcomer has a moment to ask."""
+    """An idle connection has no pending input or output, and a new one gets a grace period."""
     line = await Line(stage).open()
     assert not line.end.is_idle
     line.end._begun_at = asyncio.get_running_loop().time() - FIRST_REQUEST_S
@@ -572,12 +563,11 @@ async def test_when_a_connection_counts_as_idle(stage):
     line.writer.transport.abort()
 
 
-# The end of the server
+# Shutdown
 
 
 @pytest.mark.asyncio
-async def test_a_stop_takes_what_has_begun_to_arrive(stage):
-    """A body of which a part is here is waited for, and answered as the last one."""
+async def test_shutdown_completes_a_partly_received_request(stage):
     line = await Line(stage).open()
     line.end.data_received(submit()[:-5])
     stopping = asyncio.ensure_future(stage.server.stop())
@@ -596,8 +586,9 @@ async def test_a_stop_takes_what_has_begun_to_arrive(stage):
     ids=["submit", "half a submit", "read"],
 )
 @pytest.mark.asyncio
-async def test_a_stop_does_not_wait_for_ever(stage, monkeypatch, request_bytes, kind):
-    """At the deadline there is one answer, the last one, and a submit is abandoned."""
+async def test_shutdown_sends_a_final_response_and_abandons_the_submit_at_its_deadline(
+    stage, monkeypatch, request_bytes, kind
+):
     monkeypatch.setattr(server_module, "STOP_TIMEOUT_S", 0.01)
     stage.node.gate = asyncio.Event()
 
@@ -619,8 +610,7 @@ async def test_a_stop_does_not_wait_for_ever(stage, monkeypatch, request_bytes, 
 
 
 @pytest.mark.asyncio
-async def test_answers_do_not_wait_for_acknowledgements(stage):
-    """Connections have Nagle's algorithm off."""
+async def test_nagle_algorithm_is_disabled(stage):
     line = await Line(stage).open()
     accepted = line.end.transport.get_extra_info("socket")
     assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
@@ -629,14 +619,14 @@ async def test_answers_do_not_wait_for_acknowledgements(stage):
 
 
 class Watch:
-    """Whether a connection is freed."""
+    """Detects whether a connection has been freed."""
 
     def __init__(self, connection):
         self._freed = asyncio.Event()
         self._watched = weakref.ref(connection, lambda _: self._freed.set())
 
     async def expect_freed(self):
-        """Soon, or the test fails."""
+        """Fail unless the connection is freed soon."""
         async with asyncio.timeout(4):
             await self._freed.wait()
 
@@ -655,13 +645,15 @@ class Watch:
     ids=["whole-way", "history", "submit", "receipt", "events", "refused"],
 )
 @pytest.mark.parametrize("is_reset", [False, True])
-async def test_a_closed_connection_is_freed_at_once(stage, request_bytes, *, is_reset):
-    """Nothing of it refers to itself: a node almost never collects cyclic garbage."""
+async def test_closed_connection_is_freed_without_the_garbage_collector(
+    stage, request_bytes, *, is_reset
+):
+    """A node almost never collects cyclic garbage."""
     with no_collection():
         reader, writer = await asyncio.open_connection(stage.server.host, stage.server.port)
         writer.write(request_bytes)
         assert await reader.read(100)
-        # The only one of a server that is new. A name would keep the connection alive.
+        # This is the new server's only connection. A variable would keep it alive.
         (watch,) = (Watch(each) for each in stage.server.connections)
         if is_reset:
             linger = struct.pack("ii", 1, 0)
@@ -674,10 +666,8 @@ async def test_a_closed_connection_is_freed_at_once(stage, request_bytes, *, is_
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("request_bytes", [RECEIPT, HISTORY])
-async def test_a_client_that_leaves_while_it_is_read_for_is_freed(
-    stage, monkeypatch, request_bytes
-):
-    """Nothing waits for a leader on its behalf. A cancelled task keeps what its frames know."""
+async def test_client_that_disconnects_during_a_read_is_freed(stage, monkeypatch, request_bytes):
+    """A cancelled task keeps the variables of its frames alive."""
     waiting, ended = asyncio.Event(), asyncio.Event()
 
     async def wait(**_):

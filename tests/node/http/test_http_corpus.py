@@ -1,6 +1,6 @@
-"""What clients see of the HTTP API, byte for byte, held against what was written down.
+"""The HTTP API's responses, compared byte for byte with recorded transcripts.
 
-`python -m tests.node.http.test_http_corpus` writes `http_corpus.txt` anew: its diff is what
+`python -m tests.node.http.test_http_corpus` regenerates `http_corpus.txt`. Its diff shows what
 changes for clients.
 """
 
@@ -22,14 +22,14 @@ _BEGIN = "\n=== "
 
 
 def read_corpus():
-    """Each transcript by its name."""
+    """Return the transcripts by name."""
     text = "\n" + CORPUS.read_text(encoding="utf-8") if CORPUS.exists() else ""
     parts = [part.partition("\n") for part in text.split(_BEGIN)[1:]]
     return {name: transcript.strip("\n") for name, _, transcript in parts}
 
 
 async def play(case, folder):
-    """The transcript of a case."""
+    """Run a case and return its transcript."""
     async with serving(case, folder) as server, asyncio.timeout(30):
         return await Client(server, case).play()
 
@@ -41,7 +41,7 @@ def _same_back_off(monkeypatch):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-async def test_answers_are_those_of_the_corpus(case, tmp_path):
+async def test_responses_match_the_corpus(case, tmp_path):
     transcript = await play(case, tmp_path)
     assert read_corpus()[case.name] == transcript
 
@@ -57,7 +57,7 @@ async def test_every_route_needs_the_rights_of_the_corpus(tmp_path):
 
 
 async def methods_table(folder):
-    """How each path answers each method."""
+    """Return the response of each path to each method."""
     lines = []
     async with serving(Case("methods", ()), folder) as server:
         for path in dict.fromkeys(route.path for route in ROUTES):
@@ -68,7 +68,7 @@ async def methods_table(folder):
 
 
 async def rights_table(folder):
-    """How each call answers a client without a token, with an unknown one, and with each right."""
+    """Return each call's response without a token, with an unknown token, and with each right."""
     lines = []
     async with serving(Case("rights", (), token=""), folder) as server:
         for route in ROUTES:

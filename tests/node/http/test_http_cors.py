@@ -38,7 +38,7 @@ async def test_preflight_needs_no_token(http):
 
 @pytest.mark.asyncio
 async def test_only_the_configured_origin_can_read_responses(http):
-    """Successes, errors and streams, on one connection that a proxy may share between origins."""
+    """This holds for successes, errors and streams on a connection that origins share."""
     calls = [
         ("POST", TRANSACTIONS, "token-to-record", NEW, 201),
         ("POST", TRANSACTIONS, "wrong", NEW, 401),

@@ -1,4 +1,4 @@
-"""Clients that send anything, or disconnect, before the TLS handshake is complete."""
+"""Clients that send arbitrary bytes, or disconnect, before the TLS handshake is complete."""
 
 import asyncio
 import logging
@@ -15,31 +15,30 @@ LIVE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 LAST = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 
 on_both_loops = pytest.mark.parametrize("run", [uvloop.run, asyncio.run], ids=["uvloop", "asyncio"])
-"""Nodes run on uvloop; an API within somebody's own program may run on either."""
+"""Nodes run on uvloop, but an embedded API may run on either event loop."""
 
 
 class Client:
-    """One that decides by itself which bytes it sends together."""
+    """A TLS client that controls which bytes are sent together."""
 
     def __init__(self):
-        """It is not connected."""
         self._heard, self._said = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = ssl.create_default_context(cafile=CERTIFICATE)
         self._tls = context.wrap_bio(self._heard, self._said, server_hostname="localhost")
 
     async def open(self, server):
-        """Connect, and say nothing."""
+        """Connect without sending anything."""
         self.reader, self.writer = await asyncio.open_connection(server.host, server.port)
         return self
 
     def first_words(self):
-        """What a handshake begins with."""
+        """Return the first flight of the handshake."""
         with pytest.raises(ssl.SSLWantReadError):
             self._tls.do_handshake()
         return self._said.read()
 
     async def last_words(self):
-        """What it ends with, once the server has answered the first."""
+        """Return the last flight of the handshake, once the server has responded to the first."""
         while True:
             await self._listen()
             try:
@@ -49,12 +48,12 @@ class Client:
             return self._said.read()
 
     def encrypted(self, data):
-        """What is said after a handshake, as it is sent."""
+        """Return application data as TLS records."""
         self._tls.write(data)
         return self._said.read()
 
     async def read(self):
-        """All that comes until the server says farewell."""
+        """Read until the server sends close_notify."""
         heard = []
         while not heard or heard[-1]:
             try:
@@ -70,7 +69,7 @@ class Client:
 
 
 async def newcomers(server):
-    """Clients that have stopped in the middle of their words, each at another place."""
+    """Return clients that have stalled at different points of the handshake."""
     clients = []
     for place in (0, 1, 100, None):
         client = await Client().open(server)
@@ -85,8 +84,8 @@ async def newcomers(server):
 
 
 @on_both_loops
-def test_requests_may_come_with_the_last_words(run, tmp_path):
-    """In one packet, and more of them than are read at once."""
+def test_requests_may_arrive_with_the_last_handshake_flight(run, tmp_path):
+    """The packet holds more requests than the server reads at once."""
     count, large = 200, LIVE[:-2] + b"X: %b\r\n\r\n" % (b"x" * 4_000)
 
     async def ask():
@@ -104,8 +103,8 @@ def test_requests_may_come_with_the_last_words(run, tmp_path):
 @on_both_loops
 @pytest.mark.parametrize("last", [b"", bytes(400)], ids=["", "garbage"])
 def test_disconnect_during_a_handshake_leaks_nothing(run, last, tmp_path, caplog, monkeypatch):
-    """No task, no connection, and no line in the log that anybody could fill."""
-    monkeypatch.setattr(handshakes, "HANDSHAKE_S", 1_000.0)  # nobody is waited for that long
+    """No task or connection remains, and nothing is logged, because clients could flood the log."""
+    monkeypatch.setattr(handshakes, "HANDSHAKE_S", 1_000.0)  # longer than the test waits
 
     async def go():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
@@ -121,8 +120,7 @@ def test_disconnect_during_a_handshake_leaks_nothing(run, last, tmp_path, caplog
 
 
 @on_both_loops
-def test_a_node_that_stops_waits_for_no_handshake(run, tmp_path):
-    """Whoever is about to come in is cut off, wherever that stands."""
+def test_shutdown_aborts_pending_handshakes(run, tmp_path):
 
     async def stop():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
@@ -140,8 +138,8 @@ def test_a_node_that_stops_waits_for_no_handshake(run, tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_handshakes_have_a_turn_each(tmp_path):
-    """Also those that were held back but for their first byte, to come at one moment."""
+async def test_each_handshake_runs_in_its_own_iteration(tmp_path):
+    """This includes handshakes that send one byte early and the rest simultaneously."""
     turn, seen = 0, []
 
     def count():

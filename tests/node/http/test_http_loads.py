@@ -1,6 +1,6 @@
-"""Bursts of expensive requests: each turn of the loop stays short, and other clients are served.
+"""Bursts of expensive requests: event-loop iterations stay short, and other clients are served.
 
-Work is counted, not timed: here every piece of it takes a millisecond by the clock of the turns.
+Work is counted instead of timed. Each unit takes one millisecond on the scheduler's clock.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ BUSY, OTHER = "127.0.0.2", "127.0.0.3"
 
 
 class Meter:
-    """Counts the turns of the loop, and what the node is asked for in each."""
+    """Counts the event-loop iterations, and the calls to the node in each."""
 
     def __init__(self, stage, monkeypatch):
         self.api = stage.server.service.api
@@ -78,7 +78,7 @@ def meter(stage, monkeypatch):
 
 @asynccontextmanager
 async def clients(stage, meter, target, requests=1):
-    """Clients of one address that have all asked at one moment."""
+    """Return clients of one address that have sent their requests simultaneously."""
     running = asyncio.create_task(meter.run())
     lines = [
         await asyncio.open_connection(stage.server.host, stage.server.port, local_addr=(BUSY, 0))
@@ -95,7 +95,7 @@ async def clients(stage, meter, target, requests=1):
 
 
 async def ask(stage, request):
-    """Ask once, from an address that nobody else uses."""
+    """Send one request from an otherwise unused address."""
     reader, writer = await asyncio.open_connection(
         stage.server.host, stage.server.port, local_addr=(OTHER, 0)
     )
@@ -109,7 +109,7 @@ def get(target):
     return f"GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
 
 
-async def test_pages_for_many_clients_are_made_in_short_turns(stage, meter):
+async def test_pages_for_many_clients_are_built_in_short_iterations(stage, meter):
     async with clients(stage, meter, PAGE) as readers:
         for reader in readers:
             assert b"HTTP/1.1 200 OK\r\n" == await reader.readline()
@@ -138,7 +138,7 @@ async def test_others_do_not_wait_for_refused_requests_of_one_source(stage, mete
         assert CLIENTS * 25 > counts[404]
 
 
-async def test_pipelined_requests_are_answered_in_short_turns(stage, meter):
+async def test_pipelined_requests_are_handled_in_short_iterations(stage, meter):
     async with clients(stage, meter, "/api/v1/cluster", requests=5) as readers:
         for reader in readers:
             for _ in range(5):
@@ -147,7 +147,7 @@ async def test_pipelined_requests_are_answered_in_short_turns(stage, meter):
     assert PER_TURN + 1 >= meter.most_in_a_turn
 
 
-async def test_a_page_that_has_no_turn_in_time_is_refused_and_counted(stage, meter):
+async def test_page_that_is_not_scheduled_in_time_is_refused_and_counted(stage, meter):
     async with AsyncExitStack() as taken:
         while meter.api.pages._free:
             await taken.enter_async_context(meter.api.pages.take("others"))

@@ -1,4 +1,4 @@
-"""Reverse proxies in front of nodes, with the very snippets of `docs/proxies.md`."""
+"""Reverse proxies in front of nodes, configured with the snippets of `docs/proxies.md`."""
 
 import asyncio
 import json
@@ -50,18 +50,17 @@ OTHERS = {
         proxy_set_header Connection "upgrade";
     }}""",
 }
-"""What people write who have not read the page."""
+"""Common configurations that do not follow the documentation."""
 
 
 def free_port():
-    """A port that nobody listens on."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return probe.getsockname()[1]
 
 
 def snippet(language, nodes, port):
-    """The page's configuration, with this test's addresses and certificate."""
+    """Return the documented configuration with this test's addresses and certificate."""
     (found,) = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
     for number, node in enumerate(nodes):
         assert f"127.0.0.1:{8001 + number}" in found
@@ -74,7 +73,7 @@ def snippet(language, nodes, port):
 
 @asynccontextmanager
 async def running(port, *command):
-    """A proxy, from when it listens to the end of the test."""
+    """Start a proxy, wait until it listens, and stop it at the end."""
     if shutil.which(command[0], path=f"{os.environ['PATH']}:/usr/sbin") is None:
         pytest.skip(f"{command[0]} is not installed")
     environment = {**os.environ, "PATH": f"{os.environ['PATH']}:/usr/sbin"}
@@ -98,7 +97,7 @@ async def running(port, *command):
 
 @asynccontextmanager
 async def three_nodes(folder):
-    """Nodes on loopback that let in who has a token."""
+    """Three nodes on loopback that require a token."""
     credentials = credentials_in(folder)
     servers = [HttpServer(FakeNode(), "127.0.0.1", 0, credentials=credentials) for _ in range(3)]
     for server in servers:
@@ -111,7 +110,6 @@ async def three_nodes(folder):
 
 
 def command_of(proxy, folder, text):
-    """How a proxy is started with a configuration."""
     file = folder / "proxy.conf"
     if proxy == "nginx":
         file.write_text(NGINX.format(folder=folder, snippet=text))
@@ -121,8 +119,8 @@ def command_of(proxy, folder, text):
 
 
 @pytest.mark.parametrize("proxy", ["nginx", "haproxy"])
-async def test_the_snippets_of_the_page_work(proxy, tmp_path):
-    """By TLS, under a public name: a submit, a batch of 8 MiB, and events as they come."""
+async def test_documented_snippets_work(proxy, tmp_path):
+    """A submit, an 8 MiB batch and an event stream pass over TLS under a public name."""
     port = free_port()
     tls = ssl.create_default_context(cafile=CERTIFICATE)
     async with three_nodes(tmp_path) as servers:
@@ -146,7 +144,7 @@ async def test_the_snippets_of_the_page_work(proxy, tmp_path):
 
 
 async def _follow(http, servers, headers):
-    """Each event must come while the stream goes on."""
+    """Check that each event arrives while the stream is still open."""
     path = "/api/v1/ledger/events?transactions=false"
     async with http.stream("GET", path, headers=headers) as response:
         assert (200, "text/event-stream") == (
@@ -163,8 +161,8 @@ async def _follow(http, servers, headers):
 
 
 @pytest.mark.parametrize("kind", OTHERS)
-async def test_nginx_as_people_write_it(kind, tmp_path):
-    """HTTP/1.0 without keep-alive, names of all kinds, and a wish to upgrade that nobody has."""
+async def test_common_nginx_configurations_work(kind, tmp_path):
+    """They use HTTP/1.0 without keep-alive, various host names, or a needless upgrade header."""
     port = free_port()
     async with three_nodes(tmp_path) as servers:
         location = OTHERS[kind].format(node=f"127.0.0.1:{servers[0].port}")

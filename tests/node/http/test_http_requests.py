@@ -1,4 +1,4 @@
-"""Reading requests: their lines and fields, bodies in chunks, and the route they ask for."""
+"""Request parsing: the request line, headers, chunked bodies and routing."""
 
 import pytest
 from hypothesis import given
@@ -32,7 +32,7 @@ LEDGER = b"/api/v1/ledger"
         (b"http://a.example?b", b"/", b"b", b"a.example"),
     ],
 )
-def test_a_line_is_taken_apart(target, path, query, authority):
+def test_request_line_is_parsed(target, path, query, authority):
     expected = RequestLine("GET", path, query, authority, is_http_1_0=False)
     assert expected == parse_line(b"GET " + target + b" HTTP/1.1")
 
@@ -53,13 +53,13 @@ def test_a_line_is_taken_apart(target, path, query, authority):
         (b"GET / HTTP/2.0", 505),
     ],
 )
-def test_other_lines_are_refused(line, status):
+def test_invalid_request_line_is_refused(line, status):
     with pytest.raises(ProblemError) as caught:
         parse_line(line)
     assert status == caught.value.problem.status
 
 
-def test_fields_say_how_a_request_goes_on():
+def test_headers_determine_how_a_request_is_read():
     fields = parse_fields(
         b"\r\nHOST: a\r\nContent-Length: 5\r\nConnection: Upgrade , Close\r\nConnection: x\r\n"
         b"Upgrade: h2c\r\n\r\n"
@@ -74,7 +74,7 @@ def test_fields_say_how_a_request_goes_on():
 
 
 def test_equal_queries_are_one_object():
-    """Requests that want the same are known by it, and carried out together."""
+    """Equal requests are recognized by this identity and executed together."""
     router = Router(ROUTES)
     lines = [b"GET %b/receipts/%d?timeout_ms=5 HTTP/1.1" % (LEDGER, number) for number in (1, 2)]
     first, second = (router.find(parse_line(line)) for line in lines)
@@ -82,7 +82,7 @@ def test_equal_queries_are_one_object():
 
 
 def chunked(chunks, extension=b"", trailer=b""):
-    """A body as it is sent."""
+    """Return a body in chunked encoding."""
     framed = b"".join(b"%x%b\r\n%b\r\n" % (len(one), extension, one) for one in chunks if one)
     return framed + b"0\r\n" + trailer + b"\r\n"
 
@@ -93,8 +93,9 @@ def chunked(chunks, extension=b"", trailer=b""):
     st.sampled_from([b"", b";a", b' ; a="b"']),
     st.sampled_from([b"", b"A: b\r\n", b"A: b\r\nC: d\r\n"]),
 )
-def test_chunks_are_put_together_however_they_come(chunks, piece_bytes, extension, trailer):
-    """And what comes after them is left alone."""
+def test_chunks_are_reassembled_and_following_bytes_are_left_unread(
+    chunks, piece_bytes, extension, trailer
+):
     body, data = ChunkedBody(1_000), bytearray()
     sent = chunked(chunks, extension, trailer) + b"GET / "
     for at in range(0, len(sent), piece_bytes):
@@ -123,8 +124,7 @@ def test_chunks_are_put_together_however_they_come(chunks, piece_bytes, extensio
         ((b"1;" + b"x" * 9_000 + b"\r\na\r\n") * 9, 431),
     ],
 )
-def test_invalid_chunked_encoding_is_refused(data, status):
-    """As soon as it is sure."""
+def test_invalid_chunked_encoding_is_refused_as_early_as_possible(data, status):
     with pytest.raises(ProblemError) as caught:
         ChunkedBody(16).take(data)
     assert status == caught.value.problem.status
@@ -152,7 +152,7 @@ def test_invalid_chunked_encoding_is_refused(data, status):
 def test_a_public_name_is_allowed_or_guarded_by_tokens(
     listening_on, has_clients, host, is_confirmed
 ):
-    """A page that rebinds its name to this machine has neither."""
+    """A page that uses DNS rebinding has neither an allowed name nor a token."""
     authentication = Authentication(
         listening_on,
         allowed_hosts=["allowed.example"],

@@ -28,21 +28,21 @@ SMALL_CHUNK = b"%x\r\n%b\r\n" % (SMALL_BODY_BYTES, SMALL_BODY)
 
 
 async def connection_of(stage):
-    """Return the server's end of the one connection there is."""
+    """Return the server's end of its only connection."""
     await until(lambda: len(stage.server.connections) == 1)
     (connection,) = stage.server.connections
     return connection
 
 
 class Senders:
-    """Connections on which requests have begun; all are cut off at the end."""
+    """Connections with incomplete requests, which are aborted at the end."""
 
     def __init__(self, stage):
         self._stage = stage
         self.writers = []
 
     async def begin(self, head):
-        """One more."""
+        """Start a request on a new connection."""
         server = self._stage.server
         reader, writer = await asyncio.open_connection(server.host, server.port)
         self.writers.append(writer)
@@ -60,7 +60,7 @@ class Senders:
 
 
 def hold_reads(stage, monkeypatch):
-    """Reads that wait for a block go on once this event is set."""
+    """Block the reads that wait for a block until the returned event is set."""
     applied = asyncio.Event()
 
     async def wait_applied(index, **_):
@@ -71,8 +71,8 @@ def hold_reads(stage, monkeypatch):
     return applied
 
 
-async def test_a_source_with_its_share_is_told_when_to_come_again(stage):
-    """Unread; small bodies still pass, and what a sender leaves is free for the next."""
+async def test_source_that_exceeds_its_share_gets_retry_after(stage):
+    """Small bodies still pass, and a disconnect frees the sender's buffer space."""
     async with Senders(stage) as senders:
         await senders.begin(HEAD)
         room = (await connection_of(stage))._service.budget
@@ -87,15 +87,15 @@ async def test_a_source_with_its_share_is_told_when_to_come_again(stage):
 
 
 async def _find_no_room(stage, senders):
-    """Be refused, but for a small one."""
+    """Check that a large body is refused and a small body is accepted."""
     answer = await (await senders.begin(HEAD)).read()
     assert [b"429"] == STATUS.findall(answer)
     assert b"\r\nretry-after: " in answer
     assert 201 == (await stage.post(GOOD)).status_code
 
 
-async def test_a_body_in_chunks_takes_its_room_as_it_comes(stage):
-    """It does not say how long it will be; when it is answered its room is free."""
+async def test_chunked_body_reserves_buffer_space_as_it_arrives(stage):
+    """Its length is unknown in advance, and the response releases the space."""
     chunked = SUBMIT_HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
     size = SMALL_BODY_BYTES + 1
     async with Senders(stage) as senders:
@@ -107,8 +107,8 @@ async def test_a_body_in_chunks_takes_its_room_as_it_comes(stage):
         await until(lambda: room.used_bytes == 0)
 
 
-async def test_a_slow_sender_of_much_loses_its_room(stage):
-    """Long before the time is over that any request may take."""
+async def test_slow_sender_of_a_large_body_loses_its_buffer_space(stage):
+    """This happens long before the general request timeout."""
     async with Senders(stage) as senders:
         reader = await senders.begin(HEAD)
         connection = await connection_of(stage)
@@ -120,8 +120,8 @@ async def test_a_slow_sender_of_much_loses_its_room(stage):
         assert [b"408"] == STATUS.findall(await reader.read())
 
 
-async def test_a_large_body_has_all_its_time_from_its_turn_on(stage, monkeypatch):
-    """While a slow read before it is answered nobody takes it."""
+async def test_timeout_of_a_large_body_starts_after_the_previous_response(stage, monkeypatch):
+    """The server does not read the body while it handles a slow read before it."""
     applied = hold_reads(stage, monkeypatch)
     size = SMALL_BODY_BYTES + 1
     head = SUBMIT_HEAD + b"Connection: close\r\nContent-Length: %d\r\n\r\n" % size
@@ -137,8 +137,8 @@ async def test_a_large_body_has_all_its_time_from_its_turn_on(stage, monkeypatch
         assert [b"200", b"201"] == STATUS.findall(await reader.read())
 
 
-async def test_a_connection_that_is_gone_holds_no_room(stage):
-    """Though its request is answered only then, and had a large one behind it."""
+async def test_closed_connection_holds_no_buffer_space(stage):
+    """Its first request finishes after the close, with a large request pipelined behind it."""
     stage.node.gate = asyncio.Event()
     size = SMALL_BODY_BYTES + 1
     first = SUBMIT_HEAD + b"Content-Length: %d\r\n\r\n" % size + GOOD.ljust(size)
@@ -155,8 +155,8 @@ async def test_a_connection_that_is_gone_holds_no_room(stage):
 
 
 @pytest.mark.parametrize("head", [HEAD, READ_HEAD + b"Content-Length: %d\r\n\r\n" % LARGE])
-async def test_a_body_holds_no_room_before_its_turn(stage, monkeypatch, head):
-    """Nobody reads it until then, and who waits long could fill the room with what never comes."""
+async def test_pipelined_body_reserves_no_buffer_space_while_it_waits(stage, monkeypatch, head):
+    """Otherwise a client could fill the buffer with bodies that it never sends."""
     applied = hold_reads(stage, monkeypatch)
     async with Senders(stage) as senders:
         reader = await senders.begin(LIVE + READ_HEAD + b"\r\n" + head)
@@ -172,8 +172,8 @@ async def test_a_body_holds_no_room_before_its_turn(stage, monkeypatch, head):
             assert [b"200", b"413"] == STATUS.findall(await reader.read())
 
 
-async def test_a_body_that_finds_no_room_at_its_turn_is_refused(stage):
-    """As one that comes alone; the answer before it is given."""
+async def test_pipelined_body_is_refused_if_the_buffer_is_full(stage):
+    """The previous request still gets its response."""
     stage.node.gate = asyncio.Event()
     first = SUBMIT_HEAD + b"Content-Length: %d\r\n\r\n" % len(GOOD) + GOOD
     async with Senders(stage) as senders:
@@ -191,8 +191,8 @@ async def test_a_body_that_finds_no_room_at_its_turn_is_refused(stage):
     [b"Content-Length: %d\r\n\r\n " % LARGE, CHUNKED + SMALL_CHUNK + b"1\r\n "],
     ids=["by its length", "by its chunks"],
 )
-async def test_a_read_that_waits_holds_no_room(stage, monkeypatch, body):
-    """What it has for a body means nothing, and a large one is refused at once."""
+async def test_waiting_read_holds_no_buffer_space(stage, monkeypatch, body):
+    """The body of a read is ignored, and a large body is refused immediately."""
     applied = hold_reads(stage, monkeypatch)
     async with Senders(stage) as senders:
         reader = await senders.begin(READ_HEAD + body)
@@ -214,7 +214,7 @@ async def test_a_read_that_waits_holds_no_room(stage, monkeypatch, body):
     ids=["by its length", "by its chunks"],
 )
 async def test_a_read_with_a_small_body_is_answered(stage, body):
-    """Some clients send one with whatever they ask."""
+    """Some clients send a body with every request."""
     await stage.record()
     async with Senders(stage) as senders:
         reader = await senders.begin(READ_HEAD + body)

@@ -1,4 +1,4 @@
-"""The HTTP server itself: where it listens, and how it stops."""
+"""The HTTP server's listening address and shutdown."""
 
 import asyncio
 import gc
@@ -21,8 +21,7 @@ __all__ = ["stage"]
 
 
 @pytest.mark.asyncio
-async def test_a_port_in_use_is_one_clear_line():
-    """The error names the address and what is wrong."""
+async def test_port_in_use_gives_a_one_line_error():
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -33,15 +32,15 @@ async def test_a_port_in_use_is_one_clear_line():
 
 
 @pytest.mark.asyncio
-async def test_an_address_of_another_machine_is_one_clear_line():
-    """203.0.113.1 is set aside for documentation (RFC 5737)."""
+async def test_address_of_another_machine_gives_a_one_line_error():
+    """203.0.113.1 is reserved for documentation (RFC 5737)."""
     with pytest.raises(ListenError, match=r"203\.0\.113\.1 port 0 is not an address of this"):
         await HttpServer(FakeNode(), "203.0.113.1", 0).start()
 
 
 @pytest.mark.asyncio
 async def test_the_port_is_free_after_a_stop():
-    """The same port can be listened on again at once; stopping twice does no harm."""
+    """The port can be bound again immediately, and a second stop is harmless."""
     first = HttpServer(FakeNode(), "127.0.0.1", 0)
     await first.start()
     await first.stop()
@@ -52,8 +51,8 @@ async def test_the_port_is_free_after_a_stop():
 
 
 @pytest.mark.parametrize("turns", range(5))
-def test_a_loop_may_end_with_its_server(turns):
-    """Whoever was just being accepted is gone by then: Python names a socket that is not."""
+def test_shutdown_closes_connections_that_are_being_accepted(turns):
+    """Python warns about an unclosed socket if the event loop ends right after the server."""
 
     async def serve():
         server = HttpServer(FakeNode(), "127.0.0.1", 0)
@@ -78,7 +77,7 @@ def test_a_loop_may_end_with_its_server(turns):
 
 @pytest.mark.parametrize("turns", range(6))
 def test_client_arriving_at_shutdown_is_answered_or_refused(turns):
-    """And the stop waits for nobody: uvloop told of no end of such a connection."""
+    """Shutdown must not wait for that connection, because uvloop does not report its end."""
 
     async def serve():
         server = HttpServer(FakeNode(), "127.0.0.1", 0)
@@ -96,8 +95,7 @@ def test_client_arriving_at_shutdown_is_answered_or_refused(turns):
 
 
 @pytest.mark.asyncio
-async def test_it_listens_on_ipv6():
-    """The URL has the address in brackets."""
+async def test_server_listens_on_ipv6_and_brackets_the_address():
     server = HttpServer(FakeNode(), "::1", 0)
     await server.start()
     assert f"http://[::1]:{server.port}" == server.url
@@ -105,8 +103,7 @@ async def test_it_listens_on_ipv6():
 
 
 @pytest.mark.asyncio
-async def test_signals_are_left_to_the_node():
-    """What happens at SIGTERM and SIGINT is the same while the server runs and after."""
+async def test_server_does_not_change_signal_handlers():
     signals = (signal.SIGTERM, signal.SIGINT)
     before = [signal.getsignal(number) for number in signals]
     server = HttpServer(FakeNode(), "127.0.0.1", 0)
@@ -117,8 +114,7 @@ async def test_signals_are_left_to_the_node():
 
 
 @pytest.mark.asyncio
-async def test_a_stop_lets_requests_end(stage):
-    """What was under way is answered; nothing new is taken."""
+async def test_shutdown_finishes_requests_in_flight_and_accepts_no_new_ones(stage):
     stage.node.gate = asyncio.Event()
     waiting = asyncio.ensure_future(stage.post(GOOD))
     await stage.get("/livez")
@@ -134,8 +130,8 @@ async def test_a_stop_lets_requests_end(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_fault_in_looking_at_connections_is_told(monkeypatch):
-    """Without it there is no Date and no end to slow requests: the owner must hear of it."""
+async def test_failure_of_the_periodic_connection_check_is_reported(monkeypatch):
+    """That check updates the Date header and times out slow requests."""
     faults = []
     told = asyncio.Event()
 

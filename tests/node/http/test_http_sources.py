@@ -1,4 +1,4 @@
-"""The source of a request: its token, else its address, and which proxies are trusted for that."""
+"""The source of a request: its token or else its address, and the role of trusted proxies."""
 
 import asyncio
 
@@ -19,11 +19,11 @@ def source(host, *forwarded, proxies=(PROXY, "10.1.0.0/16", "fd00::/64")):
     return SourceResolver(proxies).source(host, b",".join(fields))
 
 
-def test_without_trusted_proxies_the_header_says_nothing():
+def test_forwarded_header_is_ignored_without_trusted_proxies():
     assert PROXY == source(PROXY, CLIENT, proxies=())
 
 
-def test_the_header_of_a_client_that_is_no_proxy_says_nothing():
+def test_forwarded_header_from_an_untrusted_client_is_ignored():
     assert "198.51.100.1" == source("198.51.100.1", CLIENT)
 
 
@@ -31,8 +31,8 @@ def test_the_header_of_a_client_that_is_no_proxy_says_nothing():
     "forwarded",
     [
         [CLIENT],
-        [f"198.51.100.9, {CLIENT}"],  # the client made up what stands before its own address
-        [f"{PROXY}, {CLIENT}, 10.1.2.3"],  # two proxies in a row, and one that is made up
+        [f"198.51.100.9, {CLIENT}"],  # the client forged the first address
+        [f"{PROXY}, {CLIENT}, 10.1.2.3"],  # two chained proxies, and a forged proxy address
         ["198.51.100.9", CLIENT],
         [f"{CLIENT}, 10.1.2.3", PROXY],
         [f"nonsense, {CLIENT}"],
@@ -51,7 +51,7 @@ def test_the_last_address_that_is_no_proxy_is_the_client(forwarded):
     "forwarded",
     [[], [""], ["unknown"], [f"{CLIENT}, "], [f"{CLIENT}, unknown"], ["1.2.3"], ["\xff"], ["[::1"]],
 )
-def test_where_a_proxy_names_no_address_the_request_is_its_own(forwarded):
+def test_proxy_is_the_source_if_it_forwards_no_address(forwarded):
     assert PROXY == source(PROXY, *forwarded)
 
 
@@ -60,11 +60,11 @@ def test_an_ipv6_network_is_one_source_behind_a_proxy_too():
     assert source("2001:db8::1") != source(PROXY, "2001:db8:0:1::2")
 
 
-def test_a_request_through_proxies_alone_comes_from_the_farthest():
+def test_farthest_proxy_is_the_source_if_all_addresses_are_proxies():
     assert "10.1.2.3" == source(PROXY, "10.1.2.3")
 
 
-def test_a_client_with_a_token_is_one_source_wherever_it_is():
+def test_token_is_one_source_from_any_address():
     sources = SourceResolver([PROXY])
     found = {sources.source(host, client="billing") for host in (PROXY, CLIENT)}
     assert {"client billing"} == found
@@ -77,7 +77,7 @@ def test_invalid_address_or_network_is_refused(tmp_path, text):
 
 
 async def seen_sources(server, *requests):
-    """What the server takes each request to come from."""
+    """Record the source that the server assigns to each request."""
     seen = []
     run = server.service.api.fair.run
 
@@ -97,7 +97,7 @@ async def seen_sources(server, *requests):
 
 
 @pytest.mark.asyncio
-async def test_a_server_tells_its_clients_apart(tmp_path):
+async def test_server_distinguishes_its_clients(tmp_path):
     server = HttpServer(
         FakeNode(),
         "127.0.0.1",

@@ -1,4 +1,4 @@
-"""TLS against clients that try to stall the node, or do not read their answers."""
+"""TLS clients that stall the node or do not read their responses."""
 
 import asyncio
 import socket
@@ -16,11 +16,11 @@ pytestmark = pytest.mark.asyncio
 PAGE = "/api/v1/ledger/transactions/alice?limit=100"
 EVENTS = "/api/v1/ledger/events?from=0"
 NARROW = 4096
-"""What such a client's system receives before it reads."""
+"""The receive buffer size of a client that does not read."""
 
 
 def fill(server):
-    """Record more than the buffers of a connection take; returns how much."""
+    """Record more data than a connection's buffers hold, and return its size."""
     ids = [bytes([1, 0x8F, 0, 0, 0, 0, 0x70, 0, 0x80, *bytes(6), one]) for one in range(100)]
     raw = [
         encode_transaction(transaction_id=one, user_id="alice", kind="k", payload="x" * 60_000)
@@ -32,7 +32,7 @@ def fill(server):
 
 
 async def ask(server, target, more=""):
-    """Ask for something by TLS, and read nothing."""
+    """Send a request over TLS without reading the response."""
     narrow = socket.socket()
     narrow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, NARROW)
     narrow.setblocking(False)
@@ -50,7 +50,7 @@ async def ask(server, target, more=""):
 
 
 async def connection_to(server):
-    """The only connection, once it is there."""
+    """Wait for the only connection and return it."""
     connections = server.connections
     await until(lambda: connections)
     (connection,) = connections
@@ -59,14 +59,14 @@ async def connection_to(server):
 
 
 async def unread_connection_to(server):
-    """The only connection, once an answer waits there."""
+    """Return the only connection once it has an unsent response."""
     connection = await connection_to(server)
     await until(lambda: connection.unsent_bytes)
     return connection
 
 
 async def test_a_connection_is_closed_once(tmp_path):
-    """Again and again it is looked at until the client says farewell, and may not be at fault."""
+    """The periodic check sees the connection repeatedly until the client sends close_notify."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         _, writer = await ask(server, "/livez")
         connection = await connection_to(server)
@@ -77,19 +77,18 @@ async def test_a_connection_is_closed_once(tmp_path):
         writer.transport.abort()
 
 
-async def test_a_last_answer_is_read_in_peace(tmp_path):
-    """The end of a connection waits for a client that takes longer than a moment."""
+async def test_slow_client_can_read_the_final_response(tmp_path):
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         fill(server)
         reader, writer = await ask(server, PAGE, "Connection: close\r\n")
-        await asyncio.sleep(1.5)  # the loop's own timers for TLS know no other time
+        await asyncio.sleep(1.5)  # the event loop's TLS timers use real time
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
         assert b"\r\ncontent-length: %d" % len(body) in head
         writer.close()
 
 
 async def test_server_does_not_wait_for_close_notify(tmp_path):
-    """A client that has all of its last answer, and neither closes nor says that it heard."""
+    """The client has read the final response, but neither closes nor sends close_notify."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         _, writer = await ask(server, "/livez", "Connection: close\r\n")
         assert isinstance(writer.transport, asyncio.Transport)
@@ -101,7 +100,7 @@ async def test_server_does_not_wait_for_close_notify(tmp_path):
 
 
 async def test_unsent_tls_bytes_are_counted(tmp_path):
-    """All of it, or those who do not read would fill the memory; nothing follows a farewell."""
+    """Uncounted bytes would let clients that do not read exhaust the memory."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         size = fill(server)
         _, writer = await ask(server, PAGE)

@@ -1,4 +1,4 @@
-"""Accepting connections: the whole backlog at once, and again once descriptors are free."""
+"""The acceptor takes the whole backlog at once, and retries when descriptors run out."""
 
 import asyncio
 import os
@@ -14,7 +14,7 @@ BURST = 100
 
 
 class Arrivals:
-    """A listener with an acceptor, the clients that connect to it, and who was accepted."""
+    """A listener with an acceptor, its clients, and the accepted connections."""
 
     def __init__(self, stack):
         self._stack = stack
@@ -27,13 +27,13 @@ class Arrivals:
         return asyncio.Protocol()
 
     def connect(self, clients):
-        """Connect so many in one turn of the loop: the system takes them for the listener."""
+        """Connect clients within one iteration, so that they queue in the listen backlog."""
         for _ in range(clients):
             client = socket.create_connection(self._listener.getsockname())
             self._stack.callback(client.close)
 
     async def turns_until(self, count):
-        """Wait until so many have been accepted; how many turns of the loop that took."""
+        """Return the number of event-loop iterations until that many clients are accepted."""
         turns = 0
         while self.count < count:
             await asyncio.sleep(0)
@@ -42,26 +42,26 @@ class Arrivals:
 
 
 async def turns_of_a_burst():
-    """How many turns of the loop it takes to accept many who come at one moment."""
+    """Return the number of event-loop iterations that it takes to accept a burst of clients."""
     with ExitStack() as stack:
         arrivals = Arrivals(stack)
         arrivals.connect(BURST)
         return await arrivals.turns_until(BURST)
 
 
-def test_all_who_wait_are_accepted_at_once():
-    """A turn of a busy loop takes tens of milliseconds; a server of uvloop accepts one in each."""
+def test_whole_backlog_is_accepted_at_once():
+    """A uvloop server accepts one client per iteration, and busy iterations take tens of ms."""
     assert uvloop.run(turns_of_a_burst()) < BURST / 10
 
 
-def test_a_flood_is_taken_in_parts(monkeypatch):
-    """Thousands who come at one moment must not keep heartbeats waiting for the last of them."""
+def test_flood_of_connections_is_accepted_in_batches(monkeypatch):
+    """Thousands of simultaneous connections must not delay heartbeats."""
     monkeypatch.setattr("bitnexus.node.http.listener._AT_ONCE", 5)
     assert uvloop.run(turns_of_a_burst()) >= BURST / 5
 
 
 def test_connection_accepted_at_close_reaches_its_protocol():
-    """Accepted by the system's count, and known to nobody here yet: its protocol ends it."""
+    """The socket is accepted but not yet registered, so its protocol must close it."""
 
     class Ending(asyncio.Protocol):
         def connection_made(self, transport):
@@ -82,7 +82,7 @@ def test_connection_accepted_at_close_reaches_its_protocol():
 
 
 def test_accept_is_retried_when_descriptors_run_out():
-    """The loop does not spin meanwhile, and nobody who waits is forgotten."""
+    """The event loop does not spin in the meantime, and no waiting client is lost."""
 
     async def shortage():
         with ExitStack() as stack:

@@ -1,6 +1,6 @@
-"""Many connections of which thousands may become ready at one moment: a turn reads from few.
+"""If many connections become readable at once, each event-loop iteration reads only a few.
 
-Here ten are read from at will, and five others in a turn.
+These tests allow ten unthrottled readers, and five more per iteration.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ CLIENTS = 60
 
 @pytest.fixture(autouse=True)
 def few(monkeypatch):
-    """Let few connections be read from."""
+    """Lower the limits on concurrent readers."""
     monkeypatch.setattr(read_limiter, "MAX_ACTIVE_READERS", AT_WILL)
     monkeypatch.setattr(read_limiter, "READ_S", read_limiter.TURN_S / IN_TURN)
 
 
 @pytest_asyncio.fixture
 async def lines(stage):
-    """So many clients, which have said nothing yet."""
+    """Return connected clients that have sent nothing."""
     opened = [await Line(stage).open() for _ in range(CLIENTS)]
     yield opened
     for line in opened:
@@ -43,7 +43,7 @@ async def lines(stage):
 
 
 async def most_in_a_turn(method, work, monkeypatch):
-    """How often that method of connections is called in one turn of the loop, until work ends."""
+    """Return the maximum number of calls to a connection method in one iteration."""
     turn, calls = 0, Counter[int]()
     called = getattr(HttpConnection, method)
 
@@ -61,8 +61,8 @@ async def most_in_a_turn(method, work, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_requests_of_one_moment_are_read_in_turns(lines, monkeypatch):
-    """All of them are answered, and heartbeats have the loop in between."""
+async def test_simultaneous_requests_are_read_over_several_iterations(lines, monkeypatch):
+    """Heartbeats can run in between."""
     for line in lines:
         line.writer.write(LIVE)
     answers = asyncio.gather(*(line.answer() for line in lines))
@@ -70,8 +70,10 @@ async def test_requests_of_one_moment_are_read_in_turns(lines, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_clients_that_go_at_one_moment_are_noticed_in_turns(stage, lines, monkeypatch):
-    """Also while they wait for answers; nothing is left of them."""
+async def test_simultaneous_disconnects_are_handled_over_several_iterations(
+    stage, lines, monkeypatch
+):
+    """This includes clients that await a response, and nothing is leaked."""
     stage.node.gate = asyncio.Event()
     for line in lines:
         line.writer.write(submit())
@@ -86,7 +88,6 @@ async def test_clients_that_go_at_one_moment_are_noticed_in_turns(stage, lines, 
 
 @pytest.mark.asyncio
 async def test_paused_connection_is_not_read_until_it_is_answered(stage, lines):
-    """Nothing more is read from it until it has its answer, whoever comes and goes meanwhile."""
     stage.node.gate = asyncio.Event()
     line, *others = lines
     line.writer.write(submit() + LONG * 1_500)
@@ -99,8 +100,7 @@ async def test_paused_connection_is_not_read_until_it_is_answered(stage, lines):
     assert [201, *[200] * 1_500] == await line.statuses(1_501)
 
 
-def test_connections_by_tls_have_their_turns_too(tmp_path):
-    """On the loop that nodes run on."""
+def test_tls_connections_are_throttled_on_uvloop(tmp_path):
     count = 2 * AT_WILL
 
     async def ask():
@@ -122,7 +122,7 @@ def test_connections_by_tls_have_their_turns_too(tmp_path):
 
 
 def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
-    """It had stopped reading while it was watched: both its TLS and its wire go on."""
+    """Both the TLS layer and the underlying transport must resume."""
 
     async def ask():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
@@ -144,8 +144,8 @@ def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_without_a_descriptor_to_watch_by_all_are_read_at_will(stage, monkeypatch):
-    """Nobody is paused whom nobody would wake."""
+async def test_reading_is_unthrottled_without_a_descriptor_for_the_selector(stage, monkeypatch):
+    """A paused connection would never be resumed."""
 
     def refuse():
         raise OSError(errno.EMFILE, "too many open files")

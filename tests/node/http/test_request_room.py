@@ -16,21 +16,21 @@ X, Y = "192.0.2.1", "192.0.2.2"
 
 
 class Stage:
-    """A room of 100 bytes, and who was given some of it later than asked for."""
+    """A buffer limit of 100 bytes that records delayed grants."""
 
     def __init__(self, share_bytes=100):
         self.room = ByteBudget(100, share_bytes=share_bytes)
         self.given = []
 
     def hold(self, who, source, size_bytes, kept_bytes=0):
-        """Ask for room, now or later."""
+        """Request buffer space, waiting for it if necessary."""
         return self.room.hold(
             who, source, size_bytes, lambda: self.given.append(who), kept_bytes=kept_bytes
         )
 
 
-def test_room_is_given_in_the_order_of_asking():
-    """Nobody overtakes; who needs less than it holds gives back; who leaves needs nothing."""
+def test_space_is_granted_in_request_order():
+    """A holder releases space when it needs less or leaves."""
     stage = Stage()
     assert stage.hold("a", X, 60)
     assert not stage.hold("b", Y, 50)
@@ -46,7 +46,6 @@ def test_room_is_given_in_the_order_of_asking():
 
 
 def test_departed_waiter_leaves_the_queue():
-    """Its place goes to the next."""
     stage = Stage()
     stage.hold("a", X, 100)
     stage.hold("b", X, 50)
@@ -56,8 +55,8 @@ def test_departed_waiter_leaves_the_queue():
     assert (50, ["c"]) == (stage.room.used_bytes, stage.given)
 
 
-def test_a_source_that_has_its_share_keeps_no_other_waiting():
-    """What it asks for beyond that waits for what it holds itself."""
+def test_source_at_its_share_does_not_block_other_sources():
+    """Its further requests wait only for the space that it holds itself."""
     stage = Stage(share_bytes=60)
     assert stage.hold("a", X, 40)
     assert not stage.hold("b", X, 40)
@@ -69,7 +68,7 @@ def test_a_source_that_has_its_share_keeps_no_other_waiting():
 
 
 def test_holders_that_need_more_do_not_deadlock():
-    """Whoever waits keeps what it uses and no more, so room is given until all had theirs."""
+    """A waiter keeps only the space that it uses, so every waiter is eventually served."""
     stage = Stage()
     assert stage.hold("a", X, 50)
     assert stage.hold("b", Y, 50)
@@ -85,7 +84,7 @@ def test_holders_that_need_more_do_not_deadlock():
 
 
 def test_waiter_that_asks_again_keeps_its_place():
-    """It overtakes nobody, and hears at once if there is room for what it asks now."""
+    """It overtakes no other waiter, and is served immediately if its new request fits."""
     stage = Stage()
     stage.hold("a", X, 60)
     assert not stage.hold("b", X, 60)
@@ -97,8 +96,8 @@ def test_waiter_that_asks_again_keeps_its_place():
     assert (70, ["c"]) == (stage.room.used_bytes, stage.given)
 
 
-def test_small_ones_of_a_source_do_not_overtake_its_large_one():
-    """Or it would wait for as long as they come."""
+def test_small_requests_do_not_overtake_a_large_request_of_their_source():
+    """Otherwise a stream of small requests would starve the large request."""
     stage = Stage(share_bytes=60)
     stage.hold("a", X, 30)
     stage.hold("b", X, 30)
@@ -111,7 +110,6 @@ def test_small_ones_of_a_source_do_not_overtake_its_large_one():
 
 
 def test_waiter_that_needs_no_more_unblocks_the_next():
-    """Those behind it waited for it alone."""
     stage = Stage()
     stage.hold("a", X, 60)
     stage.hold("b", X, 10)
@@ -122,7 +120,7 @@ def test_waiter_that_needs_no_more_unblocks_the_next():
 
 
 def test_request_that_cannot_wait_is_answered_at_once():
-    """It holds what it held, and may ask again."""
+    """It keeps the space that it holds, and may retry."""
     room = ByteBudget(100, share_bytes=60)
     assert room.take("a", X, 50)
     assert not room.take("a", X, 61)
@@ -143,33 +141,30 @@ def test_request_that_cannot_wait_is_answered_at_once():
         (MIN_BYTES_PER_S, RATE_GRACE_S + 1.1, True),
     ],
 )
-def test_a_least_rate_is_asked_for(received, seconds, expected):
-    """After a while in which a connection may get going."""
+def test_minimum_rate_applies_after_a_grace_period(received, seconds, expected):
     assert expected == is_too_slow(received, seconds)
 
 
 @dataclass(eq=False)
 class Client:
-    """One connection from an address."""
-
     source: str
     is_idle: bool = True
 
 
 class Admission:
-    """A limit, and who has come."""
+    """A connection limit and its clients."""
 
     def __init__(self, limit):
         self.admitted = ConnectionLimit(limit)
 
     def let_in(self, source, count, *, is_idle=True):
-        """So many come one after the other; those who are let in."""
+        """Connect clients sequentially, and return the admitted clients."""
         clients = [Client(source, is_idle) for _ in range(count)]
         return [one for one in clients if self.admitted.take(one, source)]
 
 
-def test_one_source_may_take_all_places_and_no_more():
-    """Nobody who is there gives way to one of the same source; where one leaves there is room."""
+def test_one_source_may_use_all_slots_but_no_more():
+    """A new connection never evicts a connection of the same source."""
     stage = Admission(10)
     first, *_ = clients = stage.let_in("proxy", 12)
     assert 10 == len(clients)
@@ -180,7 +175,7 @@ def test_one_source_may_take_all_places_and_no_more():
 
 
 def test_largest_source_is_evicted_down_to_an_equal_share():
-    """Each takes one; beyond its share a source is turned away, and so are those who had most."""
+    """Each new connection evicts one connection, and a source above its share is refused."""
     stage = Admission(10)
     stage.let_in("few", 2)
     stage.let_in("many", 8)
@@ -193,7 +188,7 @@ def test_largest_source_is_evicted_down_to_an_equal_share():
 
 
 def test_idle_connection_is_evicted_first():
-    """Of a source with more than its share; nobody else does, were it the only one at rest."""
+    """Only a source above its share loses a connection, even if another source has an idle one."""
     stage = Admission(6)
     stage.let_in("many", 4, is_idle=False)
     (resting,) = stage.let_in("many", 1)
@@ -205,7 +200,6 @@ def test_idle_connection_is_evicted_first():
 
 
 def test_burst_of_connections_leaves_each_source_its_share():
-    """They are not all taken from one."""
     stage = Admission(12)
     for source in ("one", "two"):
         stage.let_in(source, 6, is_idle=False)
@@ -213,7 +207,7 @@ def test_burst_of_connections_leaves_each_source_its_share():
     assert ["one", "one", "two", "two"] == [one.source for one in stage.admitted.evict_excess()]
 
 
-def test_more_sources_than_places_are_turned_away():
-    """Each of those who are there has no more than its share."""
+def test_sources_beyond_the_number_of_slots_are_refused():
+    """No connected source is above its share, so nothing can be evicted."""
     stage = Admission(3)
     assert [1, 1, 1, 0] == [len(stage.let_in(source, 1)) for source in "abcd"]

@@ -11,7 +11,7 @@ from tests.storage.builders import Author, make_transaction
 
 
 class Index:
-    """Notes which blocks come together."""
+    """Records which blocks are indexed together."""
 
     applied_index = 0
 
@@ -31,8 +31,7 @@ class Index:
         ({"BATCH_BYTES": 1}, [[1], [2], [3], [4], [5]]),
     ],
 )
-def test_a_commit_ends_where_there_are_transactions_or_bytes_enough(monkeypatch, limits, commits):
-    """And each is reported."""
+def test_commit_ends_at_the_transaction_or_byte_limit_and_is_reported(monkeypatch, limits, commits):
     for name, limit in limits.items():
         monkeypatch.setattr(batches, name, limit)
     author, random = Author(), Random(1)

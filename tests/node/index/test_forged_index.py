@@ -1,4 +1,4 @@
-"""Whoever can write to a node's files, but has not its key, changes no answer and hides no row."""
+"""An attacker who can write a node's files but lacks its key cannot change or hide a row."""
 
 import asyncio
 from contextlib import closing, contextmanager
@@ -34,7 +34,7 @@ USERS = ["ada", *["bob"] * 14] * (LARGE // 15)
 
 
 class Stage:
-    """A folder with a chain and its index, and a node that reads them."""
+    """A directory with a chain and its index, and a node that reads them."""
 
     def __init__(self, folder, author, blocks):
         self.folder = folder
@@ -75,7 +75,7 @@ def stage(tmp_path):
 
 
 def forge(block, at):
-    """Change a body at that byte so that its CRC-32 stays: by the polynomial of the sum."""
+    """Change a body at an offset, using the CRC-32 polynomial to preserve the checksum."""
     polynomial = int(f"{0x104C11DB7:b}"[::-1], 2).to_bytes(5, "little")
     body = bytearray(block.body)
     for offset, change in enumerate(polynomial, at):
@@ -85,13 +85,13 @@ def forge(block, at):
 
 
 def forge_payload(block):
-    """Change the first transaction of a block at its end, where its payload is."""
+    """Change the payload at the end of a block's first transaction."""
     first = block.transactions[0]
     return forge(block, block.body.index(first) + len(first) - 6)
 
 
 def table_of(block, body):
-    """The table that would fit a forged body, as anybody can make it."""
+    """Return the piece table of a forged body, which needs no key to compute."""
     forged = SimpleNamespace(
         index=block.index,
         transactions=block.transactions,
@@ -104,8 +104,8 @@ def table_of(block, body):
 
 
 @pytest.mark.parametrize("read", ["history", "receipt"])
-def test_changed_row_of_a_block_is_no_answer(stage, read):
-    """Neither with the old table of pieces nor with one that fits the forged body."""
+def test_changed_row_of_a_block_is_not_served(stage, read):
+    """This holds with the old piece table, and with a table that matches the forged body."""
     block = stage.blocks[0]
     forged = forge_payload(block)
     edit(stage.folder / "chain", "bodies", key_of(1), lambda _: forged)
@@ -116,7 +116,7 @@ def test_changed_row_of_a_block_is_no_answer(stage, read):
 
 
 def expect_damaged_block(stage, read):
-    """Ask for the first row of the chain."""
+    """Check that a read of the chain's first row reports a damaged block."""
     with stage.reading() as reads, pytest.raises(DamagedBlockError):
         asyncio.run(
             reads.history("ada", after=None, limit=3, newest_first=False)
@@ -126,7 +126,7 @@ def expect_damaged_block(stage, read):
 
 
 def expect_truth_or_damage(stage):
-    """Ask for every id and both histories; return how often the answer was that it is damaged."""
+    """Query every id and both histories, and return how many queries reported damage."""
     places = [
         Place(block.index, at) for block in stage.blocks for at in range(len(block.transactions))
     ]
@@ -150,7 +150,7 @@ def expect_truth_or_damage(stage):
 
 @pytest.mark.parametrize("table", ["ids", "users"])
 def test_deleted_chunk_hides_no_row(stage, table):
-    """Whichever it is, also the first or the last one of its run."""
+    """This includes the first and the last chunk of a run."""
     chunks = rows_of(stage.index_dir)[table.encode()]
     assert len(chunks) > 3
     saved = (stage.index_dir / "data.mdb").read_bytes()
@@ -162,8 +162,8 @@ def test_deleted_chunk_hides_no_row(stage, table):
 
 
 @pytest.mark.parametrize("table", ["ids", "users"])
-def test_chunk_with_a_sum_made_without_the_key_hides_no_row(stage, table):
-    """Another record stands where one was, and the sum fits for all who have not the secret."""
+def test_chunk_with_a_checksum_made_without_the_key_hides_no_row(stage, table):
+    """A record is replaced, and its checksum is valid for a reader without the secret."""
     key, chunk = rows_of(stage.index_dir)[table.encode()][1]
     forged = chunk[:48] + chunk[24:48] + chunk[72:]
     with closing(stage.open_index(readonly=False)) as index:
@@ -175,7 +175,7 @@ def test_chunk_with_a_sum_made_without_the_key_hides_no_row(stage, table):
 
 
 def rows_in(index, table):
-    """What is stored in one sub-database of an open index."""
+    """Return the rows of one sub-database of an open index."""
     environment = index._environment
 
     def work(txn):
@@ -186,7 +186,7 @@ def rows_in(index, table):
 
 
 def put(index, table, rows):
-    """Put rows into an open index behind its back."""
+    """Write rows directly into an open index."""
     environment = index._environment
 
     def work(txn):
@@ -197,8 +197,8 @@ def put(index, table, rows):
 
 
 @pytest.mark.parametrize("table", ["ids", "users"])
-def test_list_of_runs_cannot_be_put_back(stage, table):
-    """It is true, and would hide all that came later."""
+def test_list_of_runs_cannot_be_rolled_back(stage, table):
+    """An old list is authentic, but would hide all later rows."""
     ((_, old),) = [row for row in rows_of(stage.index_dir)[b"meta"] if row[0] == table.encode()]
     with closing(stage.open_index(readonly=False)) as index:
         index.apply([stage.author.seal_for(*USERS)])
@@ -207,8 +207,8 @@ def test_list_of_runs_cannot_be_put_back(stage, table):
         stage.open_index()
 
 
-def test_older_index_cannot_be_put_back_while_it_is_read(stage):
-    """It is true in itself, and has not what its reader has seen or was told to be in it."""
+def test_index_cannot_be_rolled_back_while_it_is_open(stage):
+    """An old index is authentic, but lacks blocks that its reader knows to be indexed."""
     block = stage.author.seal_for("ada")
     with closing(stage.open_index(readonly=False)) as index:
         old = rows_in(index, "meta")
@@ -223,7 +223,7 @@ def test_older_index_cannot_be_put_back_while_it_is_read(stage):
 
 
 def expect_older_state(index, block):
-    """No question is answered."""
+    """Check that every query fails."""
     with pytest.raises(DamagedStoreError, match="older state"):
         index.places([transaction_id(block.transactions[0])])
     with pytest.raises(DamagedStoreError, match="older state"):
@@ -231,7 +231,7 @@ def expect_older_state(index, block):
 
 
 def test_filter_changed_after_it_was_compared_hides_no_id(stage, monkeypatch):
-    """It is looked at in memory, and what does not fit there is compared again."""
+    """The filter is read from memory, and a part that does not fit there is verified again."""
     with closing(stage.open_index(readonly=False)) as index:
         assert [Place(1, 0)] == index.places(stage.ids[:1])
         filters = rows_in(index, "ids-filters")
@@ -251,8 +251,8 @@ def test_filter_changed_after_it_was_compared_hides_no_id(stage, monkeypatch):
             index.places(both)
 
 
-def test_index_made_without_the_secret_is_not_taken(stage):
-    """Nor one of another node; it can be opened by those who have no secret."""
+def test_index_built_without_the_secret_is_rejected(stage):
+    """Another node's index is rejected too, but a tool without a secret can open it."""
     for secret in (None, bytes(32)):
         remove_index(stage.index_dir)
         with closing(stage.open_index(readonly=False, secret=secret)) as index:
@@ -262,8 +262,8 @@ def test_index_made_without_the_secret_is_not_taken(stage):
                 stage.open_index(readonly=readonly)
 
 
-def test_without_the_secret_no_row_is_told(stage):
-    """How far the index reaches can be read, and rows can be compared with those of the chain."""
+def test_no_row_is_served_without_the_secret(stage):
+    """The index's extent can still be read, and its rows can be compared with the chain."""
     with closing(stage.open_index(secret=None)) as index:
         assert index.applied_index == 3
         index.check([stage.author.genesis, *stage.blocks])
@@ -279,7 +279,7 @@ def test_without_the_secret_no_row_is_told(stage):
 
 
 def test_tools_open_an_index_with_the_key_of_its_node(stage):
-    """Where the key is not there, they are told no rows."""
+    """Without the key, the tools get no rows."""
     cluster_id = stage.author.genesis.hash
     with closing(open_index(stage.folder, cluster_id=cluster_id)) as index:
         assert index.applied_index == 3
@@ -295,7 +295,7 @@ def test_tools_open_an_index_with_the_key_of_its_node(stage):
 
 @pytest.mark.asyncio
 async def test_forged_body_with_the_same_crc_is_not_indexed(stage):
-    """The index process hashes what does not have the sum that its node has made."""
+    """The index process hashes a body whose checksum differs from the node's checksum."""
     remove_index(stage.index_dir)
     forged = forge_payload(stage.blocks[0])
     edit(stage.folder / "chain", "bodies", key_of(1), lambda _: forged)
@@ -308,8 +308,8 @@ async def test_forged_body_with_the_same_crc_is_not_indexed(stage):
 
 
 @pytest.mark.asyncio
-async def test_leader_knows_an_id_that_a_forged_index_hides(tmp_path):
-    """The node makes its index anew; what guards it is in no file that others can read."""
+async def test_leader_finds_an_id_that_a_forged_index_hides(tmp_path):
+    """The node rebuilds its index, and the secret is in no file that other users can read."""
     config = quiet(cluster_folders(tmp_path, 1)[0])
     async with Node(config) as node:
         receipt = await node.record_transaction(user_id="ada", kind="note", payload=1)

@@ -1,4 +1,4 @@
-"""Reads that must be as new as a block: answered at once, waited for, or refused in time."""
+"""Reads with `min_index` are served immediately, wait for the block, or time out."""
 
 import asyncio
 
@@ -19,8 +19,7 @@ READS = [f"{TRANSACTIONS}/alice", f"/api/v1/ledger/receipts/{ID}"]
 @pytest.mark.parametrize("path", READS)
 @pytest.mark.parametrize("consistency", ["local", "linearizable"])
 @pytest.mark.asyncio
-async def test_a_block_that_is_applied_is_answered_at_once(stage, path, consistency):
-    """The block of a receipt, or any before it."""
+async def test_read_of_an_applied_block_is_served_immediately(stage, path, consistency):
     await stage.record(id=ID)
     last = str(stage.node.applied_index)
 
@@ -32,8 +31,8 @@ async def test_a_block_that_is_applied_is_answered_at_once(stage, path, consiste
 @pytest.mark.parametrize("path", READS)
 @pytest.mark.parametrize("consistency", ["local", "linearizable"])
 @pytest.mark.asyncio
-async def test_a_block_that_does_not_come_is_refused(stage, path, consistency):
-    """503 that names the block and when to ask again: never an older answer."""
+async def test_read_of_a_block_that_does_not_arrive_is_refused(stage, path, consistency):
+    """The 503 names the block and a retry delay, and stale data is never returned."""
     beyond = str(stage.node.applied_index + 1)
     response = await stage.get(path, consistency=consistency, min_index=beyond, timeout_ms="1500")
 
@@ -44,7 +43,7 @@ async def test_a_block_that_does_not_come_is_refused(stage, path, consistency):
 
 @pytest.mark.asyncio
 async def test_no_leader_is_needed_for_a_local_read(stage):
-    """That is what `min_index` is for: sessions go on where nobody leads."""
+    """`min_index` exists so that sessions can continue without a leader."""
     await stage.record()
     stage.node.leader = None
     last = str(stage.node.applied_index)
@@ -54,8 +53,7 @@ async def test_no_leader_is_needed_for_a_local_read(stage):
 
 
 @pytest.mark.asyncio
-async def test_the_client_asks_for_it(stage):
-    """The Python client passes it on."""
+async def test_python_client_sends_min_index(stage):
     await stage.record()
     async with LedgerClient([stage.server.url]) as client:
         page = await client.history_page("alice", consistency="local", min_index=1)
@@ -64,7 +62,7 @@ async def test_the_client_asks_for_it(stage):
 
 @pytest.mark.asyncio
 async def test_a_node_waits_until_the_block_is_applied(tmp_path):
-    """The answer comes with the block; who gives up leaves nothing behind."""
+    """A cancelled waiter leaves no state behind."""
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         await node.read_barrier(timeout_s=5)
         following = node.applied_index + 1

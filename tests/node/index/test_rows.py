@@ -1,4 +1,4 @@
-"""What a node answers of old blocks: the user's own rows, and none of a damaged disk."""
+"""Reads of old blocks return only the user's own rows, and never damaged rows."""
 
 import asyncio
 import threading
@@ -31,23 +31,23 @@ from tests.storage.index_rows import move_row
 
 PLACES = [Place(1, 2), Place(1, 1), Place(1, 0)]
 LARGE = 300
-"""Transactions of a block of which single ones are read."""
+"""The number of transactions in a block from which single rows are read."""
 TURN = 15
-"""One in so many is ada's, the others are bob's."""
+"""One in this many transactions is ada's, and the others are bob's."""
 PAGE_BYTES = 4096
 PAGE_FLAGS_AT = 10
-"""Where a page of LMDB says of what kind it is."""
+"""The offset of the flags in an LMDB page header."""
 
 
 def rows_at(places):
-    """What stands at these places of a block with transactions of two users."""
+    """Return the rows at these positions of a block with transactions of two users."""
     block = Author().seal_for("alice", "bob", "alice")
     rows = [StoredRow(raw, block.hash, block.timestamp_us) for raw in block.transactions]
     return {place: rows[place.position] if place.position < 3 else None for place in places}
 
 
 def test_rows_of_another_user_with_the_same_key_are_left_out(monkeypatch):
-    """Two users with one digest mix no histories."""
+    """Two users whose digests collide must not see each other's history."""
     rows = rows_at(PLACES)
     monkeypatch.setattr(reading, "user_key", lambda _: b"one key")
     expected = [
@@ -59,15 +59,15 @@ def test_rows_of_another_user_with_the_same_key_are_left_out(monkeypatch):
 
 
 @pytest.mark.parametrize("place", [Place(1, 1), Place(1, 3)])
-def test_a_row_that_leads_elsewhere_is_a_damaged_index(place):
-    """To another user's transaction, or beyond the block."""
+def test_row_that_points_elsewhere_means_a_damaged_index(place):
+    """The row points to another user's transaction, or beyond the block."""
     with pytest.raises(IndexMismatchError, match="a user who has no transaction there"):
         rows_of("alice", rows_at([place]))
 
 
 @pytest.fixture
 def disk(tmp_path):
-    """A chain and its index in `tmp_path`: genesis, and blocks in which most is bob's."""
+    """A chain and its index in `tmp_path`, with genesis and blocks that are mostly bob's."""
     author = Author()
     users = ["ada", *["bob"] * (TURN - 1)] * (LARGE // TURN)
     blocks = [author.seal_for(*users) for _ in range(3)]
@@ -81,7 +81,6 @@ def disk(tmp_path):
 
 
 def open_index(folder, chain, *, readonly=True):
-    """The index beside a chain."""
     return IndexStore.open(
         folder / "index",
         cluster_id=chain.cluster_id,
@@ -92,7 +91,7 @@ def open_index(folder, chain, *, readonly=True):
 
 @contextmanager
 def read_disk(folder, faults, recent=lambda _: None):
-    """What a node that has just been started answers with; `recent` are blocks in memory."""
+    """Return the reader of a newly started node, with the blocks `recent` in memory."""
     with (
         closing(open_store(folder / "chain")) as chain,
         closing(open_index(folder, chain)) as index,
@@ -107,7 +106,7 @@ def read_disk(folder, faults, recent=lambda _: None):
 
 
 def ask_all(reading, blocks):
-    """All of ada's rows, and the receipt of the first."""
+    """Return all of ada's rows, and the receipt of the first."""
     wanted = transaction_id(blocks[0].transactions[0])
 
     async def ask():
@@ -118,7 +117,7 @@ def ask_all(reading, blocks):
 
 
 def expected_answers(blocks):
-    """What `ask_all` must find."""
+    """Return the expected result of `ask_all`."""
     rows = [
         HistoryRow(Place(block.index, position), block.transactions[position], block.timestamp_us)
         for block in blocks
@@ -130,14 +129,14 @@ def expected_answers(blocks):
 
 
 def test_rows_of_large_blocks_are_read_without_the_blocks(tmp_path, disk, monkeypatch):
-    """What a page costs does not depend on how large the blocks are."""
+    """The cost of a page must not depend on the block size."""
     with read_disk(tmp_path, []) as reads:
         monkeypatch.setattr(ChainStore, "block", None)
         assert expected_answers(disk) == ask_all(reads, disk)
 
 
 def test_no_look_up_waits_for_a_whole_page(tmp_path, disk, monkeypatch):
-    """Between the tables of two blocks the index is free for the loop, which asks for ids."""
+    """The index is released between two blocks' tables, so that the loop can look up ids."""
     read = Environment.read
     looked_up = []
 
@@ -157,8 +156,8 @@ def test_no_look_up_waits_for_a_whole_page(tmp_path, disk, monkeypatch):
     assert {1} == set(looked_up)
 
 
-def test_many_rows_of_one_block_are_read_with_all_of_it(tmp_path, disk, monkeypatch):
-    """A page of a batch for one user costs one block, and the next page nothing."""
+def test_many_rows_of_one_block_are_read_with_the_whole_block(tmp_path, disk, monkeypatch):
+    """The first page of one user's batch reads the block, and the next page reads nothing."""
     with read_disk(tmp_path, []) as reads:
         monkeypatch.setattr(ChainStore, "stored_row", None)
         rows = asyncio.run(reads.history("bob", after=None, limit=100, newest_first=False))
@@ -169,8 +168,7 @@ def test_many_rows_of_one_block_are_read_with_all_of_it(tmp_path, disk, monkeypa
 
 
 @pytest.mark.parametrize("change", [flip(3), flip(-1), lambda _: None])
-def test_a_damaged_table_costs_time_and_no_answer(tmp_path, disk, change):
-    """The whole block is read and verified instead."""
+def test_damaged_table_falls_back_to_the_whole_block(tmp_path, disk, change):
     edit(tmp_path / "index", "stretches", key_of(1), change)
     faults = []
     with read_disk(tmp_path, faults) as reads:
@@ -178,8 +176,8 @@ def test_a_damaged_table_costs_time_and_no_answer(tmp_path, disk, change):
     assert faults == []
 
 
-def test_a_damaged_row_is_told_and_not_answered(tmp_path, disk):
-    """Whoever comes upon it starts the repair; rows of other pieces are sound."""
+def test_damaged_row_is_reported_and_not_served(tmp_path, disk):
+    """The read starts the repair, and rows in other pieces stay readable."""
     edit(tmp_path / "chain", "bodies", key_of(1), flip(100))
     faults = []
     with read_disk(tmp_path, faults) as reads:
@@ -192,7 +190,7 @@ def test_a_damaged_row_is_told_and_not_answered(tmp_path, disk):
 
 
 def test_a_damaged_page_of_tables_is_a_damaged_index(tmp_path, disk):
-    """LMDB refuses it in the thread that reads: the index is made anew, as for any other page."""
+    """LMDB fails in the reader thread, and the index is rebuilt as for any other page."""
     file = tmp_path / "index" / "data.mdb"
     with lmdb.open(str(file.parent), max_dbs=16, lib_version=0) as opened:
         table = opened.open_db(b"stretches", create=False)
@@ -207,8 +205,8 @@ def test_a_damaged_page_of_tables_is_a_damaged_index(tmp_path, disk):
     assert faults == [caught.value]
 
 
-def test_receipts_at_hand_are_of_blocks_in_memory(tmp_path, disk):
-    """Each as it is read by itself; on a disk, unknown or damaged ones have to be."""
+def test_immediate_receipts_come_only_from_blocks_in_memory(tmp_path, disk):
+    """Receipts that are on disk, unknown or damaged need a separate read."""
     ids = [transaction_id(block.transactions[0]) for block in disk[:2]]
     faults = []
     with read_disk(tmp_path, faults, {1: disk[0]}.get) as reads:
@@ -223,8 +221,8 @@ def test_receipts_at_hand_are_of_blocks_in_memory(tmp_path, disk):
     assert faults == []
 
 
-def test_a_receipt_at_hand_is_of_the_id_that_was_asked_for(tmp_path, disk):
-    """An index that leads elsewhere gives no answer here: who reads it by itself tells of it."""
+def test_immediate_receipt_must_match_the_requested_id(tmp_path, disk):
+    """A wrong index row yields no receipt here, and the separate read reports the damage."""
     wanted = transaction_id(disk[0].transactions[0])
     move_row(tmp_path / "index", "ids", wanted, Place(1, 1))
     faults = []
@@ -234,8 +232,8 @@ def test_a_receipt_at_hand_is_of_the_id_that_was_asked_for(tmp_path, disk):
             asyncio.run(reads.receipt(wanted))
 
 
-def test_a_kind_is_told_from_one_of_the_same_tag(tmp_path):
-    """The index has one byte of each kind: the transaction itself tells."""
+def test_kinds_with_the_same_tag_are_distinguished(tmp_path):
+    """The index stores one byte per kind, so the transaction itself must be checked."""
     alike = next(f"k{n}" for n in range(10_000) if kind_tag(f"k{n}") == kind_tag("refund"))
     author = Author()
     kinds = ["refund", alike, "payment"] * 5

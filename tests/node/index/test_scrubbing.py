@@ -1,4 +1,4 @@
-"""The walk over the chain in search of damage: what it finds, what it reports, and its pace."""
+"""The scrubber: which damage it finds, what it reports, and its pace."""
 
 import asyncio
 
@@ -18,13 +18,13 @@ LAST = 9
 
 @pytest.fixture
 def author():
-    """Who seals the blocks of the test."""
+    """The member that seals the test's blocks."""
     return Author()
 
 
 @pytest.fixture
 def blocks(author):
-    """Ten committed blocks, in two terms, and one that is not committed."""
+    """Ten committed blocks in two terms, and one uncommitted block."""
     return [author.genesis, *author.blocks(5), *author.blocks(5, term=4)]
 
 
@@ -39,8 +39,8 @@ def store(tmp_path, author, blocks):
     made.close()
 
 
-class Found:
-    """What a scrubber reports in one pass."""
+class Findings:
+    """The scrubber's reports from one pass."""
 
     def __init__(self, store, max_bytes=1):
         self.blocks = []
@@ -57,7 +57,7 @@ class Found:
 
 
 def put(store, name, key, value):
-    """Change a row behind the store's back, or delete it."""
+    """Change or delete a row directly, bypassing the store."""
     database = store._databases[name]
     store._environment.write(
         lambda txn: (
@@ -69,28 +69,28 @@ def put(store, name, key, value):
 
 
 @pytest.mark.parametrize("max_bytes", [1, 1_000, 1 << 20])
-def test_a_sound_chain_is_walked_to_its_committed_end(store, max_bytes):
-    """Nothing is reported, however it is sliced; what is not committed is left alone."""
+def test_intact_chain_is_scrubbed_up_to_its_commit_index(store, max_bytes):
+    """Nothing is reported for any slice size."""
     put(store, "bodies", (LAST + 1).to_bytes(8, "big"), b"\x90")
-    found = Found(store, max_bytes)
+    found = Findings(store, max_bytes)
     assert ([], []) == (found.blocks, found.rows)
     assert ScrubPass(0, LAST + 1, 1) == found.scrubber.progress
 
 
 @pytest.mark.parametrize("max_bytes", [1, 1_000, 1 << 20])
 def test_every_damaged_block_of_a_pass_is_reported(store, max_bytes):
-    """Missing or wrong, header or body, the first and the last: and the walk goes on behind it."""
+    """The pass continues after a missing or wrong header or body, at any position."""
     put(store, "bodies", bytes(8), None)
     put(store, "headers", (3).to_bytes(8, "big"), b"rot")
     put(store, "headers", (4).to_bytes(8, "big"), None)
     put(store, "bodies", LAST.to_bytes(8, "big"), b"\x90")
-    # Without both headers behind it nothing tells block 2 from a forged one.
-    assert [0, 2, 3, 4, LAST] == Found(store, max_bytes).blocks
+    # Without the next two headers, block 2 cannot be distinguished from a forged block.
+    assert [0, 2, 3, 4, LAST] == Findings(store, max_bytes).blocks
 
 
 @pytest.mark.parametrize("index", [1, 4, LAST - 1])
 def test_a_block_of_another_branch_is_found(store, author, blocks, index):
-    """A write that was lost leaves an old block, whole in itself: the next one tells."""
+    """A lost write leaves an old but valid block, which only the next block's link reveals."""
     other = Author(seed=12, genesis=author.genesis).blocks(LAST)[index - 1]
     assert other != blocks[index]
     store._environment.write(
@@ -98,10 +98,10 @@ def test_a_block_of_another_branch_is_found(store, author, blocks, index):
         needed_bytes=0,
         may_use_reserve=True,
     )
-    assert [index] == Found(store).blocks
+    assert [index] == Findings(store).blocks
     assert blocks[index].hash == store.expected_hash(index)
     assert store.repair(blocks[index])
-    assert [] == Found(store).blocks
+    assert [] == Findings(store).blocks
 
 
 @pytest.mark.parametrize(
@@ -116,17 +116,17 @@ def test_a_block_of_another_branch_is_found(store, author, blocks, index):
     ],
 )
 def test_wrong_derived_row_is_reported_with_its_right_value(store, name, key, value):
-    """A wrong, missing or superfluous row of the tree or of the terms; put right, all is well."""
+    """The row may be wrong, missing or superfluous, and the reported value repairs it."""
     before = store._environment.read(lambda txn: txn.get(key, db=store._databases[name]))
     put(store, name, key, value)
-    (row,) = Found(store).rows
+    (row,) = Findings(store).rows
     assert (name, key, before) == row
     store.derived.repair([row])
-    assert [] == Found(store).rows
+    assert [] == Findings(store).rows
 
 
 def test_the_pace_is_kept(store, blocks):
-    """A slice of so many bytes is followed by so much rest, and a pass by its pause."""
+    """The scrubber sleeps after each slice in proportion to its bytes, and pauses after a pass."""
     scrubber = Scrubber(
         store, faults=store.derived.faults, on_block=lambda *_: None, on_rows=lambda _: None
     )
@@ -144,8 +144,8 @@ def test_the_pace_is_kept(store, blocks):
     assert pytest.approx(LEAST_REST_S) == hasty.wait_s(0)
 
 
-def test_the_search_has_a_small_share_of_the_time(store):
-    """However fast it is to be: on a busy machine a slice takes longer, and so does the rest."""
+def test_scrubber_uses_a_small_share_of_the_time(store):
+    """On a busy machine a slice takes longer, so the sleep grows at any configured rate."""
     scrubber = Scrubber(
         store, faults=store.derived.faults, on_block=lambda *_: None, on_rows=lambda _: None
     )
@@ -157,7 +157,7 @@ def test_the_search_has_a_small_share_of_the_time(store):
 
 @pytest.mark.asyncio
 async def test_the_child_scrubs_at_its_pace(tmp_path, store, blocks):
-    """Pass after pass over what is committed, with its progress; damage of any kind is reported."""
+    """The child repeats its passes over committed blocks, and reports progress and all damage."""
     damaged = []
     failures = []
     wrong = []

@@ -1,4 +1,4 @@
-"""Numbers of a JSON text are recorded with the value that was written, or refused."""
+"""JSON numbers are recorded with exactly the written value, or refused."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ DIGITS = st.text("0123456789", min_size=1, max_size=25)
 
 @st.composite
 def written_numbers(draw):
-    """What JSON allows, with any number of digits; mostly amounts of money."""
+    """Generate JSON numbers with any number of digits, mostly amounts of money."""
     whole = draw(DIGITS).lstrip("0") or "0"
     fraction = draw(st.one_of(st.just(""), DIGITS.map(".{}".format)))
     exponents = st.integers(-330, 280).map("e{}".format)
@@ -36,7 +36,7 @@ def read(payload):
 
 
 def recorded(raw):
-    """The payload as the ledger writes it into an answer."""
+    """Return the payload as the ledger serializes it in a response."""
     return msgspec.json.encode(msgspec.msgpack.decode(decode_transaction(raw).payload)).decode()
 
 
@@ -64,14 +64,14 @@ def test_accepted_number_reads_back_unchanged(number):
 
 @settings(max_examples=300, deadline=None)
 @given(st.integers(-(10**15) + 1, 10**15 - 1), st.integers(0, 15))
-def test_amounts_of_fifteen_digits_are_taken_and_come_back(units, places):
+def test_amounts_of_fifteen_digits_round_trip(units, places):
     amount = format(Decimal(units).scaleb(-places), "f")
     assert Decimal(amount) == Decimal(recorded(read(amount)))
 
 
 @settings(max_examples=300, deadline=None)
 @given(FLOATS)
-def test_every_float_is_taken_as_programs_write_it(value):
+def test_every_float_is_accepted_as_programs_write_it(value):
     for text in (repr(value), f"{value:.17g}", f"{value:.16e}", f"{Decimal(value):f}"):
         if "." in text or "e" in text:
             kept = json.loads(recorded(read(text)))
@@ -81,7 +81,7 @@ def test_every_float_is_taken_as_programs_write_it(value):
 @pytest.mark.parametrize(
     "number", ["0.0", "-0.0", "0e9999999999999999999999", "10.10", "1E22", "1e23"]
 )
-def test_other_ways_to_write_an_exact_value_are_taken(number):
+def test_other_spellings_of_an_exact_value_are_accepted(number):
     assert is_exact(number)
 
 
@@ -116,7 +116,7 @@ def test_number_that_a_float_cannot_hold_is_refused(number):
     assert not is_exact(number)
 
 
-def test_digits_in_text_are_no_numbers():
+def test_digits_in_strings_are_not_numbers():
     text = '{"iban":"DE89370400440532013000","a":"1.00000000000000000001","b":[1.5]}'
     assert are_exact(text.encode())
     assert json.loads(text) == json.loads(recorded(read(text)))

@@ -1,4 +1,4 @@
-"""The header `Idempotency-Key`, and the ids that follow from it."""
+"""The `Idempotency-Key` header, and the transaction ids derived from it."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ def new(user_id="ada", payload=1, **members):
 
 
 def count_of(node):
-    """How many transactions the chain holds."""
+    """Return the number of transactions in the chain."""
     return sum(len(block.transactions) for block in node.blocks[1:])
 
 
@@ -118,7 +118,7 @@ async def test_a_batch_needs_ids_of_its_own(api):
 
 
 @pytest.mark.asyncio
-async def test_null_is_no_id_beside_a_key(api):
+async def test_null_id_with_a_key_counts_as_absent(api):
     _, post = api
     first, second = await asyncio.gather(post(new(id=None), "1"), post(new(), "1"))
     assert first.json() == second.json()
@@ -145,7 +145,7 @@ def read(*user_ids, **members):
 
 
 @pytest.mark.parametrize(("user_id", "advice"), REFUSED)
-def test_a_name_that_could_be_mixed_up_is_refused_with_advice(user_id, advice):
+def test_ambiguous_name_is_refused_with_advice(user_id, advice):
     for user_ids, path in (((user_id,), "$"), (("ada", user_id), "$.transactions[1]")):
         with pytest.raises(ProblemError) as caught:
             read(*user_ids)
@@ -157,12 +157,12 @@ def test_a_name_that_could_be_mixed_up_is_refused_with_advice(user_id, advice):
 @pytest.mark.parametrize(
     "user_id", [COMPOSED, "Jane Doe", "a.b", "...", "Cluster", "\u5f20\u4f1f", "x" * 256]
 )
-def test_other_names_are_taken(user_id):
+def test_unambiguous_names_are_accepted(user_id):
     assert 1 == len(read(user_id).transactions)
 
 
 @given(st.lists(st.text(min_size=1, max_size=4) | st.sampled_from([name for name, _ in REFUSED])))
-def test_many_names_are_told_as_one_by_one(user_ids):
+def test_bulk_check_of_names_agrees_with_single_checks(user_ids):
     assert are_valid_names(user_ids) == all(name_fault(one) is None for one in user_ids)
 
 
@@ -177,7 +177,7 @@ def test_a_retry_of_a_recorded_id_gets_past_the_rules(user_id):
 
 
 @pytest.mark.asyncio
-async def test_a_node_in_an_application_keeps_the_same_rules(tmp_path):
+async def test_embedded_node_applies_the_same_rules(tmp_path):
     (config,) = cluster_folders(tmp_path, 1)
     async with Node(config) as node:
         identifier = uuid4()

@@ -1,4 +1,4 @@
-"""Ids that sort in the order they were made (RFC 9562 §5.7)."""
+"""Ids that sort in creation order (RFC 9562 §5.7)."""
 
 import os
 import uuid
@@ -15,12 +15,12 @@ RFC_EXAMPLE = uuid.UUID("017f22e2-79b0-7cc3-98c4-dc0c0c07398f")
 
 
 def entropy_of(pattern):
-    """Enough bytes for the source's pool."""
+    """Return enough bytes for the source's pool."""
     return pattern * 400
 
 
 def test_the_example_of_the_rfc():
-    """RFC 9562 §A.6: time, version, variant and random bits stand where the RFC has them."""
+    """RFC 9562 §A.6 fixes the positions of the time, version, variant and random bits."""
     # The counter is 11 bits here; the example's twelfth bit is set and must be left clear.
     random = (0x4C3 << 62 | 0x18C4DC0C0C07398F).to_bytes(10, "big")
     source = Uuid7Source(wall_ns=lambda: RFC_MS * 1_000_000, entropy=lambda _: entropy_of(random))
@@ -29,7 +29,7 @@ def test_the_example_of_the_rfc():
 
 
 def test_version_and_variant():
-    """Python's own reader sees version 7 of the RFC's variant."""
+    """Python's `uuid` module reads version 7 and the RFC variant."""
     made = uuid7()
     assert (7, uuid.RFC_4122) == (made.version, made.variant)
 
@@ -44,8 +44,8 @@ def test_ids_of_one_millisecond_ascend():
 
 
 @given(st.lists(st.integers(1, 3_000), min_size=1, max_size=8))
-def test_many_at_once_ascend_as_well(counts):
-    """Among themselves and with those made singly, also past the counter's end."""
+def test_ids_generated_in_bulk_ascend(counts):
+    """They also sort with single ids, and past the counter's overflow."""
     source = Uuid7Source(wall_ns=lambda: RFC_MS * 1_000_000)
     made = []
     for count in counts:
@@ -61,7 +61,7 @@ def test_many_at_once_ascend_as_well(counts):
 
 @given(st.lists(st.integers(0, 2**40), min_size=2, max_size=50))
 def test_ids_ascend_whatever_the_clock_does(clock):
-    """A clock that goes back, stands or leaps never makes an id that sorts before an older one."""
+    """A clock that goes back, stops or jumps never produces an id that sorts before an older id."""
     times = iter(clock)
     source = Uuid7Source(wall_ns=lambda: next(times) * 1_000_000)
     made = [source.next_bytes() for _ in clock]
@@ -77,24 +77,22 @@ def test_entropy_is_never_used_twice():
 
 
 @given(st.binary(min_size=16, max_size=16))
-def test_uuid_text_is_what_uuid_says(raw):
-    """The quick text form is the standard one."""
+def test_uuid_text_matches_the_uuid_module(raw):
     assert str(uuid.UUID(bytes=raw)) == uuid_text(raw)
 
 
 @pytest.mark.parametrize("count", [0, 1, 7, 8, 9, 2_000])
-def test_uuid_texts_are_what_uuid_says(count):
+def test_uuid_texts_match_the_uuid_module(count):
     ids = [uuid.uuid5(uuid.NAMESPACE_OID, str(number)) for number in range(count)]
     assert list(map(str, ids)) == uuid_texts([one.bytes for one in ids])
 
 
 def test_new_transaction_ids_differ():
-    """The process-wide source makes a new id each time."""
     assert new_transaction_id() != new_transaction_id()
 
 
 def test_a_forked_process_has_entropy_of_its_own():
-    """Or its ids would be its parent's, and one of two transactions would be taken for a retry."""
+    """Otherwise it would repeat its parent's ids, and a new transaction would look like a retry."""
     uuid7()
     reader, writer = os.pipe()
     child = os.fork()
@@ -104,5 +102,5 @@ def test_a_forked_process_has_entropy_of_its_own():
     os.waitpid(child, 0)
     os.close(writer)
     with os.fdopen(reader, "rb") as childs:
-        # The times differ; what follows the counter is random alone.
+        # The timestamps differ, and only the bits after the counter are purely random.
         assert uuid7().bytes[8:] != childs.read()[8:]

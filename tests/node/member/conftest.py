@@ -7,11 +7,11 @@ from tests.node.replica_network import ReplicaNetwork
 
 @pytest.fixture
 def network():
-    """Its members have started, and nobody leads yet."""
+    """A started cluster without a leader."""
     return ReplicaNetwork()
 
 
 @pytest.fixture
 def leader(network):
-    """Whom the others follow."""
+    """The elected leader."""
     return network.elect()

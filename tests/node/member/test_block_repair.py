@@ -1,4 +1,4 @@
-"""How a damaged block is asked for, judged and given up on for a while."""
+"""Requesting a damaged block from peers, validating the reply, and retrying after a pause."""
 
 from random import Random
 
@@ -24,13 +24,12 @@ LAST = 9
 
 @pytest.fixture
 def blocks():
-    """A chain of ten blocks."""
     author = Author()
     return [author.genesis, *author.blocks(LAST)]
 
 
 def repair_of(blocks, *, held=None):
-    """Damage to a chain whose hashes are known; `held` is still in memory."""
+    """Return the repair of a chain with known hashes, where `held` is still in memory."""
     return BlockRepair(
         expected_hash=lambda index: blocks[index].hash,
         held=lambda index: held if held is not None and held.index == index else None,
@@ -39,12 +38,10 @@ def repair_of(blocks, *, held=None):
 
 
 def reply(*blocks, first):
-    """A member's answer."""
     return BlocksReply(1, first, LAST, tuple(block.encode() for block in blocks))
 
 
-def test_a_block_is_asked_for_by_its_hash_and_put_back(blocks):
-    """Found, asked of one member, taken from the answer, written, and no alarm any more."""
+def test_block_is_requested_by_hash_and_restored(blocks):
     repair = repair_of(blocks)
     assert repair.note(5, "rot")
     assert not repair.note(5, "rot"), "that is no news"
@@ -67,15 +64,14 @@ def test_a_block_is_asked_for_by_its_hash_and_put_back(blocks):
 
 
 def test_block_in_memory_is_repaired_without_a_peer(blocks):
-    """The nearest sound copy is this member's own."""
     repair = repair_of(blocks, held=blocks[5])
     repair.note(5, "rot")
     assert [] == repair.step(0, PEERS, last_index=LAST)
     assert (blocks[5],) == repair.take_repairs()
 
 
-def test_only_the_very_block_is_taken(blocks):
-    """Another one, one with another body or signature, garbage: each is the next member's turn."""
+def test_only_the_identical_block_is_accepted(blocks):
+    """After a wrong block, body or signature, or garbage, the next member is asked."""
     right = blocks[5]
     other = Author(seed=9, genesis=blocks[0]).blocks(LAST)[4]
     unsigned = assemble_block(right.header, bytes(64), right.transactions)
@@ -93,8 +89,8 @@ def test_only_the_very_block_is_taken(blocks):
         assert (right,) == repair.take_repairs()
 
 
-def test_answers_that_nobody_asked_for_are_another_ones(blocks):
-    """Catching up has its own answers; who was not asked is not heard."""
+def test_unsolicited_replies_are_not_used_for_repair(blocks):
+    """They may belong to catch-up, or come from a member that was not asked."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
     ((target, _),) = repair.step(0, PEERS, last_index=LAST)
@@ -104,7 +100,7 @@ def test_answers_that_nobody_asked_for_are_another_ones(blocks):
 
 
 def test_block_that_no_peer_has_is_named_and_requested_again(blocks):
-    """After a round in vain the alarm names the block and those asked; the rounds never end."""
+    """After a failed round, the alarm names the block and the peers, and the retries continue."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
     now_us, asked = 0, []
@@ -125,8 +121,8 @@ def test_block_that_no_peer_has_is_named_and_requested_again(blocks):
     assert (blocks[5],) == repair.take_repairs()
 
 
-def test_the_last_member_looks_at_its_own_copy_again(blocks):
-    """There is nobody else to ask: at once, and again after each pause."""
+def test_only_member_rereads_its_own_copy(blocks):
+    """It has no peer, so it rereads the block immediately and after each pause."""
     repair = repair_of(blocks)
     repair.note(5, "the disk did not answer")
     for now_us in (0, FIRST_PAUSE_US, 3 * FIRST_PAUSE_US):
@@ -136,8 +132,8 @@ def test_the_last_member_looks_at_its_own_copy_again(blocks):
         assert () == repair.take_repairs()
 
 
-def test_few_blocks_are_asked_for_at_one_time(blocks):
-    """However many are damaged, the ledger's own work comes first."""
+def test_concurrent_repair_requests_are_bounded(blocks):
+    """Normal work has priority, however many blocks are damaged."""
     repair = repair_of(blocks)
     for index in range(1, LAST + 1):
         repair.note(index, "rot")
@@ -145,15 +141,13 @@ def test_few_blocks_are_asked_for_at_one_time(blocks):
 
 
 def test_truncated_block_is_not_requested(blocks):
-    """A lawful truncation ends the search for a block that was damaged."""
     repair = repair_of(blocks)
     repair.note(5, "rot")
     assert [] == repair.step(0, PEERS, last_index=4)
     assert [] == repair.damaged
 
 
-def test_a_repair_without_room_is_tried_again(blocks):
-    """The block stays damaged, and is asked for again after a while."""
+def test_repair_is_retried_after_a_full_disk(blocks):
     repair = repair_of(blocks)
     repair.note(5, "rot")
     ((target, _),) = repair.step(0, PEERS, last_index=LAST)

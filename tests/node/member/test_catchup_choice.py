@@ -1,4 +1,4 @@
-"""Whom a member that is far behind asks: those who answer, and else the leader."""
+"""A lagging member fetches from responsive peers, and otherwise from the leader."""
 
 import itertools
 from random import Random
@@ -20,20 +20,20 @@ STEP_US = 100_000
 
 @pytest.fixture
 def catch_up():
-    """A member that lacks a thousand blocks."""
+    """The catch-up state of a member that lacks a thousand blocks."""
     catch_up = CatchUp(election_max_us=600_000, random=Random(1))
     catch_up.target_index = 1_000
     return catch_up
 
 
 def asked(catch_up, now_us):
-    """Whom it asks at a moment, without a block of its own."""
+    """Return the peers that a member without blocks asks at a given time."""
     requests = catch_up.requests(now_us=now_us, commit_index=0, leader=LEADER, peers=PEERS)
     return [target for target, _ in requests]
 
 
-def test_the_leader_is_asked_where_nobody_else_answers(catch_up):
-    """Two silent members must not be waited for in turns for ever."""
+def test_leader_is_asked_if_no_other_peer_responds(catch_up):
+    """The member must not alternate between two unresponsive peers forever."""
     now_us = 0
     while LEADER not in asked(catch_up, now_us):
         now_us += STEP_US
@@ -41,7 +41,7 @@ def test_the_leader_is_asked_where_nobody_else_answers(catch_up):
 
 
 def test_requests_to_a_silent_peer_back_off(catch_up):
-    """Each time after twice as long; and as soon as ever once it has answered."""
+    """The delay doubles each time, and a response resets it."""
     asked_at = [
         now_us
         for now_us in range(0, 60 * ANSWER_TIMEOUT_US, STEP_US)
@@ -53,8 +53,7 @@ def test_requests_to_a_silent_peer_back_off(catch_up):
     assert len(pauses) >= 3
 
 
-def test_an_answer_makes_up_for_silence(catch_up):
-    """Who answers after a while is shunned no longer than anyone the next time."""
+def test_response_resets_the_backoff(catch_up):
     now_us = 0
     for _ in range(2):
         assert [ONE] == sole(catch_up, now_us)
@@ -68,20 +67,19 @@ def test_an_answer_makes_up_for_silence(catch_up):
 
 
 def sole(catch_up, now_us):
-    """Whom it asks where there is but one."""
+    """Return the only peer that is asked."""
     requests = catch_up.requests(now_us=now_us, commit_index=0, leader=None, peers={ONE})
     return [target for target, _ in requests][:1]
 
 
 def test_connected_peer_is_asked_first(catch_up):
-    """Nobody waits for an answer from those that are known to be away."""
     catch_up.mark_alive(TWO)
     catch_up.mark_alive(LEADER)
     assert [TWO] == asked(catch_up, 0)
 
 
 def test_request_on_a_broken_connection_goes_to_another_peer(catch_up):
-    """At once, not only after the time for an answer is over."""
+    """The request is reassigned immediately, without waiting for its timeout."""
     catch_up.mark_alive(ONE)
     catch_up.mark_alive(LEADER)
     assert [ONE] == asked(catch_up, 0)
@@ -90,8 +88,8 @@ def test_request_on_a_broken_connection_goes_to_another_peer(catch_up):
     assert [LEADER] == asked(catch_up, 2)
 
 
-def test_late_answers_are_taken(catch_up):
-    """Over a slow link none comes in time; without them such a node would never have a block."""
+def test_late_responses_are_accepted(catch_up):
+    """Over a slow link every response is late, so the node would otherwise never get a block."""
     ((target, request),) = catch_up.requests(now_us=0, commit_index=0, leader=None, peers={ONE})
     catch_up.requests(now_us=FIRST_TIMEOUT_US, commit_index=0, leader=None, peers={ONE})
     reply = BlocksReply(1, first=1, commit_index=1_000, blocks=(b"block",) * request.through)
@@ -101,8 +99,8 @@ def test_late_answers_are_taken(catch_up):
     assert request.through == taken.last_index
 
 
-def test_nothing_is_kept_of_who_sent_a_bad_block(catch_up):
-    """What is there of the ranges behind it must not keep the next block from being asked for."""
+def test_all_ranges_from_the_sender_of_a_bad_block_are_discarded(catch_up):
+    """Buffered later ranges must not prevent the request for the next block."""
     commit_index = 0
     for now_us in range(0, 40, 10):
         peers = {ONE}
@@ -121,10 +119,10 @@ def test_nothing_is_kept_of_who_sent_a_bad_block(catch_up):
     assert commit_index + 1 in {request.first for _, request in requests}
 
 
-def test_requests_back_off_from_a_peer_that_speaks_but_does_not_answer(catch_up):
-    """It may have moved: what it says arrives here, and nothing arrives there.
+def test_requests_back_off_from_a_peer_that_sends_but_does_not_respond(catch_up):
+    """The peer may have moved, so that messages pass in only one direction.
 
-    Others that have said nothing are asked meanwhile.
+    Silent peers are asked in the meantime.
     """
     seen = []
     for now_us in range(0, 4 * ANSWER_TIMEOUT_US, STEP_US):
@@ -140,8 +138,8 @@ def test_requests_back_off_from_a_peer_that_speaks_but_does_not_answer(catch_up)
     assert seen.count(ONE) <= 4
 
 
-def test_peer_that_speaks_but_does_not_answer_is_asked_again_soon(catch_up):
-    """Where it was only the way there that was cut, however long."""
+def test_peer_that_sends_but_does_not_respond_is_retried_soon(catch_up):
+    """Only the outbound path may have been down, for any length of time."""
     asked_at = []
     for now_us in range(0, 30 * ANSWER_TIMEOUT_US, STEP_US):
         catch_up.mark_alive(ONE)
@@ -150,8 +148,8 @@ def test_peer_that_speaks_but_does_not_answer_is_asked_again_soon(catch_up):
     assert FIRST_TIMEOUT_US + TIMEOUT_BACKOFF_US == max(pauses)
 
 
-def test_an_answer_shows_that_a_member_is_reached(catch_up):
-    """However late it comes, hearing that member counts again."""
+def test_late_response_proves_that_a_peer_is_reachable(catch_up):
+    """Other messages from that peer then count as signs of life again."""
     catch_up.mark_alive(ONE)
     assert [ONE] == sole(catch_up, 0)
     assert [] == sole(catch_up, ANSWER_TIMEOUT_US)
@@ -161,8 +159,7 @@ def test_an_answer_shows_that_a_member_is_reached(catch_up):
     assert [ONE] == sole(catch_up, ANSWER_TIMEOUT_US)
 
 
-def test_a_connection_ends_being_passed_over(catch_up):
-    """Nothing got there for a while, and now it does: it must not be waited for longer."""
+def test_reconnection_ends_the_backoff(catch_up):
     now_us = 0
     for now_us in range(0, 30 * ANSWER_TIMEOUT_US, STEP_US):
         catch_up.mark_alive(ONE)

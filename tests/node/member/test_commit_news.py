@@ -1,4 +1,4 @@
-"""What news of a commit is held back, for whom, and what it goes with."""
+"""Commit notifications: which are delayed, for which followers, and what they piggyback on."""
 
 import pytest
 
@@ -12,12 +12,12 @@ APPEND = Append(1, 6, 1, bytes(32), 7, ())
 
 
 def news(index, *, contact_round=NO_REPLY, fetch_through=0):
-    """That the blocks through `index` are committed."""
+    """Return a notification that the blocks through `index` are committed."""
     return Heartbeat(1, index, contact_round, fetch_through)
 
 
-class Desk:
-    """Holds news back, and hears what is let go in the end."""
+class Notifier:
+    """Delays commit notifications, and records those that are sent."""
 
     def __init__(self):
         self.told = []
@@ -31,18 +31,17 @@ class Desk:
         return self.told
 
 
-def test_news_wait_a_moment_for_more():
-    """Only the latest is told, to each follower."""
-    desk = Desk()
+def test_notifications_are_delayed_and_only_the_latest_is_sent():
+    desk = Notifier()
     assert desk.news.holds(ANNE, news(6), 0)
     assert desk.news.holds(ANNE, news(7), 0)
     assert desk.news.holds(BERT, news(7), 0)
     assert [(ANNE, news(7)), (BERT, news(7))] == desk.wait()
 
 
-def test_an_append_tells_the_same():
-    """So does a heartbeat that is due; each to the one that it goes to."""
-    desk = Desk()
+def test_append_replaces_the_pending_notification():
+    """A due heartbeat does the same, for its recipient only."""
+    desk = Notifier()
     assert desk.news.holds(ANNE, news(7), 0)
     assert not desk.news.holds(ANNE, APPEND, 0)
     assert desk.news.holds(BERT, news(7), 0)
@@ -51,8 +50,8 @@ def test_an_append_tells_the_same():
     assert [] == desk.wait()
 
 
-def test_an_append_to_one_follower_leaves_the_news_for_the_other():
-    desk = Desk()
+def test_append_to_one_follower_keeps_the_notification_for_the_other():
+    desk = Notifier()
     assert desk.news.holds(ANNE, news(7), 0)
     assert desk.news.holds(BERT, news(7), 0)
     assert not desk.news.holds(ANNE, APPEND, 0)
@@ -60,9 +59,9 @@ def test_an_append_to_one_follower_leaves_the_news_for_the_other():
 
 
 @pytest.mark.parametrize("asking", [Forward(1, (b"",)), ReadRequest(1, 1)])
-def test_follower_with_waiting_clients_is_told_at_once(asking):
-    """It forwarded for them, or asked for a read; others still wait."""
-    desk = Desk()
+def test_follower_with_waiting_clients_is_notified_immediately(asking):
+    """That follower forwarded a transaction or requested a read, and the others still wait."""
+    desk = Notifier()
     desk.news.received(ANNE, asking, 0)
     desk.news.received(BERT, news(1), 0)
     assert not desk.news.holds(ANNE, news(7), 0)
@@ -71,14 +70,14 @@ def test_follower_with_waiting_clients_is_told_at_once(asking):
 
 
 @pytest.mark.parametrize("urgent", [news(7, contact_round=1), news(7, fetch_through=5)])
-def test_heartbeat_with_more_than_a_commit_leaves_at_once(urgent):
-    """A contact that is to be echoed, and whom to fetch from."""
-    assert not Desk().news.holds(ANNE, urgent, 0)
+def test_heartbeat_with_more_than_a_commit_is_sent_immediately(urgent):
+    """It may carry a contact round to echo, or an index to fetch through."""
+    assert not Notifier().news.holds(ANNE, urgent, 0)
 
 
-def test_stopped_member_sends_no_news():
-    """Its sockets may be closed by then."""
-    desk = Desk()
+def test_stopped_member_sends_no_notification():
+    """Its sockets may already be closed."""
+    desk = Notifier()
     assert desk.news.holds(ANNE, news(7), 0)
     desk.news.close()
     assert [] == desk.wait()

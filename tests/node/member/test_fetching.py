@@ -1,4 +1,4 @@
-"""What a member fetches, what it serves, and with whom it talks."""
+"""Which blocks a member fetches and serves, and which peers it connects to."""
 
 from random import Random
 
@@ -21,7 +21,7 @@ BLOCK_BYTES = SLICE_BYTES // 2
 
 @pytest.fixture
 def network():
-    """Three members, a leader, and some blocks that all have committed."""
+    """Three members with a leader and some committed blocks."""
     network = ReplicaNetwork()
     network.elect()
     for number in range(1, 8):
@@ -31,8 +31,8 @@ def network():
     return network
 
 
-def test_seeds_come_first_until_the_chain_has_come_as_far(network):
-    """What an invitation says of a member is newer than a chain that ends before it."""
+def test_seeds_take_precedence_until_the_chain_catches_up(network):
+    """An invitation is newer than a chain that ends before it."""
     follower = network.followers()[0].raft
     leader = network.leader.raft.member
     moved = Member("moved", leader, "127.0.0.1:9", "127.0.0.1:9")
@@ -41,8 +41,8 @@ def test_seeds_come_first_until_the_chain_has_come_as_far(network):
     assert moved != BlockFetcher(follower, {leader: moved}, index).peers[leader]
 
 
-def test_seeds_are_kept_for_when_nobody_leads(network):
-    """A chain may end before all that it names have gone: whom the invitation names is asked."""
+def test_seeds_are_asked_if_there_is_no_leader(network):
+    """All members that a short chain lists may have left the cluster."""
     follower = network.followers()[0].raft
     fetching = BlockFetcher(follower, {SEED.public_key: SEED}, 0)
     assert fetching.peers[SEED.public_key] == SEED
@@ -54,7 +54,7 @@ def test_seeds_are_kept_for_when_nobody_leads(network):
 
 
 def test_seeds_that_were_removed_are_not_asked(network):
-    """They have nothing newer, and whoever has them now owes this cluster nothing."""
+    """They have no newer blocks, and may no longer belong to this cluster's operator."""
     follower, gone = (replica.raft for replica in network.followers())
     seeds = {gone.member: _member(network, gone.member), SEED.public_key: SEED}
     network.leader.change_membership(Change(ChangeKind.REMOVE, seeds[gone.member]), print)
@@ -63,8 +63,7 @@ def test_seeds_that_were_removed_are_not_asked(network):
     assert {SEED.public_key, network.leader.raft.member} == _asked(BlockFetcher(follower, seeds, 0))
 
 
-def test_seeds_that_are_gone_or_whose_place_is_taken_are_not_connected_to(network):
-    """A node that was removed, and one whose address is another member's by now."""
+def test_removed_seeds_and_seeds_with_a_reused_address_are_not_connected_to(network):
     gone, leader = network.followers()[0].raft, network.leader
     taken = Member("old", SEED.public_key, _member(network, leader.raft.member).peer, "h:1")
     assert SEED.public_key not in BlockFetcher(gone, {SEED.public_key: taken}, 0).peers
@@ -75,8 +74,8 @@ def test_seeds_that_are_gone_or_whose_place_is_taken_are_not_connected_to(networ
     assert known.peer != seed.peer
 
 
-def test_a_member_that_moves_is_looked_for_where_it_was_until_that_is_committed(network):
-    """It moves when it hears that it may; a leader that is lost meanwhile may have undone it."""
+def test_old_address_of_a_member_is_tried_until_its_move_commits(network):
+    """The member moves only after confirmation, and a failover may undo the change."""
     leader, moving = network.leader, network.followers()[0].raft.member
     before = _member(network, moving)
     fetching = leader.fetching
@@ -90,7 +89,7 @@ def test_a_member_that_moves_is_looked_for_where_it_was_until_that_is_committed(
 
 
 def test_moved_peer_is_tried_at_its_former_addresses_too(network):
-    """The latest place first, and none that another member has by now."""
+    """The latest address comes first, and addresses that other members now use are skipped."""
     leader, follower = network.leader, network.followers()[0].raft
     first = _member(network, follower.member)
     for number in (1, 2, 3):
@@ -119,7 +118,7 @@ def test_moved_peer_is_tried_at_the_address_it_took_over_from_a_removed_member(n
 
 
 def test_former_members_fetch_and_do_nothing_else(network):
-    """They are told of their removal, and no more; what they forward is not recorded."""
+    """They can learn of their removal, but their forwarded transactions are not recorded."""
     leader, gone = network.leader, network.followers()[0].raft.member
     leader.change_membership(Change(ChangeKind.REMOVE, _member(network, gone)), print)
     network.settle()
@@ -135,8 +134,8 @@ def test_former_members_fetch_and_do_nothing_else(network):
     assert (removed_at, removed_at) == (serving.count, serving.commit_index)
 
 
-def test_no_peer_has_more_than_its_share_read(network):
-    """Whoever asks for more asks again; another peer is not kept waiting."""
+def test_block_reads_per_peer_are_bounded(network):
+    """A peer above its share must ask again, and does not delay other peers."""
     fetching = BlockFetcher(network.leader.raft, {}, 0)
     one, other = (replica.raft.member for replica in network.followers())
     for _ in range(10):
@@ -152,7 +151,7 @@ def test_no_peer_has_more_than_its_share_read(network):
 
 
 def test_an_alarmed_member_fetches_nothing(network):
-    """It could take none of it."""
+    """It could not accept any block."""
     follower = network.followers()[0].raft
     follower.fetch_through = follower.log.commit_index + 100
     assert not BlockFetcher(follower, {}, 0).step(0)
@@ -165,8 +164,8 @@ def test_an_alarmed_member_fetches_nothing(network):
     assert [] == silent.take_envelopes()
 
 
-def test_an_answer_is_taken_in_slices():
-    """So that verifying it never holds the loop; all of it comes, in order, from one source."""
+def test_response_is_processed_in_slices():
+    """Verification must not block the loop, and all blocks arrive in order from one source."""
     catch_up = CatchUp(election_max_us=600_000, random=Random(1))
     catch_up.target_index = 5
     ((_, request),) = catch_up.requests(now_us=0, commit_index=0, leader=None, peers={KEY})
@@ -182,7 +181,7 @@ def test_an_answer_is_taken_in_slices():
 
 
 def test_a_late_answer_to_a_repair_commits_nothing():
-    """A damaged block is asked for by its hash, committed or not; a late answer looks the same."""
+    """A repair fetches a block by hash, committed or not, and its reply resembles catch-up."""
     catch_up = CatchUp(election_max_us=600_000, random=Random(1))
     catch_up.target_index = 5
     catch_up.requests(now_us=0, commit_index=0, leader=None, peers={KEY})
@@ -190,8 +189,8 @@ def test_a_late_answer_to_a_repair_commits_nothing():
     assert catch_up.take(0, SLICE_BYTES) is None
 
 
-def test_commit_index_is_told_with_the_term_it_is_known_by():
-    """Of seven, c learns of a commit in term 4 and has not saved that term; b still follows a."""
+def test_commit_index_is_sent_with_the_term_in_which_it_was_learned():
+    """In a cluster of seven, c learns of a commit in the unsaved term 4 while b still follows a."""
     logs = {name: [1, 2] if name in "cde" else [1] for name in "abcdefg"}
     states = dict.fromkeys("abcefg", HardState(term=2, commit_index=1))
     network = Network(7, logs=logs, states=states | {"d": HardState(term=3, commit_index=1)})
@@ -211,8 +210,8 @@ def test_commit_index_is_told_with_the_term_it_is_known_by():
     assert (learner.term, 2, 1) == (serving.term, serving.first, serving.count)
 
 
-def test_a_member_whose_disk_stands_still_is_not_sent_the_whole_ledger():
-    """It would hold all of it in memory. Once its disk goes on, it has all that the others have."""
+def test_member_with_a_stalled_disk_is_not_sent_the_whole_ledger():
+    """It would buffer the ledger in memory, and it catches up once the disk resumes."""
     network = ReplicaNetwork()
     leader = network.elect()
     log, member = network.followers()[0].raft.log, network.followers()[0].raft.member
@@ -232,7 +231,7 @@ def _member(network, key):
 
 
 def _asked(fetching):
-    """Whom a member asks for blocks in two minutes without an answer."""
+    """Return the peers that a member asks for blocks during two minutes without a response."""
     asked = set()
     for now_us in range(0, 120_000_000, 100_000):
         fetching.step(now_us)

@@ -1,4 +1,4 @@
-"""The timer of a member's loop by itself, in virtual time: when it calls, and what is a stall."""
+"""The timer of a member's loop, in virtual time: when it fires, and what counts as a stall."""
 
 from types import SimpleNamespace
 
@@ -9,7 +9,7 @@ from bitnexus.node.member.loop_timer import IDLE_US, WATCH_US, LoopTimer
 
 
 class Sleeper:
-    """A timer with its clock, and an event loop that runs only when it is told to."""
+    """A timer with its clock and a manually driven event loop."""
 
     def __init__(self):
         self.time_us = self.pumps = 0
@@ -18,7 +18,7 @@ class Sleeper:
 
     @property
     def due_us(self):
-        """When the event loop is to call; it never holds two handles."""
+        """Return the due time of the only scheduled callback."""
         (due_us,) = self.handles
         return due_us
 
@@ -31,12 +31,12 @@ class Sleeper:
         return SimpleNamespace(cancel=lambda: self.handles.pop(due_us, None))
 
     def pump(self, *, has_applied=False):
-        """Leaves nothing to do."""
+        """Pump, leaving no pending work."""
         self.pumps += 1
         self.timer.pumped(self.time_us, work_us=NEVER_US, has_applied=has_applied)
 
     def sleep(self, *, late_us=0):
-        """Until the timer calls."""
+        """Advance the clock until the timer fires."""
         self.time_us = self.due_us + late_us
         self.handles.pop(self.due_us)()
 
@@ -50,7 +50,7 @@ def sleeper():
     ("work_us", "due_us"), [(0, 1_000), (1, 1_000), (3_000, 3_000), (3_001, 4_000)]
 )
 def test_a_wait_is_rounded_up_to_whole_milliseconds(sleeper, work_us, due_us):
-    """One call is enough, and the rounding is no stall."""
+    """The timer fires only once, and the rounding does not count as a stall."""
     sleeper.timer.set(0, work_us=work_us)
     assert due_us == sleeper.due_us
 
@@ -67,8 +67,8 @@ def test_the_time_that_a_pump_took_is_not_slept_again(sleeper):
     assert 5_000 == sleeper.due_us
 
 
-def test_deferred_work_is_called_for_once(sleeper):
-    """More of it does not put the call off, and after the pump the loop is idle again."""
+def test_deferred_work_is_scheduled_once(sleeper):
+    """More work does not postpone the timer, and the loop is idle again after the pump."""
     sleeper.timer.set(0, work_us=NEVER_US)
     sleeper.timer.defer()
     sleeper.time_us = WATCH_US // 2
@@ -81,8 +81,8 @@ def test_deferred_work_is_called_for_once(sleeper):
     assert (1, WATCH_US + IDLE_US) == (sleeper.pumps, sleeper.time_us)
 
 
-def test_a_pump_without_a_block_does_not_end_the_close_watch(sleeper):
-    """Most pumps of a busy loop apply nothing."""
+def test_pump_without_a_block_does_not_end_frequent_stall_checks(sleeper):
+    """Most pumps of a busy loop apply no block."""
     sleeper.pump(has_applied=True)
     sleeper.time_us = WATCH_US // 2
 
@@ -101,7 +101,7 @@ def test_a_stall_that_a_pump_has_seen_is_not_counted_again_by_the_timer(sleeper)
     assert 7 == sleeper.timer.take_worst_stall_us()
 
 
-def test_the_longest_stall_is_told(sleeper):
+def test_longest_stall_is_reported(sleeper):
     sleeper.timer.set(0, work_us=NEVER_US)
 
     for late_us in (20, 300, 10):

@@ -1,7 +1,7 @@
-"""Twice the load costs no goodput: a node with its admission control, in virtual time.
+"""Admission control preserves goodput at twice the capacity, tested in virtual time.
 
-Batches arrive, wait until one is read at a time, and are answered a while later: as at a node whose
-processor is the bottleneck. Admission, the member's loop and its submissions are the shipped ones.
+Batches queue, are decoded one at a time and complete later, as on a CPU-bound node. Admission
+control, the member's loop and the submission queue are the production classes.
 """
 
 import asyncio
@@ -21,9 +21,9 @@ from tests.node.runtime.test_loop_timers import fake_raft, member_loop
 WAIT_US = 500_000
 BATCH = 250
 READ_US = 5_000
-"""What it takes to read a batch: so 50,000 transactions a second can be done."""
+"""The time to decode a batch, which gives a capacity of 50,000 transactions per second."""
 COMMIT_US = 100_000
-"""All that was given is answered so often, at once: a busy disk, and blocks in a row behind it."""
+"""The interval at which all submitted transactions complete together, as with a busy disk."""
 STEPS_PER_S = 1_000_000 // READ_US
 NOTHING = Effects((), None, (), (), (), has_new_members=False, more=False)
 RAWS = [
@@ -35,17 +35,16 @@ RAWS = [
 
 
 class Clock:
-    """Stands where the loop looks for the time."""
+    """Replaces the loop's clock."""
 
     now_us = 1_000_000
 
     def monotonic_ns(self):
-        """The virtual time."""
         return self.now_us * 1_000
 
 
-class Committing:
-    """A replica that answers in bursts."""
+class BurstReplica:
+    """A fake replica that completes transactions in bursts."""
 
     def __init__(self, clock):
         self.applied_index = 0
@@ -59,28 +58,25 @@ class Committing:
 
     @property
     def load(self):
-        """What is not answered."""
         return Load(0, self._given, 0)
 
     def set_disk_status(self, shortage):
-        """There is room."""
+        """Ignore the disk status."""
 
     def wake_us(self):
-        """Nothing is due."""
         return NEVER_US
 
     def advance(self, _now_us, _wall_us):
-        """The clock moves."""
+        """Ignore the clock."""
 
     def tick(self, _now_us, _wall_us):
-        """Time passes."""
+        """Ignore the tick."""
 
     def submit(self, *submissions):
-        """Takes all of them."""
         self._given += BATCH * len(submissions)
 
     def pump(self):
-        """Answers, if it is time."""
+        """Complete the pending transactions if the interval has passed."""
         if not self.is_stalled and self._clock.now_us % COMMIT_US == 0:
             self.answered += self._given
             self.transactions_answered += self._given
@@ -89,18 +85,18 @@ class Committing:
 
 
 class Node:
-    """A member with its admission control, and batches that wait to be read."""
+    """A member with admission control and a queue of undecoded batches."""
 
     def __init__(self, clock):
         self.clock = clock
-        self.replica = Committing(clock)
+        self.replica = BurstReplica(clock)
         self.unread = deque()
         self.longest_us = 0
         admission = Admission(wait_us=WAIT_US, arriving=lambda: BATCH * len(self.unread))
         self.loop = member_loop(self.replica, admission)
 
     async def step(self, offered):
-        """As long as it takes to read a batch; so many are offered meanwhile."""
+        """Advance by the decoding time of one batch, while new batches arrive."""
         self.clock.now_us += READ_US
         for _ in range(offered):
             if not self.loop.is_overloaded:
@@ -113,14 +109,14 @@ class Node:
 
 
 class Second(NamedTuple):
-    """What was answered within it, and how long a batch that was read in it had waited at most."""
+    """One second's completed transactions, and the longest wait of a batch decoded in it."""
 
     answered: int
     longest_us: int
 
 
 async def work(node, *, multiple, seconds, stalled=()):
-    """Offers a multiple of what can be done; in some seconds the disk stands still for a half."""
+    """Offer a multiple of the capacity, with a half-second disk stall in the given seconds."""
     node.loop.start(lambda _member, _lane, _message: True)
     found = []
     for second in range(seconds):
@@ -136,25 +132,24 @@ async def work(node, *, multiple, seconds, stalled=()):
 
 @pytest.fixture
 def node(monkeypatch):
-    """One at rest, in virtual time."""
+    """An idle node in virtual time."""
     clock = Clock()
     monkeypatch.setattr("bitnexus.node.runtime.loop.time", clock)
     return Node(clock)
 
 
 @pytest.mark.parametrize("multiple", [2, 10])
-def test_more_than_can_be_done_costs_no_goodput(node, multiple):
-    """Whoever is let in is answered.
+def test_overload_does_not_reduce_goodput(node, multiple):
+    """An admitted batch must not be checked again after decoding.
 
-    Judged again once it is read, by those who came after it, it would be refused after all: that
-    looks like slowness, which refuses even more.
+    Later arrivals would get it refused, which would look like low capacity and cause even more
+    refusals.
     """
     seconds = asyncio.run(work(node, multiple=multiple, seconds=6))[2:]
     assert min(second.answered for second in seconds) >= 0.9 * BATCH * STEPS_PER_S
     assert max(second.longest_us for second in seconds) <= 1.2 * WAIT_US
 
 
-def test_a_stall_leaves_nothing_behind(node):
-    """Once the disk goes on, as much is done as before, however little was answered meanwhile."""
+def test_throughput_recovers_after_a_disk_stall(node):
     seconds = asyncio.run(work(node, multiple=2, seconds=6, stalled={2}))[3:]
     assert min(second.answered for second in seconds) >= 0.9 * BATCH * STEPS_PER_S

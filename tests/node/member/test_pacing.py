@@ -1,4 +1,4 @@
-"""When a block that is not full is sealed: the rules of `SealingPace`, in virtual time."""
+"""`SealingPace` decides when a partial block is sealed, tested in virtual time."""
 
 import pytest
 
@@ -18,7 +18,7 @@ TOOK_US = 3_000
 
 
 def pace_after(answered, *, took_us=TOOK_US):
-    """Now a block is committed that took so long, and so many clients have their answers."""
+    """Return the pace after a commit with the given duration and number of answered clients."""
     pace = SealingPace()
     pace.sealed(NOW_US - took_us)
     pace.answered(answered, NOW_US)
@@ -28,8 +28,8 @@ def pace_after(answered, *, took_us=TOOK_US):
 @pytest.mark.parametrize(
     ("queued", "unapplied"), [(1, 0), (1, MANY_WAITING - 2), (MANY_WAITING - 1, 0)]
 )
-def test_few_are_sealed_at_once(queued, unapplied):
-    """Beside a block that is under way, too."""
+def test_few_transactions_are_sealed_immediately(queued, unapplied):
+    """This also holds while another block is in flight."""
     pace = SealingPace()
     pace.sealed(NOW_US)
     due_us = pace.due_us(NOW_US, queued=queued, unapplied=unapplied, blocks_in_flight=1)
@@ -37,8 +37,8 @@ def test_few_are_sealed_at_once(queued, unapplied):
 
 
 @pytest.mark.parametrize(("queued", "unapplied"), [(1, MANY_WAITING - 1), (MANY_WAITING, 0)])
-def test_many_clients_have_one_block_under_way(queued, unapplied):
-    """The next one waits for it, but not for a slow one."""
+def test_many_clients_keep_one_block_in_flight(queued, unapplied):
+    """The next block waits for the block in flight, unless that block is slow."""
     pace = SealingPace()
     pace.sealed(NOW_US)
     due_us = pace.due_us(NOW_US + 1, queued=queued, unapplied=unapplied, blocks_in_flight=1)
@@ -57,15 +57,15 @@ def test_many_clients_have_one_block_under_way(queued, unapplied):
     ],
 )
 def test_a_batch_waits_for_one_that_is_being_decoded(queued, decoding, since_us, waits):
-    """But not for long, and neither a small call for a batch nor a batch for a small call."""
+    """The wait is short, and small calls and batches do not wait for each other."""
     pace = SealingPace()
     pace.sealed(NOW_US - since_us)
     due_us = pace.due_us(NOW_US, queued=queued, unapplied=0, blocks_in_flight=0, decoding=decoding)
     assert due_us == NOW_US + waits
 
 
-def test_the_first_to_come_back_waits_for_the_others():
-    """Else it would have a block for itself, and all others would wait for that."""
+def test_first_returning_client_waits_for_the_others():
+    """Otherwise it would get its own block, and all other clients would wait for that block."""
     pace = pace_after(64)
     pace.arrived(1)
     assert pace.due_us(NOW_US + 1, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US + TOOK_US
@@ -73,14 +73,13 @@ def test_the_first_to_come_back_waits_for_the_others():
     assert pace.due_us(NOW_US + 2, queued=62, unapplied=0, blocks_in_flight=0) == NOW_US + 2
 
 
-def test_a_few_who_were_answered_are_not_waited_for():
-    """A second client is not held up for the first one."""
+def test_sealing_does_not_wait_for_a_few_answered_clients():
     pace = pace_after(MANY_WAITING - 2)
     assert pace.due_us(NOW_US + 1, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US + 1
 
 
-def test_nobody_is_waited_for_longer_than_a_block_takes():
-    """Nor for very long where it took long."""
+def test_wait_is_at_most_the_duration_of_a_block():
+    """The wait also has a fixed upper limit."""
     pace = pace_after(100)
     later_us = NOW_US + TOOK_US
     assert pace.due_us(later_us, queued=1, unapplied=0, blocks_in_flight=0) == later_us
@@ -89,7 +88,6 @@ def test_nobody_is_waited_for_longer_than_a_block_takes():
 
 
 def test_absent_clients_are_not_waited_for_twice():
-    """What was due before counts no longer once its time is over."""
     pace = pace_after(100)
     later_us = NOW_US + TOOK_US
     pace.answered(1, later_us)
@@ -97,8 +95,7 @@ def test_absent_clients_are_not_waited_for_twice():
     assert pace.due_us(later_us, queued=MANY_WAITING, unapplied=0, blocks_in_flight=0) == later_us
 
 
-def test_answers_that_follow_each_other_are_waited_for_together():
-    """Two blocks answered one after the other are waited for together."""
+def test_clients_of_consecutive_blocks_are_waited_for_together():
     pace = pace_after(50)
     pace.answered(50, NOW_US + 100)
     pace.arrived(50)
@@ -106,14 +103,14 @@ def test_answers_that_follow_each_other_are_waited_for_together():
     assert due_us == NOW_US + 100 + TOOK_US + 100
 
 
-def test_nobody_waits_for_those_who_sent_batches():
-    """A client beside an import would wait for the importer's next batch."""
+def test_sealing_does_not_wait_for_clients_that_sent_batches():
+    """Otherwise a client would wait for the next batch of a concurrent import."""
     pace = pace_after(LARGE_BATCH + 1)
     assert pace.due_us(NOW_US, queued=1, unapplied=0, blocks_in_flight=0) == NOW_US
 
 
 def waits_of(pace, blocks, *, come_back):
-    """For which of so many blocks the first client to come had to wait; some of 64 come again."""
+    """Return the blocks at which the first client had to wait, if some of 64 clients return."""
     waits = []
     now_us = NOW_US
     for _ in range(blocks):
@@ -127,8 +124,8 @@ def waits_of(pace, blocks, *, come_back):
     return waits
 
 
-def test_clients_who_do_not_come_back_are_waited_for_ever_more_rarely():
-    """They have other work, or are too far away; whoever comes back is waited for each time."""
+def test_waiting_backs_off_if_clients_do_not_return():
+    """Such clients are busy or distant, whereas returning clients are always waited for."""
     pace = pace_after(0)
     waits = waits_of(pace, 1000, come_back=20)
     assert waits[:8] == [True, False, True, False, False, False, True, False]

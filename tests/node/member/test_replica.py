@@ -1,4 +1,4 @@
-"""The replica: exactly once, over retries, forwarding, failover and restarts, in virtual time."""
+"""A replica records exactly once across retries, forwarding, failover and restarts."""
 
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.consensus.messages import (
@@ -19,12 +19,12 @@ from tests.node.replica_network import ReplicaNetwork, transaction
 
 
 def refusal_reasons(outcomes):
-    """The reasons of outcomes that are all refusals."""
+    """Return the reasons of outcomes that must all be refusals."""
     return [outcome.reason for outcome in outcomes if isinstance(outcome, Refusal)]
 
 
 def ids(*numbers):
-    """The ids that `transaction` gives to these numbers."""
+    """Return the ids that `transaction` assigns to these numbers."""
     return [number.to_bytes(16, "big") for number in numbers]
 
 
@@ -40,8 +40,8 @@ def test_receipt_names_the_place_in_the_chain(network, leader):
         assert expected == outcomes
 
 
-def test_calls_that_come_together_are_answered_each(network, leader, monkeypatch):
-    """One look-up for all; each hears of its own transactions, and who has given up is left out."""
+def test_concurrent_calls_get_their_own_outcomes(network, leader, monkeypatch):
+    """They share one lookup, and an abandoned call is skipped."""
     network.submit(leader, transaction(1))
     network.settle()
     answers = [[], [], []]
@@ -68,7 +68,7 @@ def test_calls_that_come_together_are_answered_each(network, leader, monkeypatch
 
 
 def test_forwards_are_never_forwarded(network):
-    """Who is no leader drops a forward and counts it: forwarding cannot loop."""
+    """A non-leader drops and counts a forward, so forwarding cannot loop."""
     network.elect()
     one, other = network.followers()
     one.receive(other.raft.member, Forward(1, (transaction(1),)))
@@ -78,7 +78,6 @@ def test_forwards_are_never_forwarded(network):
 
 
 def test_retry_gets_the_original_receipt_from_any_member(network, leader):
-    """The same id with the same content is answered with the first receipt, wherever it is sent."""
     first = network.submit(leader, transaction(1))
     network.run_for(100_000)
     again = [network.submit(replica, transaction(1)) for replica in network.running]
@@ -88,7 +87,6 @@ def test_retry_gets_the_original_receipt_from_any_member(network, leader):
 
 
 def test_same_id_with_other_content_is_refused_and_not_recorded(network, leader):
-    """Other content under a recorded id is a conflict on every member."""
     network.submit(leader, transaction(1, "first"))
     network.run_for(100_000)
     answers = [network.submit(replica, transaction(1, "second")) for replica in network.running]
@@ -132,8 +130,8 @@ def test_a_batch_shares_its_block_with_one_that_was_being_decoded(network, leade
     assert 1_200 == len(network.chain_of(leader)[-1].transactions)
 
 
-def test_conflict_with_an_unsettled_transaction_waits_for_its_fate(network, leader):
-    """While the first content is uncommitted nobody is refused; afterwards one of them is."""
+def test_conflict_with_an_uncommitted_transaction_waits_for_its_outcome(network, leader):
+    """Neither call is refused until one of the two contents commits."""
     network.held = lambda message: isinstance(message, AppendReply)
     first = network.submit(leader, transaction(1, "first"))
     second = network.submit(network.followers()[0], transaction(1, "second"))
@@ -146,7 +144,7 @@ def test_conflict_with_an_unsettled_transaction_waits_for_its_fate(network, lead
 
 
 def test_one_call_may_name_an_id_twice(network, leader):
-    """Both slots of one call get the one receipt; it is recorded once."""
+    """Both positions get the same receipt, and the transaction is recorded once."""
     outcomes = network.submit(leader, transaction(1), transaction(1))
     network.settle()
     assert outcomes[0] == outcomes[1]
@@ -154,7 +152,7 @@ def test_one_call_may_name_an_id_twice(network, leader):
 
 
 def test_transaction_survives_the_leader_that_took_it(network, leader):
-    """A follower offers it to the next leader; it is recorded once, and the client hears so."""
+    """The follower resends the transaction to the next leader, which records it once."""
     follower = network.followers()[0]
     network.held = lambda message: isinstance(message, Append)
     outcomes = network.submit(follower, transaction(1))
@@ -168,7 +166,7 @@ def test_transaction_survives_the_leader_that_took_it(network, leader):
 
 
 def test_deposed_leader_offers_its_clients_transactions_to_the_next(network):
-    """What a cut-off leader sealed in vain is recorded by its successor after the heal."""
+    """The successor records what the partitioned leader sealed but could not commit."""
     old = network.elect()
     network.isolate(old.raft.member)
     outcomes = network.submit(old, transaction(1))
@@ -181,7 +179,7 @@ def test_deposed_leader_offers_its_clients_transactions_to_the_next(network):
 
 
 def test_new_leader_does_not_seal_what_its_tail_holds(network, leader):
-    """An id in an uncommitted block of an earlier term is not sealed again (exactly once)."""
+    """An id in an uncommitted block of an earlier term must not be recorded twice."""
     network.held = lambda message: isinstance(message, AppendReply)
     network.submit(leader, transaction(1))
     network.settle()
@@ -195,7 +193,7 @@ def test_new_leader_does_not_seal_what_its_tail_holds(network, leader):
 
 
 def test_restart_of_all_remembers_every_id(network):
-    """After a full restart a retry is answered with the original receipt, not recorded again."""
+    """A retry after a full restart gets the original receipt."""
     first = network.submit(network.elect(), transaction(1))
     network.run_for(100_000)
     for member in network.hosts:
@@ -210,7 +208,7 @@ def test_restart_of_all_remembers_every_id(network):
 
 
 def test_expired_submission_is_unknown_and_may_still_commit(network, leader):
-    """Unknown promises nothing: the transaction commits later, once, and a retry is told so."""
+    """The transaction commits once, later, and a retry gets its receipt."""
     network.isolate(leader.raft.member)
     outcomes = network.submit(leader, transaction(1))
     network.settle()
@@ -225,7 +223,7 @@ def test_expired_submission_is_unknown_and_may_still_commit(network, leader):
 
 
 def test_expiry_of_one_caller_leaves_the_others_waiting(network, leader):
-    """Two callers wait for one id; the deadline of the first does not answer the second."""
+    """Both callers wait for the same id."""
     network.isolate(leader.raft.member)
     network.submit(leader, transaction(1))
     early = network.last_submission
@@ -239,7 +237,6 @@ def test_expiry_of_one_caller_leaves_the_others_waiting(network, leader):
 
 
 def test_accepted_is_answered_at_once_and_committed_later(network, leader):
-    """`accepted` does not wait for the commit, which follows all the same."""
     outcomes = network.submit(leader, transaction(1), wait=Wait.ACCEPTED)
     assert [Accepted(ids(1)[0])] == outcomes
     assert leader.is_pending(ids(1)[0])
@@ -249,7 +246,7 @@ def test_accepted_is_answered_at_once_and_committed_later(network, leader):
 
 
 def test_full_queue_refuses_at_the_leader_and_through_a_follower():
-    """Beyond the limit a transaction is refused, and is not recorded later."""
+    """A refused transaction is not recorded later."""
     network = ReplicaNetwork(limits=QueueLimits(transactions=2))
     leader = network.elect()
     network.held = lambda message: isinstance(message, AppendReply | Append)
@@ -278,7 +275,7 @@ def test_forward_to_a_leader_whose_disk_just_filled_is_committed_by_the_next(net
 
 
 def test_follower_refuses_when_it_holds_too_much_itself():
-    """Without a leader a member's own waiting transactions are bounded as well."""
+    """Without a leader, a member's own waiting transactions are bounded too."""
     network = ReplicaNetwork(limits=QueueLimits(transactions=2))
     replica = network.running[0]
     outcomes = network.submit(replica, transaction(1), transaction(2))
@@ -288,7 +285,7 @@ def test_follower_refuses_when_it_holds_too_much_itself():
 
 
 def test_refusal_of_a_second_offer_is_not_final(network, leader):
-    """An earlier offer may have been sealed somewhere, so "full" then must not reach the client."""
+    """An earlier offer may have been sealed, so the client must not receive "full"."""
     follower = network.followers()[0]
     network.held = lambda message: isinstance(message, Forward)
     outcomes = network.submit(follower, transaction(1))
@@ -304,7 +301,7 @@ def test_refusal_of_a_second_offer_is_not_final(network, leader):
 
 
 def test_late_refusal_does_not_answer_a_later_call(network, leader):
-    """The refusal of a call that timed out says nothing of the next call's forward."""
+    """The refusal of a timed-out call does not apply to the next call's forward."""
     follower = network.followers()[0]
     network.held = lambda message: isinstance(message, Forward)
     network.submit(follower, transaction(1))
@@ -322,7 +319,7 @@ def test_late_refusal_does_not_answer_a_later_call(network, leader):
 
 
 def test_accepted_transaction_outlives_a_full_leader(network, leader):
-    """A 202 is kept and offered again when the leader had no room for it."""
+    """A transaction that got a 202 is offered again if the leader's queue was full."""
     follower = network.followers()[0]
     network.held = lambda message: isinstance(message, Forward)
     network.submit(follower, transaction(1), wait=Wait.ACCEPTED)
@@ -337,7 +334,7 @@ def test_accepted_transaction_outlives_a_full_leader(network, leader):
 
 
 def test_accepted_submission_is_released_once_it_is_committed(network, leader):
-    """Nothing of an accepted transaction stays in memory until its deadline."""
+    """An accepted transaction must not stay in memory until its deadline."""
     released = []
     submission = Submission(
         [transaction(1), transaction(2)],
@@ -352,8 +349,8 @@ def test_accepted_submission_is_released_once_it_is_committed(network, leader):
     assert 0 == leader.load.waiting
 
 
-def test_leaderless_member_holds_only_what_is_waited_for(network):
-    """Expired calls leave nothing behind, in the forward queue neither."""
+def test_leaderless_member_releases_expired_calls(network):
+    """They are also removed from the forward queue."""
     replica = network.running[0]
     for number in range(100):
         network.submit(replica, transaction(number))
@@ -366,7 +363,7 @@ def test_leaderless_member_holds_only_what_is_waited_for(network):
 
 
 def test_same_transaction_sent_often_is_held_once(network):
-    """Equal bytes count once against the limit; different ones under one id count each."""
+    """Equal bytes count once toward the limit, but each content of one id counts."""
     replica = network.running[0]
     for _ in range(10):
         network.submit(replica, transaction(1, "same"))
@@ -375,8 +372,8 @@ def test_same_transaction_sent_often_is_held_once(network):
     assert held == replica._pending.size_bytes
 
 
-def test_retry_of_an_old_transaction_is_read_beside_the_loop(network, leader):
-    """A block that is not in memory is asked of the loop's reader; one that is damaged is said."""
+def test_retry_of_an_old_transaction_is_read_outside_the_loop(network, leader):
+    """The reader thread loads a block that is not in memory, and reports a damaged block."""
     network.submit(leader, transaction(1), transaction(2))
     network.settle()
     block = network.chain_of(leader)[-1]
@@ -391,7 +388,7 @@ def test_retry_of_an_old_transaction_is_read_beside_the_loop(network, leader):
 
 
 def test_long_queue_is_sealed_in_slices(network, leader):
-    """One turn of the loop seals few blocks, however many transactions wait."""
+    """One iteration seals only a few blocks, however many transactions wait."""
     network.submit(leader, *(transaction(number) for number in range(9_000)))
     before = leader.raft.log.last_index
     assert leader.pump().more
@@ -399,7 +396,7 @@ def test_long_queue_is_sealed_in_slices(network, leader):
 
 
 def test_slow_index_holds_the_sealing_back(monkeypatch):
-    """Applied transactions that wait for the index are bounded: the queue fills instead."""
+    """Applied but unindexed transactions are bounded, so the queue fills instead."""
     monkeypatch.setattr("bitnexus.node.member.replica.RECENT_TRANSACTIONS", 5)
     network = ReplicaNetwork()
     leader = network.elect()
@@ -424,8 +421,8 @@ def test_lost_forward_is_sent_again(network):
     assert isinstance(outcomes[0], Receipt)
 
 
-def test_leader_drops_unlawful_forwards(network, leader):
-    """Reserved kinds and bytes that are not canonical never reach the chain through a peer."""
+def test_leader_drops_invalid_forwards(network, leader):
+    """A peer cannot put reserved kinds or non-canonical bytes into the chain."""
     source = network.followers()[0].raft.member
     reserved = encode_transaction(
         transaction_id=bytes(16), user_id="ada", kind="membership", payload={}
@@ -437,7 +434,7 @@ def test_leader_drops_unlawful_forwards(network, leader):
 
 
 def test_transactions_gather_while_the_pipeline_is_full(network, leader):
-    """With blocks on their way, later transactions share the next block, without a timer."""
+    """While blocks are in flight, later transactions share the next block without a timer."""
     network.held = lambda message: isinstance(message, Append)
     for number in range(10):
         network.submit(leader, transaction(number))
@@ -449,21 +446,21 @@ def test_transactions_gather_while_the_pipeline_is_full(network, leader):
 
 
 def test_alarm_refuses_submits(network, leader):
-    """A member whose chain is damaged records nothing and says why."""
+    """A member with a damaged chain records nothing and reports the reason."""
     leader.raft.alarm = "CORRUPT: for the test"
     outcomes = network.submit(leader, transaction(1))
     assert [RefusalReason.UNAVAILABLE] == refusal_reasons(outcomes)
 
 
 def test_sealed_block_asks_for_no_further_pump(network, leader):
-    """Nothing gathers any more: the loop would set a timer, and pump in vain, at each block."""
+    """Otherwise the loop would set a timer and run a useless pump for every block."""
     network.submit(leader, transaction(1))
     leader.pump()
     assert (1, NEVER_US) == (leader.blocks_sealed, leader.seal_us)
 
 
 def test_a_leader_with_a_slow_disk_does_not_hold_the_others_up(network, leader):
-    """They commit without it, so it goes on sealing while its own save lasts."""
+    """The followers commit without the leader, so it keeps sealing during its own save."""
     network.settle()
     network.saves_held.add(leader.raft.member)
     follower = network.followers()[0]
@@ -475,8 +472,8 @@ def test_a_leader_with_a_slow_disk_does_not_hold_the_others_up(network, leader):
     assert all(answers)
 
 
-def test_clients_who_come_back_share_a_block(network, leader):
-    """Those of a follower as well: the first waits for the others, and the last for nobody."""
+def test_returning_clients_share_a_block(network, leader):
+    """The first client waits for the others, including a follower's, and the last does not wait."""
     network.settle()
     follower = network.followers()[0]
     network.saves_held.update(network.hosts)
@@ -494,8 +491,8 @@ def test_clients_who_come_back_share_a_block(network, leader):
     assert (sealed + 1, 7) == (leader.blocks_sealed, len(again))
 
 
-def test_a_follower_only_follows_while_nobody_else_waits_for_it(network, leader):
-    """Neither a client that submits or reads, nor a member that asks for blocks."""
+def test_follower_is_passive_only_while_no_client_or_peer_waits(network, leader):
+    """A submit, a read or a peer's request for blocks ends the passive state."""
     follower, other = network.followers()
     network.run_for(100_000)
     assert (False, True) == (leader.only_follows, follower.only_follows)
@@ -513,8 +510,8 @@ def test_a_follower_only_follows_while_nobody_else_waits_for_it(network, leader)
     assert not follower.only_follows
 
 
-def test_a_follower_does_more_than_follow_after_a_change_of_leader(network, leader):
-    """Whoever waits for a leader hears of it by a pump."""
+def test_follower_is_not_passive_after_a_leader_change(network, leader):
+    """Callers that wait for a leader are woken only by a pump."""
     follower, other = network.followers()
     follower.receive(other.raft.member, Heartbeat(leader.raft.term + 1, 0, 1, 0))
     assert not follower.only_follows
@@ -523,7 +520,7 @@ def test_a_follower_does_more_than_follow_after_a_change_of_leader(network, lead
 
 
 def test_a_deposed_leader_has_nothing_to_seal(network, leader):
-    """A time to seal that has passed would wake its loop again and again."""
+    """A sealing time in the past would wake its loop repeatedly."""
     other, _ = network.followers()
     leader.seal_us = network.now_us
     leader.receive(other.raft.member, Heartbeat(leader.raft.term + 1, 0, 1, 0))

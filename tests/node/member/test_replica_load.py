@@ -1,4 +1,4 @@
-"""When calls come together, or a member has no room for more."""
+"""Concurrent calls to a replica, and a replica at its capacity."""
 
 import pytest
 
@@ -9,8 +9,8 @@ from bitnexus.node.outcomes import Accepted, Receipt, Refusal, RefusalReason, Wa
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 
-def test_a_full_member_says_so():
-    """A leader by its queue, a follower by what waits at it; one free place is room."""
+def test_full_member_reports_that_it_is_full():
+    """A leader counts its queue, and a follower counts its own waiting transactions."""
     network = ReplicaNetwork(limits=QueueLimits(transactions=2))
     leader = network.elect()
     follower = network.followers()[0]
@@ -23,8 +23,8 @@ def test_a_full_member_says_so():
     assert (False, False) == (leader.is_full, follower.is_full)
 
 
-def test_only_so_many_calls_wait_for_one_id(network):
-    """Repeats take no room that is counted; each is held for its time, though it has its answer."""
+def test_calls_that_wait_for_one_id_are_bounded(network):
+    """Duplicates do not count toward the load, yet each is kept until its deadline."""
     replica = network.running[0]
     outcomes = network.submit(replica, transaction(1), wait=Wait.ACCEPTED)
     first = network.last_submission
@@ -42,15 +42,14 @@ def test_only_so_many_calls_wait_for_one_id(network):
 
 
 def test_one_call_may_name_an_id_more_often_than_others_may_wait_for_it(network):
-    """All of its slots have one fate: "not taken by this call" would be a lie for the last ones."""
+    """All positions of the call share one outcome, so refusing the last of them would be wrong."""
     outcomes = network.submit(network.running[0], *[transaction(1)] * (2 * WAITERS_PER_ID))
     network.elect()
     assert 2 * WAITERS_PER_ID == len(outcomes)
     assert {Receipt} == {type(one) for one in outcomes}
 
 
-def test_new_calls_that_come_together_share_an_id(network, leader):
-    """All of them are new to the chain, and yet not queued as they stand: it is recorded once."""
+def test_concurrent_new_calls_with_one_id_record_it_once(network, leader):
     answers = [[], [], []]
     leader.submit(
         *(
@@ -68,8 +67,9 @@ def test_new_calls_that_come_together_share_an_id(network, leader):
 
 @pytest.mark.parametrize("count", [3, MAX_BLOCK_TRANSACTIONS + 1])
 @pytest.mark.parametrize("leads", [True, False])
-def test_one_of_many_callers_may_leave_before_all_is_offered(network, leader, count, *, leads):
-    """What it sent is not recorded; the others have their answers, in however many blocks."""
+def test_abandoned_call_is_not_recorded_and_the_other_calls_complete(
+    network, leader, count, *, leads
+):
     member = leader if leads else network.followers()[0]
     heard = {}
     ended = []

@@ -1,4 +1,4 @@
-"""Linearizable reads of a replica: confirmed by a majority, applied here, forgotten in time."""
+"""A replica's linearizable reads: confirmation by a majority, local application, and expiry."""
 
 from bitnexus.consensus.messages import Heartbeat
 from bitnexus.node.member.reads import ReadBarriers
@@ -6,12 +6,12 @@ from tests.node.replica_network import transaction
 
 
 def ids(*numbers):
-    """The ids that `transaction` gives to these numbers."""
+    """Return the ids that `transaction` assigns to these numbers."""
     return [number.to_bytes(16, "big") for number in numbers]
 
 
 def test_read_waits_until_its_index_is_applied(network, leader):
-    """A linearizable read at a follower answers for what was committed before it was asked."""
+    """A linearizable read at a follower includes everything committed before the read started."""
     network.submit(leader, transaction(1))
     network.settle()
     answers = []
@@ -35,8 +35,7 @@ def test_cut_off_leader_confirms_no_read(network, leader):
     assert len(answers) == 1
 
 
-def test_reads_that_come_meanwhile_share_a_round(network):
-    """Many reads at once are all answered, and once each."""
+def test_concurrent_reads_share_a_round(network):
     network.elect()
     answers = []
     for replica in network.running:
@@ -60,8 +59,8 @@ def test_a_leader_starts_the_next_round_when_it_confirms_a_read(network, leader)
     assert [Heartbeat, Heartbeat] == [type(envelope.message) for envelope in envelopes]
 
 
-def test_slow_answers_confirm_the_reads_they_were_asked_for():
-    """A reply that takes longer than the timeout still answers: repeating must not starve it."""
+def test_late_replies_confirm_their_reads():
+    """A reply after the timeout still counts, so that retries cannot starve a read."""
     barriers = ReadBarriers(timeout_us=100)
     answers = []
     barriers.add(answers.append)
@@ -82,7 +81,7 @@ def test_slow_answers_confirm_the_reads_they_were_asked_for():
 
 
 def test_forgotten_reads_leave_nothing_behind(network):
-    """A caller whose time is up is forgotten at every stage, and not called."""
+    """An expired read is released at every stage, and its callback is not called."""
     replica = network.running[0]
     for _ in range(100):
         replica.forget_read(replica.read(lambda _index: None))
@@ -95,7 +94,6 @@ def test_forgotten_reads_leave_nothing_behind(network):
 
 
 def test_read_survives_the_loss_of_its_request(network, leader):
-    """A read whose request the network lost is asked again."""
     follower = network.followers()[0]
     network.cut.add((follower.raft.member, leader.raft.member))
     answers = []

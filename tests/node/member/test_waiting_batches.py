@@ -1,4 +1,4 @@
-"""Batches that a leader holds as a whole: settled in runs, one by one where anything is odd."""
+"""A leader settles a batch in runs, and individually if a transaction needs special handling."""
 
 import uuid
 from random import Random
@@ -12,7 +12,7 @@ from tests.storage.builders import Author
 
 
 def transaction(number, payload=0):
-    """The bytes of a transaction of its own."""
+    """Return the bytes of a distinct transaction."""
     identifier = uuid.UUID(int=number).bytes
     return encode_transaction(
         transaction_id=identifier, user_id="alice", kind="deposit", payload=payload
@@ -20,7 +20,7 @@ def transaction(number, payload=0):
 
 
 class Caller:
-    """A batch and what its caller hears."""
+    """A batch and the outcomes that its caller receives."""
 
     def __init__(self, waiting, *numbers):
         self.outcomes = []
@@ -36,12 +36,12 @@ class Caller:
 
 
 def seal(*raws):
-    """A block of them."""
+    """Return a block with the given transactions."""
     return Author().seal(list(raws))
 
 
 def test_a_batch_is_settled_over_two_blocks():
-    """Each receipt is that of its place, in the order sent, and nothing is held after."""
+    """The receipts have the right positions and the submitted order, and no state remains."""
     waiting = PendingSubmissions()
     caller = Caller(waiting, 1, 2, 3, 4, 5)
     first = seal(transaction(9), *map(transaction, (1, 2)))
@@ -62,8 +62,7 @@ def test_a_batch_is_settled_over_two_blocks():
     )
 
 
-def test_any_order_and_any_mixture_is_settled():
-    """Blocks that hold two batches in an order of their own answer each of both."""
+def test_interleaved_batches_are_settled_in_any_order():
     random = Random(1)
     for _ in range(50):
         waiting = PendingSubmissions()
@@ -81,8 +80,7 @@ def test_any_order_and_any_mixture_is_settled():
         assert (0, 0) == (len(waiting), waiting.size_bytes)
 
 
-def test_other_content_is_a_conflict_for_that_one_alone():
-    """The id is recorded with another payload: the rest of the batch has its receipts."""
+def test_conflict_affects_only_its_own_transaction_in_a_batch():
     waiting = PendingSubmissions()
     caller = Caller(waiting, 1, 2, 3)
     block = seal(transaction(1), transaction(2, payload=7), transaction(3))
@@ -93,7 +91,7 @@ def test_other_content_is_a_conflict_for_that_one_alone():
 
 
 def test_calls_with_one_transaction_are_settled_by_its_content():
-    """One has its receipt, the other's id is recorded with another payload."""
+    """One call gets a receipt, and the other conflicts with the recorded payload."""
     waiting = PendingSubmissions()
     callers = [Caller(waiting, 1), Caller(waiting, 2)]
     block = seal(transaction(2, payload=7), transaction(1))
@@ -105,8 +103,8 @@ def test_calls_with_one_transaction_are_settled_by_its_content():
     assert (0, 0) == (len(waiting), waiting.size_bytes)
 
 
-def test_another_who_waits_for_an_id_of_a_batch_is_answered_as_well():
-    """Then that id has an entry of its own again."""
+def test_second_caller_for_an_id_of_a_batch_gets_its_outcome():
+    """That id then needs its own entry again."""
     waiting = PendingSubmissions()
     caller, heard = Caller(waiting, 1, 2, 3), []
     other = Submission([transaction(2)], wait=Wait.COMMITTED, on_done=heard.extend)
@@ -118,8 +116,8 @@ def test_another_who_waits_for_an_id_of_a_batch_is_answered_as_well():
     assert (0, 0) == (len(waiting), waiting.size_bytes)
 
 
-def test_a_batch_past_its_time_is_unknown_but_for_what_is_settled():
-    """And nothing of it is offered any more."""
+def test_expired_batch_is_unknown_except_for_settled_transactions():
+    """None of its transactions is offered again."""
     waiting = PendingSubmissions()
     caller = Caller(waiting, 1, 2, 3)
     block = seal(transaction(1))
@@ -130,8 +128,8 @@ def test_a_batch_past_its_time_is_unknown_but_for_what_is_settled():
     assert (0, 0, False) == (len(waiting), waiting.size_bytes, caller.submission.is_held)
 
 
-def test_a_batch_queued_here_is_never_refused_as_full_by_another():
-    """It was offered in this member's own queue: of a later forward nobody knows the fate."""
+def test_locally_queued_batch_is_never_refused_as_full_by_another_leader():
+    """The first offer may have been sealed, so the refusal of a later forward is not final."""
     waiting = PendingSubmissions()
     caller = Caller(waiting, 1, 2)
     waiting.note_forward(caller.submission.ids[0], 7)
@@ -139,8 +137,8 @@ def test_a_batch_queued_here_is_never_refused_as_full_by_another():
     assert ([], 2) == (caller.outcomes, len(waiting))
 
 
-def test_each_run_of_a_batch_can_be_heard_of_at_once():
-    """By the slot of its first; a transaction that others wait for as well comes by itself."""
+def test_each_run_of_a_batch_is_reported_in_one_callback():
+    """A run is identified by its first slot, and a shared transaction is reported separately."""
     waiting, heard = PendingSubmissions(), []
 
     def hear(slot, outcomes):
@@ -158,7 +156,7 @@ def test_each_run_of_a_batch_can_be_heard_of_at_once():
 
 
 def test_one_caller_of_many_may_give_up():
-    """What is its own is offered no more, though another slot may want the same id."""
+    """Its transactions are no longer offered, unless another slot waits for the same id."""
     waiting, heard = PendingSubmissions(), {}
 
     def hear(slot, outcomes):
@@ -180,7 +178,7 @@ def test_one_caller_of_many_may_give_up():
 
 
 def play(random, *, as_whole):
-    """A follower's batch and a second caller, whatever happens; returns what both hear."""
+    """Run events against a follower's batch and a second caller, and return both outcomes."""
     waiting, heard = PendingSubmissions(), [[], []]
     raws = [transaction(number) for number in range(1, 7)]
     batch = Submission(raws, wait=Wait.COMMITTED, on_done=heard[0].extend)
@@ -216,8 +214,8 @@ def play(random, *, as_whole):
     return log, heard
 
 
-def test_a_followers_batch_is_answered_as_if_each_was_held_by_itself():
-    """Forwards, refusals, a leadership of its own, another caller, blocks, the end of its time."""
+def test_followers_batch_has_the_same_outcomes_as_separate_transactions():
+    """The events include forwards, refusals, leadership, another caller, blocks and expiry."""
     reasons = set()
     for seed in range(400):
         whole, one_by_one = (play(Random(seed), as_whole=one) for one in (True, False))

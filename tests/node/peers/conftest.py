@@ -1,4 +1,4 @@
-"""Members that speak to each other over real sockets, closed with the test."""
+"""Members that communicate over real sockets and are closed after the test."""
 
 import pytest_asyncio
 
@@ -7,6 +7,5 @@ from tests.node.transport_members import Members
 
 @pytest_asyncio.fixture
 async def members():
-    """Opens them."""
     async with Members() as opened:
         yield opened

@@ -130,7 +130,7 @@ def test_failed_write_is_retried_at_the_next_hello(configs):
 
 @pytest.mark.asyncio
 async def test_reinstalled_node_stops_before_it_votes(tmp_path):
-    """node3 misses a commit. With the vote of an empty node1 it would lead, and undo the commit."""
+    """The vote of an empty node1 would elect node3, which has missed a commit and would undo it."""
     configs = cluster_folders(tmp_path, 3)
     shutil.copytree(configs[0].data_dir, tmp_path / "copy")
     note = {"user_id": "ada", "kind": "note", "payload": 1, "timeout_s": 60}

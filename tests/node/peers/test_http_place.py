@@ -1,4 +1,4 @@
-"""Which members clients would take for one another."""
+"""Detection of members that share an HTTP address."""
 
 import pytest
 
@@ -18,8 +18,10 @@ from bitnexus.node.peers.http_place import share_http
         ("a:1", "h:80", "nowhere", "h:80", True),
     ],
 )
-def test_one_http_address_is_one_place(peer, http, other_peer, other_http, *, expected):
-    """But for a loopback or wildcard address, which every machine has for itself."""
+def test_equal_http_addresses_conflict_unless_loopback_or_wildcard(
+    peer, http, other_peer, other_http, *, expected
+):
+    """Loopback and wildcard addresses are local to each machine."""
     one = Member("n1", bytes(32), peer, http)
     other = Member("n2", bytes(32), other_peer, other_http)
     assert expected == share_http(one, other)

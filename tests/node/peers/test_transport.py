@@ -1,4 +1,4 @@
-"""The peer transport over real sockets: delivery, bounds, faults of our own, and closing."""
+"""The peer transport over real sockets: delivery, limits, internal errors and shutdown."""
 
 import asyncio
 import gc
@@ -24,8 +24,7 @@ from tests.node.transport_members import (
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("channel", Channel)
-async def test_messages_arrive_both_ways(members, channel):
-    """Each side hears the other on each channel, and by whom the message was sent."""
+async def test_messages_arrive_both_ways_on_each_channel_with_their_sender(members, channel):
     first, second = await members.pair()
     assert first.send(second, b"ping", channel)
     assert (first.id, b"ping") == await soon(second.inbox.get())
@@ -35,8 +34,7 @@ async def test_messages_arrive_both_ways(members, channel):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("size", [0, 1, 33, 8_192, 65_536, MAX_PAYLOAD_BYTES])
-async def test_payloads_arrive_whole(members, size):
-    """Every size up to the limit arrives unchanged."""
+async def test_payloads_up_to_the_limit_arrive_unchanged(members, size):
     first, second = await members.pair()
     payload = os.urandom(size)
     assert first.send(second, payload, Channel.BULK)
@@ -47,7 +45,7 @@ async def test_payloads_arrive_whole(members, size):
 
 @pytest.mark.asyncio
 async def test_a_payload_over_the_limit_is_never_sent(members):
-    """The peer would cut the connection: to send such a message is a fault of our own."""
+    """The peer would close the connection, so such a payload is a bug in the sender."""
     first, second = await members.pair()
     with pytest.raises(AssertionError, match="frame limit"):
         first.send(second, bytes(MAX_PAYLOAD_BYTES + 1), Channel.BULK)
@@ -55,7 +53,7 @@ async def test_a_payload_over_the_limit_is_never_sent(members):
 
 @pytest.mark.asyncio
 async def test_order_holds_within_a_lane(members):
-    """What is sent on one channel arrives in order, also where a drain ends early."""
+    """The order also holds if a drain ends early."""
     first, second = await members.pair()
     expected = [number.to_bytes(2, "big") for number in range(1_000)]
     heard = {b"c": [], b"b": []}
@@ -69,8 +67,7 @@ async def test_order_holds_within_a_lane(members):
 
 
 @pytest.mark.asyncio
-async def test_three_members_know_who_speaks(members):
-    """A message carries the id of the member whose key opened the connection."""
+async def test_message_carries_the_id_of_the_authenticated_member(members):
     all_three = [await members.open() for _ in range(3)]
     for member in all_three:
         member.meet(*(other for other in all_three if other is not member))
@@ -88,8 +85,8 @@ async def test_three_members_know_who_speaks(members):
 
 
 @pytest.mark.asyncio
-async def test_a_new_connection_takes_messages_at_once(members):
-    """Whoever hears of a connection can send on it there and then, having tried before or not."""
+async def test_new_connection_accepts_messages_immediately(members):
+    """The connect callback can send, whether or not an earlier send failed."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     taken = []
@@ -107,12 +104,12 @@ async def test_a_new_connection_takes_messages_at_once(members):
 
 @pytest.mark.asyncio
 async def test_a_peer_that_does_not_read_costs_bounded_memory(members):
-    """However long it goes on, no more is taken than the queues of both sides hold."""
+    """The transport accepts no more messages than the queues of both sides hold."""
     first, second = await members.pair()
     loop = asyncio.get_running_loop()
     body, taken = bytes(256 * 1_024), 0
     last_taken_s = loop.time()
-    while loop.time() < last_taken_s + 0.1:  # long enough for what was taken to move on
+    while loop.time() < last_taken_s + 0.1:  # lets the accepted messages leave the queue
         if first.send(second, body, Channel.BULK):
             taken += 1
             last_taken_s = loop.time()
@@ -121,7 +118,7 @@ async def test_a_peer_that_does_not_read_costs_bounded_memory(members):
 
 @pytest.mark.asyncio
 async def test_a_full_queue_drops_and_never_waits(members):
-    """A peer that does not read costs bounded memory; what was taken arrives, in order."""
+    """The accepted messages still arrive in order."""
     first, second = await members.pair()
     taken = 0
     body = bytes(256 * 1_024)
@@ -140,8 +137,8 @@ async def test_a_full_queue_drops_and_never_waits(members):
 
 
 @pytest.mark.asyncio
-async def test_a_fault_in_a_callback_is_handed_over(members):
-    """An exception of our own goes to `on_failure`, once, and nothing is delivered after it."""
+async def test_error_in_a_callback_goes_to_on_failure(members):
+    """It is reported once, and no message is delivered afterwards."""
     first, second = await members.pair()
     heard = []
 
@@ -161,8 +158,7 @@ async def test_a_fault_in_a_callback_is_handed_over(members):
 
 
 @pytest.mark.asyncio
-async def test_a_fault_in_a_disconnect_callback_is_handed_over(members):
-    """Events are guarded as messages are."""
+async def test_error_in_a_disconnect_callback_goes_to_on_failure(members):
     first, second = await members.pair()
 
     def faulty(_member):
@@ -175,7 +171,7 @@ async def test_a_fault_in_a_disconnect_callback_is_handed_over(members):
 
 @pytest.mark.asyncio
 async def test_an_address_in_use_is_one_clear_error(members):
-    """The error names the address and the cause, and nothing stays open."""
+    """The error names the address and the cause, and no socket stays open."""
     first = await members.open()
     second = Member(bind=first.address)
     before = open_descriptors()
@@ -191,22 +187,20 @@ async def test_an_address_in_use_is_one_clear_error(members):
 @pytest.mark.parametrize(
     "bind", ["", "127.0.0.1", ":7001", "127.0.0.1:", "127.0.0.1:x", "h:65536", "[]:1", "h:\u0661"]
 )
-async def test_a_bind_address_that_makes_no_sense_is_one_clear_error(bind):
-    """Only host:port is an address."""
+async def test_invalid_bind_address_is_one_clear_error(bind):
     with pytest.raises(TransportError, match=r"is not host:port|must be 0 to 65535"):
         await Member(bind=bind).transport.start()
 
 
 @pytest.mark.asyncio
 async def test_a_host_name_is_looked_up_for_listening(members):
-    """A member's address may name a host: libzmq itself listens on numbers only."""
+    """A member's address may be a host name, but libzmq binds only to numeric addresses."""
     host, _, _ = (await members.open(bind="localhost:0")).address.rpartition(":")
     assert host in {"127.0.0.1", "[::1]"}
 
 
 @pytest.mark.asyncio
-async def test_closing_leaves_nothing_open(members):
-    """Whatever the links were doing, every descriptor is given back."""
+async def test_closing_releases_every_descriptor(members):
     before = open_descriptors()
     async with Members() as brief:
         first, second = await brief.pair()
@@ -222,6 +216,5 @@ async def test_closing_leaves_nothing_open(members):
 
 @pytest.mark.asyncio
 async def test_closing_twice_is_harmless(members):
-    """A shutdown that is begun from two sides ends once."""
     first, _second = await members.pair()
     await asyncio.gather(first.transport.close(), first.transport.close())

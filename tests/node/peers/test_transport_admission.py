@@ -1,4 +1,4 @@
-"""Who gets a message through the peer transport, over real sockets, and who does not."""
+"""Authentication and admission of peers, over real sockets."""
 
 import asyncio
 import socket
@@ -24,15 +24,14 @@ from tests.node.transport_members import (
 
 @pytest.fixture
 def stranger():
-    """A client that is not ours."""
+    """Open a plain libzmq client."""
     client = RawClient()
     yield client
     client.close()
 
 
 @pytest.mark.asyncio
-async def test_an_unknown_key_is_refused(members, stranger):
-    """A valid CURVE client whose key is no member's gets nothing through, and is counted."""
+async def test_unknown_key_is_refused_and_counted(members, stranger):
     first, second = await members.pair()
     stranger.use_curve(Identity.of(SigningKey.generate()), first.identity)
     stranger.connect(first.address)
@@ -44,8 +43,8 @@ async def test_an_unknown_key_is_refused(members, stranger):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("speaks_curve", [True, False])
-async def test_a_client_that_knows_no_key_of_the_server_is_refused(members, stranger, speaks_curve):
-    """Even a member's key opens nothing where the server is another; nor does a plain client."""
+async def test_client_without_the_server_key_is_refused(members, stranger, speaks_curve):
+    """This holds for a member's key with a wrong server key, and for a client without CURVE."""
     first, second = await members.pair()
     if speaks_curve:
         stranger.use_curve(second.identity, Identity.of(SigningKey.generate()))
@@ -58,7 +57,7 @@ async def test_a_client_that_knows_no_key_of_the_server_is_refused(members, stra
 
 @pytest.mark.asyncio
 async def test_a_socket_of_another_kind_is_refused(members):
-    """Only what pushes is let in, even under a member's key: nothing is ever sent back."""
+    """Only PUSH sockets are admitted, even with a member's key, because nothing is sent back."""
     first, second = await members.pair()
     dealer = RawClient(zmq.DEALER)
     dealer.use_curve(second.identity, first.identity)
@@ -69,8 +68,7 @@ async def test_a_socket_of_another_kind_is_refused(members):
 
 
 @pytest.mark.asyncio
-async def test_a_member_cannot_speak_as_another(members, stranger):
-    """A member that claims to be another is heard as itself."""
+async def test_member_cannot_impersonate_another_member(members, stranger):
     first, second = await members.pair()
     liar = Identity.of(SigningKey.generate())
     first.transport.set_peers({second.id: second.address, liar.public_key: NOWHERE})
@@ -83,7 +81,7 @@ async def test_a_member_cannot_speak_as_another(members, stranger):
 
 @pytest.mark.asyncio
 async def test_a_message_of_another_cluster_is_dropped(members):
-    """Members of two clusters never talk, even with each other's keys."""
+    """This holds even if the two clusters accept each other's keys."""
     first, second = await members.pair()
     foreign = await members.open(cluster_id=bytes(32))
     first.meet(second, foreign)
@@ -108,7 +106,7 @@ async def test_a_message_of_another_cluster_is_dropped(members):
 async def test_a_message_of_several_frames_or_no_cluster_is_dropped(
     members, stranger, frames, counter
 ):
-    """It is counted, and what follows is read."""
+    """The message is counted, and later messages are still read."""
     first, second = await members.pair()
     stranger.use_curve(second.identity, first.identity)
     stranger.connect(first.address)
@@ -120,7 +118,7 @@ async def test_a_message_of_several_frames_or_no_cluster_is_dropped(
 
 @pytest.mark.asyncio
 async def test_an_oversize_frame_cuts_the_connection(members, stranger):
-    """Not even a member can make us hold more than the limit."""
+    """Even a member cannot make the receiver buffer more than the limit."""
     first, second = await members.pair()
     stranger.use_curve(second.identity, first.identity)
     stranger.connect(first.address)
@@ -131,8 +129,8 @@ async def test_an_oversize_frame_cuts_the_connection(members, stranger):
 
 
 @pytest.mark.asyncio
-async def test_silent_connections_keep_no_member_out(members):
-    """Hundreds of connections that say nothing do not hinder a member, and are cut off soon."""
+async def test_idle_connections_do_not_lock_out_a_member(members):
+    """Hundreds of idle connections are open, and the transport soon closes them."""
     first, second = await members.open(), await members.open()
     host, port = first.address.split(":")
     with ExitStack() as flood:
@@ -155,8 +153,8 @@ def _read_to_end(connection):
 
 
 @pytest.mark.asyncio
-async def test_a_former_peer_is_not_heard(members):
-    """A removed member's connection may still be open, but nothing comes through it."""
+async def test_messages_of_a_removed_peer_are_dropped(members):
+    """Its connection may still be open."""
     first, second = await members.pair()
     third = await members.open()
     third.meet(first)
@@ -171,7 +169,7 @@ async def test_a_former_peer_is_not_heard(members):
 
 @pytest.mark.asyncio
 async def test_a_peer_without_a_key_is_refused(members):
-    """A member id that is no key changes nothing."""
+    """A member id that is not a valid key changes nothing."""
     first, second = await members.pair()
     with pytest.raises(IdentityError, match="not an Ed25519 public key"):
         first.transport.set_peers({bytes(32): NOWHERE})
@@ -189,7 +187,7 @@ async def test_a_peer_without_a_key_is_refused(members):
     ],
 )
 def test_the_gate_admits_by_curve_key_alone(mechanism, credentials):
-    """Nothing but a member's CURVE key opens the gate, and every answer names its request."""
+    """Every ZAP reply also carries the id of its request."""
     gate = ZapAuthenticator()
     gate.admit_only([Identity.of(SigningKey.generate()).public_key])
     answer = gate.answer([b"1.0", b"7", b"", b"127.0.0.1", b"", mechanism, *credentials])

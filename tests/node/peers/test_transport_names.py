@@ -1,4 +1,4 @@
-"""Peers behind names, over real sockets and with a resolver that answers and hangs as told."""
+"""Peers with host names, over real sockets and with a scripted resolver."""
 
 import asyncio
 import socket
@@ -25,7 +25,7 @@ from tests.node.transport_members import (
 
 @pytest.fixture
 def names():
-    """A resolver that knows nothing yet."""
+    """A resolver without any names."""
     resolver = Names()
     yield resolver
     resolver.close()
@@ -33,7 +33,7 @@ def names():
 
 @pytest.mark.asyncio
 async def test_a_name_that_appears_late_is_found(members, names):
-    """A name that nobody knows is an alarm, logged once and asked for until somebody knows it."""
+    """An unresolvable name raises an alarm, is logged once, and is retried until it resolves."""
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     with capture_logs() as logs:
@@ -52,8 +52,8 @@ async def test_a_name_that_appears_late_is_found(members, names):
 
 
 @pytest.mark.asyncio
-async def test_want_of_threads_puts_a_look_up_off(members, names, monkeypatch):
-    """A thread that cannot be had makes a peer unusable for a while, and nothing else."""
+async def test_lack_of_threads_postpones_a_lookup(members, names, monkeypatch):
+    """The peer is temporarily unusable, and nothing else is affected."""
     first, second = await members.open(look_up=names), await members.open()
     names.answers["peer.test"] = (second.address,)
     second.meet(first)
@@ -72,8 +72,7 @@ async def test_want_of_threads_puts_a_look_up_off(members, names, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_numbers_are_not_looked_up(members, names):
-    """An address of numbers, of either family, takes no detour: the socket is there at once."""
+async def test_numeric_addresses_are_not_looked_up(members, names):
     first = await members.open(look_up=names)
     for host in ("127.0.0.1", "[::1]"):
         second = await members.open(bind=f"{host}:0")
@@ -87,7 +86,7 @@ async def test_numbers_are_not_looked_up(members, names):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
 async def test_a_peer_behind_a_name_is_reached(members, names, host):
-    """What the resolver answers, of either family, is connected to; each peer is asked for once."""
+    """IPv4 and IPv6 results both work, and each peer is looked up once."""
     first, second = await members.open(look_up=names), await members.open(bind=f"{host}:0")
     names.answers["peer.test"] = (second.address,)
     second.meet(first)
@@ -100,8 +99,7 @@ async def test_a_peer_behind_a_name_is_reached(members, names, host):
 
 
 @pytest.mark.asyncio
-async def test_the_systems_resolver_is_asked(members):
-    """Where a test brings no resolver of its own, the system's answers."""
+async def test_system_resolver_is_the_default(members):
     first, second = await members.open(), await members.open()
     second.meet(first)
     port = second.address.rpartition(":")[2]
@@ -109,8 +107,8 @@ async def test_the_systems_resolver_is_asked(members):
     assert second.id == await soon(first.ups.get())
 
 
-def test_the_systems_answer_names_each_endpoint_once(monkeypatch):
-    """Endpoints come in the resolver's order, IPv6 in brackets."""
+def test_system_resolver_returns_each_endpoint_once(monkeypatch):
+    """Endpoints keep the resolver's order, and IPv6 addresses are in brackets."""
     found = [
         (socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("fd00::1", 7001, 0, 0)),
         (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("192.0.2.1", 7001)),
@@ -121,8 +119,7 @@ def test_the_systems_answer_names_each_endpoint_once(monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_names_that_hang_hold_nobody(members, names):
-    """However many look-ups hang, other peers are reached, by number and by name."""
+async def test_hanging_lookups_do_not_block_other_peers(members, names):
     first = await members.open(look_up=names)
     second, third = await members.open(), await members.open()
     second.meet(first)
@@ -141,7 +138,7 @@ async def test_names_that_hang_hold_nobody(members, names):
 
 @pytest.mark.asyncio
 async def test_look_ups_that_hang_are_bounded(members, names):
-    """Look-ups given up go on in their threads; too many of them put further ones off."""
+    """Abandoned lookups keep their threads, so too many of them postpone new lookups."""
     first = await members.open(look_up=names)
     second = await members.open()
     second.meet(first)
@@ -158,8 +155,8 @@ async def test_look_ups_that_hang_are_bounded(members, names):
 
 
 @pytest.mark.asyncio
-async def test_endpoints_are_tried_in_turn(members, names):
-    """Nobody at the first, somebody else at the next ones: the peer at the last is found."""
+async def test_endpoints_are_tried_in_order(members, names):
+    """The first endpoint is down, the next have other servers, and the last has the peer."""
     first, second, other = [await members.open(look_up=names) for _ in range(3)]
     served = asyncio.Event()
 
@@ -187,8 +184,7 @@ async def test_endpoints_are_tried_in_turn(members, names):
 
 
 @pytest.mark.asyncio
-async def test_the_endpoint_that_answered_is_tried_first_again(members, names):
-    """A connection that breaks is sought where it was, before the others have their turn."""
+async def test_last_working_endpoint_is_tried_first(members, names):
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     names.answers["peer.test"] = (NOWHERE, second.address)
@@ -203,8 +199,8 @@ async def test_the_endpoint_that_answered_is_tried_first_again(members, names):
 
 
 @pytest.mark.asyncio
-async def test_a_name_makes_nobody_a_peer(members, names):
-    """A name that leads to another member's endpoint opens nothing: the key decides."""
+async def test_name_that_resolves_to_another_member_does_not_connect(members, names):
+    """The key identifies a peer, and the name does not."""
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     absent = somebody()
@@ -217,7 +213,7 @@ async def test_a_name_makes_nobody_a_peer(members, names):
 
 @pytest.mark.asyncio
 async def test_a_peer_that_moved_behind_its_name_is_found(members, names):
-    """A broken connection asks for the name again, and goes where it leads now."""
+    """A broken connection resolves the name again."""
     first, second = await members.open(look_up=names), await members.open()
     names.answers["peer.test"] = (second.address,)
     first.transport.set_peers({second.id: "peer.test:7001"})
@@ -233,7 +229,7 @@ async def test_a_peer_that_moved_behind_its_name_is_found(members, names):
 
 @pytest.mark.asyncio
 async def test_a_connection_outlives_its_name(members, names):
-    """Where one channel asks again and the name leads elsewhere, the other one stays as it is."""
+    """If one channel resolves the name to a new address, the other channel stays connected."""
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     async with Relay(second.address) as network:
@@ -253,8 +249,7 @@ async def test_a_connection_outlives_its_name(members, names):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("endpoints", [(NOWHERE,), (NOWHERE, "127.0.0.2:1")])
-async def test_a_name_that_led_nowhere_is_asked_for_again(members, names, endpoints):
-    """Where nobody ever listened the name may lead elsewhere by now."""
+async def test_name_of_an_unreachable_endpoint_is_resolved_again(members, names, endpoints):
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     names.answers["peer.test"] = endpoints
@@ -268,7 +263,7 @@ async def test_a_name_that_led_nowhere_is_asked_for_again(members, names, endpoi
 @pytest.mark.asyncio
 @pytest.mark.parametrize("hangs", [True, False])
 async def test_a_resolver_that_is_down_breaks_nothing(members, names, hangs):
-    """What was known stays in use while the resolver hangs or knows the name no more."""
+    """Known endpoints stay in use while the resolver hangs or fails."""
     first, second = await members.open(look_up=names), await members.open()
     names.answers["peer.test"] = (second.address,)
     first.transport.set_peers({second.id: "peer.test:7001"})
@@ -295,7 +290,7 @@ async def test_a_resolver_that_is_down_breaks_nothing(members, names, hangs):
 
 @pytest.mark.asyncio
 async def test_look_ups_back_off(members, names):
-    """A name that nobody knows is asked for less and less often, one look-up for both channels."""
+    """Both channels share one lookup, and its retry interval grows."""
     first = await members.open(look_up=names)
     first.transport.set_peers({somebody(): "absent.test:7001"})
     await until(lambda: len(names.asked) == 4)
@@ -305,12 +300,12 @@ async def test_look_ups_back_off(members, names):
     ]
 
 
-# Changes of mind while a look-up is under way
+# Peer changes while a lookup is in flight
 
 
 @pytest.mark.asyncio
 async def test_a_new_address_does_not_wait_for_the_old_name(members, names):
-    """The answer for an address that was left comes to nothing."""
+    """The result for the old address is ignored."""
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     names.answers["old.test"] = (NOWHERE,)
@@ -327,8 +322,7 @@ async def test_a_new_address_does_not_wait_for_the_old_name(members, names):
 
 
 @pytest.mark.asyncio
-async def test_the_same_address_goes_on_being_looked_up(members, names):
-    """To set the same peers again asks nobody anew."""
+async def test_setting_the_same_peers_does_not_restart_a_lookup(members, names):
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
     names.answers["peer.test"] = (second.address,)
@@ -342,8 +336,7 @@ async def test_the_same_address_goes_on_being_looked_up(members, names):
 
 
 @pytest.mark.asyncio
-async def test_a_peer_that_is_gone_is_not_connected_to(members, names):
-    """The answer for a peer that is one no more opens nothing, good or bad."""
+async def test_lookup_result_for_a_removed_peer_is_ignored(members, names):
     first, second = await members.open(look_up=names), await members.open()
     names.answers["peer.test"] = (second.address,)
     names.hold("peer.test", "absent.test")
@@ -360,7 +353,7 @@ async def test_a_peer_that_is_gone_is_not_connected_to(members, names):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("waits", ["for the resolver", "to ask again", "to connect again"])
 async def test_closing_leaves_no_look_up(members, names, waits):
-    """Whatever a peer behind a name waits for, closing does not, and nothing goes on after it."""
+    """Closing does not wait for a lookup or a retry, and no work continues afterwards."""
     before = open_descriptors()
     first = await members.open(look_up=names)
     names.answers["peer.test"] = (NOWHERE,)
@@ -385,8 +378,7 @@ async def test_closing_leaves_no_look_up(members, names, waits):
     assert unusable == first.transport.counters.unusable
 
 
-def test_a_loop_that_ends_hears_no_answer(names):
-    """A look-up may outlast the loop; its thread then ends in silence."""
+def test_lookup_that_outlasts_the_event_loop_ends_silently(names):
     names.hold("absent.test")
 
     async def ask():

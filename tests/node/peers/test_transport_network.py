@@ -1,4 +1,4 @@
-"""Connections between members over real sockets: made, broken, and made again by themselves."""
+"""Members connect, disconnect and reconnect automatically over real sockets."""
 
 import asyncio
 import errno
@@ -55,7 +55,7 @@ asyncio.run(main(*map(bytes.fromhex, sys.argv[1:4]), sys.argv[4]))
 
 @pytest.mark.asyncio
 async def test_a_peer_that_moved_is_found(members):
-    """A new address replaces the old one; leaving the old one is no disconnection."""
+    """Leaving the old address is not reported as a disconnection."""
     first, second = await members.pair()
     moved = await members.open(identity=second.identity)
     moved.meet(first)
@@ -68,8 +68,8 @@ async def test_a_peer_that_moved_is_found(members):
 
 
 @pytest.mark.asyncio
-async def test_a_peer_is_reached_where_it_was_until_it_has_moved(members):
-    """Its new address may be mistyped; from when it is there, nobody looks for it elsewhere."""
+async def test_old_address_is_used_until_the_peer_is_reached_at_the_new_one(members):
+    """The new address may be mistyped."""
     first, second = await members.pair()
     moved = await members.open(identity=second.identity)
     moved.meet(first)
@@ -84,8 +84,8 @@ async def test_a_peer_is_reached_where_it_was_until_it_has_moved(members):
 
 
 @pytest.mark.asyncio
-async def test_a_start_looks_for_a_peer_where_it_was_as_well(members):
-    """Whoever was down when it was moved comes back where it was; its end is noticed there too."""
+async def test_start_also_tries_the_old_address_of_a_peer(members):
+    """A peer that was down during its move restarts at its old address."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     first.transport.set_peers({second.id: NOWHERE}, {second.id: [second.address]})
@@ -98,7 +98,6 @@ async def test_a_start_looks_for_a_peer_where_it_was_as_well(members):
 
 @pytest.mark.asyncio
 async def test_a_peer_that_restarts_is_found_again(members):
-    """Both directions work again by themselves once a peer is back at its address."""
     first, second = await members.pair()
     address = second.address
     await second.transport.close()
@@ -115,7 +114,7 @@ async def test_a_peer_that_restarts_is_found_again(members):
 
 @pytest.mark.asyncio
 async def test_a_member_admitted_late_gets_in(members):
-    """A member that was refused before it was one tries again: libzmq itself would not."""
+    """The refused member must retry explicitly, because libzmq does not."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     await until(lambda: first.transport.counters.refused_keys > 1)
@@ -127,7 +126,7 @@ async def test_a_member_admitted_late_gets_in(members):
 
 @pytest.mark.asyncio
 async def test_a_foreign_server_at_a_peers_address_is_survived(members):
-    """Something else that answers at the address does not end the search for the peer."""
+    """The transport keeps reconnecting until the real peer is at the address."""
     first = await members.open()
     answered = asyncio.Event()
 
@@ -151,7 +150,7 @@ async def test_a_foreign_server_at_a_peers_address_is_survived(members):
 
 @pytest.mark.asyncio
 async def test_a_killed_process_is_noticed(members):
-    """The kernel closes a dead process's connections, and we hear it at once."""
+    """The kernel closes a dead process's connections, so the disconnection is immediate."""
     first = await members.open()
     child = Identity.of(SigningKey.generate())
     process = await asyncio.create_subprocess_exec(
@@ -180,8 +179,8 @@ async def test_a_killed_process_is_noticed(members):
 
 
 @pytest.mark.asyncio
-async def test_channels_break_each_for_itself(members):
-    """A broken bulk channel comes back and is no disconnection; a broken control one is."""
+async def test_channels_fail_independently(members):
+    """Only a broken control channel is a disconnection, and a bulk channel just reconnects."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     async with Relay(second.address) as network:
@@ -200,8 +199,8 @@ async def test_channels_break_each_for_itself(members):
 
 
 @pytest.mark.asyncio
-async def test_a_peer_that_falls_silent_is_given_up(members):
-    """Where no connection is ever closed, as after a power cut, the pings go unanswered."""
+async def test_unresponsive_peer_is_disconnected(members):
+    """After a power cut no connection is closed, so only missed pings reveal the failure."""
     first, second = await members.open(), await members.open()
     async with Relay(second.address) as network:
         second.meet(first)
@@ -212,8 +211,8 @@ async def test_a_peer_that_falls_silent_is_given_up(members):
 
 
 @pytest.mark.asyncio
-async def test_the_other_side_waits_for_a_ping_that_is_late(members):
-    """It drops a connection after the time that a ping names, which must outlast the next one."""
+async def test_ping_ttl_tolerates_a_late_ping(members):
+    """The receiver drops the connection after the TTL, which must outlast the next ping."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     first.meet(second)
@@ -226,7 +225,7 @@ async def test_the_other_side_waits_for_a_ping_that_is_late(members):
 
 @pytest.mark.asyncio
 async def test_closing_does_not_wait_for_a_silent_peer(members):
-    """What is queued for a peer that takes nothing does not hold a node that stops."""
+    """Queued messages for an unresponsive peer must not delay shutdown."""
     first, second = await members.open(), await members.open()
     async with Relay(second.address) as network:
         second.meet(first)
@@ -239,8 +238,7 @@ async def test_closing_does_not_wait_for_a_silent_peer(members):
 
 
 @pytest.mark.asyncio
-async def test_our_own_closing_is_no_disconnection(members):
-    """The side that closes hears nothing; the other one does."""
+async def test_only_the_remote_side_reports_a_close_as_a_disconnection(members):
     first, second = await members.pair()
     await first.transport.close()
     assert first.id == await soon(second.downs.get())
@@ -250,7 +248,7 @@ async def test_our_own_closing_is_no_disconnection(members):
 
 @pytest.mark.asyncio
 async def test_nothing_stale_reaches_a_peer_that_returns(members):
-    """What is sent to a dead peer is dropped and counted, not kept for its return."""
+    """Messages to a dead peer are dropped and counted instead of queued."""
     first, second = await members.pair()
     address = second.address
     await second.transport.close()
@@ -268,8 +266,7 @@ async def test_nothing_stale_reaches_a_peer_that_returns(members):
 
 
 @pytest.mark.asyncio
-async def test_nothing_waits_for_a_peer_that_was_never_there(members):
-    """Before the first connection, too, what is sent is dropped and counted."""
+async def test_messages_before_the_first_connection_are_dropped_and_counted(members):
     first, second = await members.open(), Member()
     first.transport.set_peers({second.id: NOWHERE})
     assert not any(first.send(second, b"early", channel) for channel in Channel)
@@ -277,8 +274,7 @@ async def test_nothing_waits_for_a_peer_that_was_never_there(members):
 
 
 @pytest.mark.asyncio
-async def test_running_out_of_descriptors_puts_a_link_off(members, monkeypatch):
-    """A link that cannot be opened again for want of descriptors is tried later."""
+async def test_reconnect_is_retried_when_descriptors_run_out(members, monkeypatch):
     first, second = await members.pair()
     address = second.address
     opened = SocketHub.socket
@@ -291,7 +287,7 @@ async def test_running_out_of_descriptors_puts_a_link_off(members, monkeypatch):
             raise zmq.ZMQError(errno.EMFILE)
         return opened(hub, kind)
 
-    monkeypatch.setattr(SocketHub, "socket", scarce)  # first: links reopen while that is closing
+    monkeypatch.setattr(SocketHub, "socket", scarce)  # patch first: links reopen during the close
     await second.transport.close()
     await until(lambda: refusals == 0)
     back = await members.open(identity=second.identity, bind=address)

@@ -1,4 +1,4 @@
-"""Peers that cannot be connected to, for a cause on this side: they stop nothing."""
+"""A local failure to connect to a peer does not stop the node."""
 
 import errno
 from functools import partial
@@ -34,7 +34,7 @@ ODD_ADDRESSES = [
 
 
 def scarce_sockets(monkeypatch, *kinds):
-    """Refuse these sockets, in this order, as a process without descriptors does; what is left."""
+    """Fail these sockets in order, as if descriptors ran out, and return the pending failures."""
     opened = SocketHub.socket
     left = list(kinds)
 
@@ -50,8 +50,8 @@ def scarce_sockets(monkeypatch, *kinds):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("address", ODD_ADDRESSES)
-async def test_no_address_stops_a_running_member(members, address):
-    """A peer whose address cannot be used is listed with the cause; the others are reached."""
+async def test_unusable_address_does_not_stop_a_running_member(members, address):
+    """The peer is listed with the cause, and the other peers are reached."""
     first, second = await members.open(), await members.open()
     odd = somebody()
     second.meet(first)
@@ -67,8 +67,7 @@ async def test_no_address_stops_a_running_member(members, address):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("address", ODD_ADDRESSES)
-async def test_no_address_stops_a_start(members, address):
-    """A chain that holds such an address can still be started on."""
+async def test_unusable_address_does_not_prevent_a_start(members, address):
     second = await members.open()
     first, odd = Member(), somebody()
     first.transport.set_peers({odd: address, second.id: second.address})
@@ -82,8 +81,8 @@ async def test_no_address_stops_a_start(members, address):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kinds", [[zmq.PUSH] * 6, [zmq.PAIR] * 4, [zmq.PUSH, zmq.PAIR, zmq.PAIR]])
-async def test_want_of_descriptors_puts_a_new_peer_off(members, monkeypatch, kinds):
-    """A link that cannot be opened at first is tried later, and is an alarm only until then."""
+async def test_lack_of_descriptors_postpones_a_new_peer(members, monkeypatch, kinds):
+    """The alarm lasts only until a retry opens the link."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     left = scarce_sockets(monkeypatch, *kinds)
@@ -101,8 +100,7 @@ async def test_want_of_descriptors_puts_a_new_peer_off(members, monkeypatch, kin
 
 
 @pytest.mark.asyncio
-async def test_a_peer_that_is_merely_not_there_is_no_alarm(members, monkeypatch):
-    """Once there are sockets again, a peer that is down is one like any other."""
+async def test_peer_that_is_merely_down_raises_no_alarm(members, monkeypatch):
     first, down = await members.open(), somebody()
     scarce_sockets(monkeypatch, zmq.PUSH, zmq.PUSH)
     first.transport.set_peers({down: NOWHERE})
@@ -112,8 +110,8 @@ async def test_a_peer_that_is_merely_not_there_is_no_alarm(members, monkeypatch)
 
 
 @pytest.mark.asyncio
-async def test_want_of_descriptors_stops_no_start(members, monkeypatch):
-    """Only a transport's own sockets are needed for a start; those to peers can wait."""
+async def test_lack_of_descriptors_for_peers_does_not_prevent_a_start(members, monkeypatch):
+    """A start needs only the transport's own sockets."""
     second = await members.open()
     first = Member()
     first.meet(second)
@@ -126,7 +124,6 @@ async def test_want_of_descriptors_stops_no_start(members, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_peer_that_turns_unusable_again_is_logged_again(members, monkeypatch):
-    """Each time counts that a connected peer is lost for a cause on this side."""
     first, second = await members.pair()
     with capture_logs() as logs:
         for _ in range(2):

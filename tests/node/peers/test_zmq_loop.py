@@ -1,4 +1,4 @@
-"""ZeroMQ sockets on the loop: draining in turns, failing aloud, watching, on inproc sockets."""
+"""ZeroMQ sockets on the event loop: bounded drains, error reporting and monitors, over inproc."""
 
 import asyncio
 
@@ -26,12 +26,12 @@ class Pipe:
         self.heard = []
 
     def send(self, *messages):
-        """Queue messages; all are there when this returns."""
+        """Queue messages, which are all readable when this returns."""
         for message in messages:
             self.sender.send(message, zmq.DONTWAIT)
 
     def read(self, on_message):
-        """Read the receiving end."""
+        """Attach a reader to the receiving socket."""
 
         def read_one():
             try:
@@ -45,7 +45,6 @@ class Pipe:
         return Reader(self.hub, self.receiver, read_one)
 
     def close(self):
-        """Close both ends."""
         self.sender.close()
         self.receiver.close()
         self.hub.context.term()
@@ -53,20 +52,19 @@ class Pipe:
 
 @pytest_asyncio.fixture
 async def pipe():
-    """Two connected sockets."""
     opened = Pipe()
     yield opened
     opened.close()
 
 
 def ignore(_message):
-    """Do nothing with a message."""
+    """Discard a message."""
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("count", [1, 255, 256, 257, 5_000])
-async def test_all_that_waits_is_read(pipe, count):
-    """Whatever waits when the reader comes is read, in order, though no edge will tell of it."""
+async def test_messages_queued_before_the_reader_starts_are_read(pipe, count):
+    """The edge-triggered descriptor does not signal these messages."""
     expected = [number.to_bytes(2, "big") for number in range(count)]
     pipe.send(*expected)
     reader = pipe.read(ignore)
@@ -77,7 +75,7 @@ async def test_all_that_waits_is_read(pipe, count):
 
 @pytest.mark.asyncio
 async def test_later_message_is_read(pipe):
-    """An edge wakes the reader after it has once found nothing."""
+    """A new edge wakes the reader after it has found the socket empty."""
     reader = pipe.read(ignore)
     await turn()
     await turn()
@@ -87,8 +85,7 @@ async def test_later_message_is_read(pipe):
 
 
 @pytest.mark.asyncio
-async def test_a_long_drain_leaves_room_for_others(pipe):
-    """A reader with much to read lets the loop go round between two drains."""
+async def test_long_drain_yields_to_the_event_loop(pipe):
     pipe.send(*[b"x"] * 5_000)
     reader = pipe.read(ignore)
     turns = 0
@@ -100,8 +97,7 @@ async def test_a_long_drain_leaves_room_for_others(pipe):
 
 
 @pytest.mark.asyncio
-async def test_a_slow_drain_leaves_room_for_others(pipe, monkeypatch):
-    """A drain ends early where each message takes long."""
+async def test_slow_drain_yields_to_the_event_loop(pipe, monkeypatch):
     clock_s = 0.0
     monkeypatch.setattr(pipe.hub.loop, "time", lambda: clock_s)
 
@@ -119,7 +115,7 @@ async def test_a_slow_drain_leaves_room_for_others(pipe, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_nothing_is_read_after_a_failure(pipe):
-    """A fault goes to its owner once; what waits and what comes stays where it is."""
+    """The error is reported once, and queued and later messages stay unread."""
 
     def faulty(_message):
         raise ZeroDivisionError
@@ -137,7 +133,7 @@ async def test_nothing_is_read_after_a_failure(pipe):
 
 @pytest.mark.asyncio
 async def test_a_reader_may_be_closed_while_it_reads(pipe):
-    """A message that ends the reading is the last that is read."""
+    """The message that closes the reader is the last message read."""
     pipe.send(b"first", b"second")
     reader = pipe.read(lambda _: reader.close())
     await until(lambda: bool(pipe.heard))
@@ -148,7 +144,6 @@ async def test_a_reader_may_be_closed_while_it_reads(pipe):
 
 @pytest.mark.asyncio
 async def test_nothing_guarded_runs_after_a_failure(pipe):
-    """A node that failed once takes nothing more in, until it is stopped."""
     ran = []
     pipe.guard.run(lambda: ran.append(1))
     pipe.guard.run(lambda: ran.append(1 // 0))
@@ -159,7 +154,7 @@ async def test_nothing_guarded_runs_after_a_failure(pipe):
 
 @pytest.mark.asyncio
 async def test_an_interrupt_is_not_taken_for_a_failure(pipe):
-    """Ctrl-C belongs to the loop."""
+    """KeyboardInterrupt must propagate to the event loop."""
 
     def interrupted():
         raise KeyboardInterrupt
@@ -170,8 +165,7 @@ async def test_an_interrupt_is_not_taken_for_a_failure(pipe):
 
 
 @pytest.mark.asyncio
-async def test_a_monitor_that_cannot_be_made_leaves_nothing_open(pipe, monkeypatch):
-    """A socket that was made for a monitor is given back where the monitor is not to be had."""
+async def test_failed_monitor_closes_its_socket(pipe, monkeypatch):
     monkeypatch.setattr(pipe.hub, "monitor_address", lambda: "inproc://taken")
     monitor = Monitor(pipe.hub, pipe.sender, zmq.EVENT_ALL, lambda _event: None)
     before = open_descriptors()

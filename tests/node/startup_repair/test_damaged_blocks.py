@@ -15,13 +15,13 @@ from tests.storage.chain_folder import edit, flip, key_of, open_store
 from tests.storage.society import Society
 
 OWN_VOTE = HardState(2, b"\x01" * 32, 2)
-"""Two blocks are known to be committed here; in term 2 this member has voted."""
+"""Two blocks are known to be committed, and this member has voted in term 2."""
 
 
 def branch(*terms, by=1, stem_by=1):
-    """Genesis and three blocks that all branches have, and one more of each of these terms.
+    """Return genesis, three shared blocks, and one more block for each given term.
 
-    Those three are others where another member has sealed them.
+    The three blocks differ if another member seals them.
     """
     society = Society(3)
     for _ in range(3):
@@ -32,25 +32,24 @@ def branch(*terms, by=1, stem_by=1):
 
 
 def stored(tmp_path, blocks):
-    """A closed chain."""
+    """Save the blocks and close the chain."""
     with closing(open_store(tmp_path / "chain", genesis=blocks[0])) as chain:
         chain.save(hard_state=OWN_VOTE, truncate_from=None, blocks=blocks[1:])
     return tmp_path / "chain"
 
 
 def reply_of(blocks, *, first=3, commit_index=99):
-    """What a member in term 4 answers that has these blocks."""
+    """Return the reply of a member in term 4 that has these blocks."""
     return BlocksReply(4, first, commit_index, tuple(one.encode() for one in blocks[first:]))
 
 
 def blocks_of(chain):
-    """All of them."""
     return [chain.block(index) for index in range(chain.last_index + 1)]
 
 
 @pytest.mark.parametrize("damaged", [(), (5,)], ids=["sound", "header of the next one damaged"])
 def test_committed_block_replaces_a_stale_tail(tmp_path, damaged):
-    """In one save, with the term of whoever knows of the commit; no vote is made up."""
+    """One save stores the block with the term of the peer that reported it, and invents no vote."""
     theirs = branch(3, 3, 3, 3, by=2)
     path = stored(tmp_path, branch(2, 2, 2))
     for index in damaged:
@@ -61,8 +60,8 @@ def test_committed_block_replaces_a_stale_tail(tmp_path, damaged):
         assert HardState(4, None, 7) == chain.hard_state
 
 
-def test_a_term_out_of_reach_is_not_believed(tmp_path):
-    """Terms spread, and the greatest one is the last: the blocks' own is enough."""
+def test_implausibly_high_term_is_not_adopted(tmp_path):
+    """Terms spread and the maximum term cannot be exceeded, so the blocks' own term is used."""
     reply = msgspec.structs.replace(reply_of(branch(3, by=2)), term=(1 << 63) - 2)
     with closing(open_store(stored(tmp_path, branch(2)))) as chain:
         assert 4 == follow_committed(chain, reply)
@@ -81,7 +80,7 @@ def test_a_term_out_of_reach_is_not_believed(tmp_path):
     ids=["uncommitted", "committed before", "the same and shorter", "out of place", "nothing"],
 )
 def test_possibly_committed_tail_is_kept(tmp_path, reply, commit_index):
-    """Nothing is cut off for a block that is not committed, or that is the same."""
+    """The tail is not truncated for an uncommitted or identical block."""
     ours = branch(2, 2)
     with closing(open_store(stored(tmp_path, ours))) as chain:
         assert follow_committed(chain, reply) is None
@@ -99,7 +98,7 @@ def test_possibly_committed_tail_is_kept(tmp_path, reply, commit_index):
     ids=["of the same term", "sealed by a stranger", "contradicts what is committed here"],
 )
 def test_invalid_replacement_block_changes_nothing(tmp_path, theirs, error):
-    """Such an answer proves damage or a lie, and no commit."""
+    """Such a reply indicates damage or forgery, and proves no commit."""
     ours = branch(2, 2)
     with closing(open_store(stored(tmp_path, ours))) as chain:
         with pytest.raises(error):
@@ -108,7 +107,7 @@ def test_invalid_replacement_block_changes_nothing(tmp_path, theirs, error):
 
 
 def test_a_damaged_block_that_is_committed_is_repaired_first(tmp_path):
-    """The core begins at the last committed block, so that one must be readable."""
+    """The core starts from the last committed block, so that block must be readable."""
     path = stored(tmp_path, branch(2, 2))
     edit(path, "headers", key_of(3), flip(40))
     with closing(open_store(path)) as chain:

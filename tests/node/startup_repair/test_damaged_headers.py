@@ -15,11 +15,11 @@ from tests.storage.society import Society
 
 COMMITTED = 4
 OWN_VOTE = HardState(2, b"\x01" * 32, COMMITTED)
-"""So many blocks are known to be committed here; in term 2 this member has voted."""
+"""The known commit index, with a vote of this member in term 2."""
 
 
 def society(stem=COMMITTED, *, changed=None):
-    """The blocks that all branches have; block `changed` is the one that adds a member."""
+    """The blocks that all branches share, of which block `changed` adds a member."""
     made = Society(3)
     for index in range(1, stem + 1):
         made.change(ChangeKind.ADD, 4) if index == changed else made.record()
@@ -27,21 +27,21 @@ def society(stem=COMMITTED, *, changed=None):
 
 
 def branch(made, *terms, by=1):
-    """The same chain with one block more of each of these terms."""
+    """Return the same chain with one more block for each given term."""
     for term in terms:
         made.record(by=by, term=term)
     return made.blocks
 
 
 def alone(*, by, at):
-    """A chain on which member `by` has gone on alone with block `at`."""
+    """Return a chain on which member `by` forced a recovery at block `at`."""
     made = society(at - 1)
     made.change(ChangeKind.RECOVER, by, by=by, term=2)
     return branch(made, *[2] * (6 - at), by=by)
 
 
 def salvaged(tmp_path, blocks, lost):
-    """What is left of a chain without these headers."""
+    """Return the salvaged chain without these headers."""
     path = tmp_path / "chain"
     with closing(open_store(path, genesis=blocks[0])) as chain:
         chain.save(hard_state=OWN_VOTE, truncate_from=None, blocks=blocks[1:])
@@ -50,7 +50,7 @@ def salvaged(tmp_path, blocks, lost):
 
 
 def tell(headers, theirs):
-    """Answer all its questions like a member in term 4 that has committed these blocks."""
+    """Reply to every request as a member in term 4 that has committed these blocks."""
     asked = {}
     while (wanted := headers.wanted()) != asked:
         asked = wanted
@@ -67,7 +67,7 @@ def tell(headers, theirs):
 @pytest.mark.parametrize("changed", [None, 1, 4], ids=["no change", "old change", "lost change"])
 @pytest.mark.parametrize("first_lost", [6, 5, 3], ids=["last", "uncommitted", "committed too"])
 def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
-    """With the term of whoever knows of the commit; no vote is made up, and no change is missed."""
+    """The peer's term is adopted, no vote is invented, and no membership change is missed."""
     ours = branch(society(changed=changed), 2, 2)
     made = society(changed=changed)
     made.record(by=2, term=3)
@@ -110,7 +110,7 @@ def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
     ],
 )
 def test_possibly_committed_tail_is_kept(tmp_path, ours, theirs, first_lost):
-    """It is asked for by its hash as before."""
+    """The block is still requested by its hash."""
     headers = salvaged(tmp_path, ours, range(first_lost, 7))
     before = headers.salvage
     tell(headers, theirs)
@@ -119,8 +119,8 @@ def test_possibly_committed_tail_is_kept(tmp_path, ours, theirs, first_lost):
 
 
 @pytest.mark.parametrize(("lost", "commit_index"), [(4, 9), (5, 4)], ids=["here", "not there"])
-def test_only_what_is_committed_there_and_not_here_is_compared(tmp_path, lost, commit_index):
-    """A committed block is with others by its hash; one that is not committed proves nothing."""
+def test_only_blocks_committed_remotely_but_not_locally_are_compared(tmp_path, lost, commit_index):
+    """A locally committed block is fetched by hash, and an uncommitted block proves nothing."""
     ours, theirs = branch(society(), 2), branch(society(3), 3, 3, by=2)
     headers = salvaged(tmp_path, ours[: lost + 1], range(lost, lost + 1))
     assert (lost == 4) == (headers.question([lost]) is None)

@@ -1,4 +1,4 @@
-"""A node never serves a block that somebody without a key has forged in its files."""
+"""A node never serves a block that an attacker without a key has forged in its files."""
 
 import asyncio
 from contextlib import AsyncExitStack, closing
@@ -24,7 +24,7 @@ FORGED = 20
 
 @pytest.fixture
 def folder(tmp_path):
-    """The data folder of a node that is stopped; block 20 of 40 is forged."""
+    """The data directory of a stopped node, in which block 20 of 40 is forged."""
     author = Author()
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as store:
         state = HardState(1, None, 40)
@@ -85,8 +85,8 @@ def test_members_are_served_the_blocks_before_a_forged_one(folder):
 
 
 @pytest.mark.asyncio
-async def test_forged_block_is_never_told_raises_the_alarm_and_is_repaired(tmp_path):
-    """By whichever way it is read: each comes upon another one, the last two read what follows."""
+async def test_forged_block_is_never_served_raises_the_alarm_and_is_repaired(tmp_path):
+    """Each read path meets another forged block, and the last two paths read the next block."""
     configs, indexes = written(tmp_path, 3, 12)
     bad = {"block": indexes[2], "proof": indexes[4], "events": indexes[8], "history": indexes[6]}
     before = rows_of(configs[0])
@@ -109,7 +109,7 @@ async def test_forged_block_is_never_told_raises_the_alarm_and_is_repaired(tmp_p
 
 
 async def reader(way, block, node, other, _):
-    """What reads a block at one node by a way; another node tells what that takes."""
+    """Return a function that reads a block by one path, with parameters from another node."""
     (raw,) = block.transactions
     status = await other.receipt_status(raw[3:19])
     assert status.receipt is not None
@@ -130,8 +130,8 @@ async def start_late(configs, stack):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("with_tree", [False, True])
-async def test_forged_neighbours_are_repaired_by_themselves(tmp_path, *, with_tree):
-    """One after the other, since each tells which block belongs before it."""
+async def test_adjacent_forged_blocks_are_repaired_automatically(tmp_path, *, with_tree):
+    """They are repaired in sequence, because each block holds the hash of its predecessor."""
     configs, indexes = written(tmp_path, 3, 12)
     run = [indexes[3] + number for number in range(3)]
     put_forged(configs[0].chain_dir, run, with_tree=with_tree)
@@ -145,7 +145,7 @@ async def test_forged_neighbours_are_repaired_by_themselves(tmp_path, *, with_tr
 
 
 async def told(node, index):
-    """A block as a node tells it, None while it says that it cannot."""
+    """Return a block as the node serves it, or None while the node reports it as unavailable."""
     try:
         return await node.block(index)
     except DamagedBlockError:
@@ -154,7 +154,7 @@ async def told(node, index):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("count", [1, 2])
-async def test_forged_newest_blocks_are_not_taken_up_at_a_start(tmp_path, count):
+async def test_forged_newest_blocks_are_not_loaded_at_startup(tmp_path, count):
     configs, _ = written(tmp_path, 3, 12)
     with closing(open_store(configs[0].chain_dir)) as chain:
         last = chain.last_index
@@ -178,7 +178,7 @@ async def test_newest_block_without_its_signature_is_fetched_at_a_start(tmp_path
 
 
 @pytest.mark.asyncio
-async def test_newest_block_that_nobody_signed_is_missed_whatever_the_last_write_says(tmp_path):
+async def test_unsigned_newest_block_counts_as_missing_whatever_the_last_write_records(tmp_path):
     (config,), _ = written(tmp_path, 1, 3)
     forged = forge_last_write(config.chain_dir)
     salvage = Salvage(

@@ -50,26 +50,26 @@ app(args=["node", "run", "--data-dir", sys.argv[1]])
 
 
 class AskedError(Exception):
-    """A node would have opened its socket: for which incarnation, or where and for whom."""
+    """Raised instead of opening a socket, with the incarnation or the peer addresses."""
 
 
 class FakeTransport:
-    """Goes no further than to be told where everybody is."""
+    """A transport that stops the startup once it receives the peer addresses."""
 
     def __init__(self, *, bind, **_others):
         self._bind = bind
 
     def send(self, *_message):
-        """Reach nobody."""
+        """Drop the message."""
         return False
 
     def set_peers(self, peers, *former):
-        """Tell the test."""
+        """Report the peers to the test."""
         raise AskedError(self._bind, peers, *former)
 
 
 def seal_on(chain, config, transaction=None):
-    """Append a block that this node has sealed, and nobody else has."""
+    """Append a block that this node sealed and no other node has."""
     tip = chain.tip(chain.last_index)
     random = Random(tip.index)
     sealer = Sealer(load_bootstrap(config).identity.signing_key, chain.cluster_id, random)
@@ -81,12 +81,12 @@ def seal_on(chain, config, transaction=None):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_invited", [True, False])
-async def test_a_node_that_went_on_alone_asks_in_its_new_incarnation(
+async def test_recovered_node_requests_blocks_in_its_new_incarnation(
     tmp_path, monkeypatch, *, is_invited
 ):
-    """Under the old one, of its invitation or of genesis, nobody would answer.
+    """No peer would respond in the incarnation of its invitation or of genesis.
 
-    Also where the damaged block is the very one that began the new one.
+    This also holds if the damaged block is the block that started the new incarnation.
     """
 
     def refuse(*, cluster_id, **_others):
@@ -109,12 +109,12 @@ async def test_a_node_that_went_on_alone_asks_in_its_new_incarnation(
 
 
 def at(member, host):
-    """The same member at another address."""
+    """Return the same member at another address."""
     return msgspec.structs.replace(member, peer=f"{host}:7000")
 
 
 def moved_and_damaged(base, name):
-    """One of three, whose chain has moved node2 to host "b", and whose last block is damaged."""
+    """Create one of three nodes, with node2 moved to host "b" and a damaged last block."""
     config = cluster_folders(base, 3)[0]
     genesis = load_bootstrap(config).genesis
     move = Change(ChangeKind.MOVE, at(genesis.members[1], "b"))
@@ -134,7 +134,7 @@ def moved_and_damaged(base, name):
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("name", "index"), [("bodies", 9), ("headers", 9), ("headers", 1)])
 async def test_join_file_counts_until_the_chain_catches_up(tmp_path, monkeypatch, name, index):
-    """By `node rejoin`, of itself too. Without its last header a chain tells of genesis alone."""
+    """`node rejoin` writes that file, and a chain without its last header yields only genesis."""
     config = moved_and_damaged(tmp_path, name)
     bootstrap = load_bootstrap(config)
     own, *others = (at(member, f"new-{member.name}") for member in bootstrap.genesis.members)
@@ -148,7 +148,7 @@ async def test_join_file_counts_until_the_chain_catches_up(tmp_path, monkeypatch
 
 @pytest.mark.asyncio
 async def test_moved_member_is_also_sought_at_its_old_address(tmp_path, monkeypatch):
-    """It may not have been restarted yet."""
+    """The member may not have been restarted yet."""
     config = moved_and_damaged(tmp_path, "bodies")
     own, second, third = load_bootstrap(config).genesis.members
     monkeypatch.setattr(at_start, "Transport", FakeTransport)
@@ -160,7 +160,7 @@ async def test_moved_member_is_also_sought_at_its_old_address(tmp_path, monkeypa
 
 @pytest.mark.asyncio
 async def test_removed_member_is_asked_until_the_removal_commits(tmp_path, monkeypatch):
-    """Nobody else may have heard of it, and who is to be removed may be the only other one."""
+    """The removal may exist only on this node, and the removed member may be the only peer."""
     config = cluster_folders(tmp_path, 3)[0]
     genesis = load_bootstrap(config).genesis
     _, second, third = genesis.members
@@ -179,7 +179,7 @@ async def test_removed_member_is_asked_until_the_removal_commits(tmp_path, monke
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_damaged", [True, False])
 async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, is_damaged):
-    """However far the others had come: its chain has gone another way, and it has moved since."""
+    """The recovered chain has diverged and the node has moved, however long the old chain was."""
     config = cluster_folders(tmp_path, 3)[0]
     bootstrap = load_bootstrap(config)
     genesis = genesis_block(bootstrap.genesis)
@@ -202,7 +202,7 @@ async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, 
 
 
 async def lonely(tmp_path):
-    """The only member of a cluster, which cannot begin: nobody else has its damaged last block."""
+    """Return the only member of a cluster, which cannot start because its last block is damaged."""
     (config,), _ = written(tmp_path, 1, 3)
     with closing(ChainStore.open(config.chain_dir)) as chain:
         last = seal_on(chain, config)
@@ -211,7 +211,7 @@ async def lonely(tmp_path):
 
 
 async def expect_end_of_start(config, waits):
-    """Stop a node once its start waits: that ends with an error, and nothing is left open."""
+    """Stop a node whose startup is waiting, and check that it fails and leaves nothing open."""
     node = Node(config)
     start = asyncio.create_task(node.start())
     await asyncio.wait_for(waits.wait(), DEADLINE_S)
@@ -224,7 +224,7 @@ async def expect_end_of_start(config, waits):
 
 @pytest.mark.asyncio
 async def test_a_node_that_waits_for_blocks_can_be_stopped(tmp_path, monkeypatch):
-    """Nobody else may ever have them; where there is nobody else, a backup is what is left."""
+    """The blocks may never arrive, and a single node can only be restored from a backup."""
     waits = asyncio.Event()
 
     def note(_logger, _method, event):
@@ -238,8 +238,8 @@ async def test_a_node_that_waits_for_blocks_can_be_stopped(tmp_path, monkeypatch
 
 
 @pytest.mark.asyncio
-async def test_a_node_whose_index_is_made_anew_can_be_stopped(tmp_path, monkeypatch):
-    """That may take hours, and nothing is lost: the next start goes on with it."""
+async def test_node_that_rebuilds_its_index_can_be_stopped(tmp_path, monkeypatch):
+    """A rebuild can take hours, and the next start resumes it."""
     waits, catch_up = asyncio.Event(), Indexer.catch_up
 
     async def take_hours(indexer, index):
@@ -256,7 +256,7 @@ async def test_a_node_whose_index_is_made_anew_can_be_stopped(tmp_path, monkeypa
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_there", [True, False], ids=["empty", "missing"])
 async def test_a_chain_of_which_no_page_is_left_is_lost(tmp_path, *, is_there):
-    """With it went this member's durable state: the node says which commands bring it back."""
+    """The member's durable state is lost too, so the error names the recovery commands."""
     (config,), _ = written(tmp_path, 1, 1)
     file = config.chain_dir / "data.mdb"
     file.unlink()
@@ -269,7 +269,7 @@ async def test_a_chain_of_which_no_page_is_left_is_lost(tmp_path, *, is_there):
 
 @pytest.mark.asyncio
 async def test_one_signal_ends_a_process_that_waits_for_blocks(tmp_path):
-    """As it ends one that runs: in order, and with exit code 0."""
+    """The process shuts down cleanly with exit code 0, as a running node does."""
     config = await lonely(tmp_path)
     (config.data_dir / "node.toml").write_text(f'name = "{config.name}"\nhttp_port = 0\n')
     with start_python(_RUN, str(config.data_dir)) as process:
@@ -284,7 +284,7 @@ async def test_one_signal_ends_a_process_that_waits_for_blocks(tmp_path):
 
 
 async def expect_others_chain(late, other, last, lost):
-    """It has come as far, and holds the same blocks; not the one that nobody else had."""
+    """Check that the node has caught up with the others' blocks and dropped its own block."""
     await late.wait_applied(last, timeout_s=DEADLINE_S)
     for index in range(last + 1):
         assert await other.block(index) == await late.block(index)
@@ -300,8 +300,10 @@ async def expect_others_chain(late, other, last, lost):
         pytest.param("headers", 2, id="headers of committed ones too"),
     ],
 )
-async def test_a_damaged_block_that_lost_its_election_gives_way(tmp_path, name, neighbours):
-    """Nobody has it, and never will: the others have committed another one in its place."""
+async def test_damaged_uncommitted_block_is_replaced_by_the_committed_block(
+    tmp_path, name, neighbours
+):
+    """No peer will ever have the damaged block, because the others committed another block."""
     configs, _ = written(tmp_path, 3, 3)
     with closing(ChainStore.open(configs[0].chain_dir)) as chain:
         lost = seal_on(chain, configs[0])
@@ -323,7 +325,7 @@ async def test_a_damaged_block_that_lost_its_election_gives_way(tmp_path, name, 
 async def test_a_damaged_header_waits_until_something_is_committed_in_its_place(
     tmp_path, monkeypatch
 ):
-    """While the others are idle the block might still be theirs one day; the log says so."""
+    """While the others are idle the block could still commit, and the log explains the wait."""
     waits = asyncio.Queue()
 
     def note(_logger, _method, event):

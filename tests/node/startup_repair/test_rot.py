@@ -1,4 +1,4 @@
-"""Rot under running nodes, with real files: nothing wrong is served, all is repaired."""
+"""Bit rot in the files of running nodes is never served, and is repaired."""
 
 import asyncio
 from contextlib import AsyncExitStack, closing
@@ -24,28 +24,28 @@ from tests.storage.chain_folder import edit, flip, key_of, open_store
 
 PAYLOAD = "m" * 300
 DEADLINE_S = 60.0
-"""Three nodes in one process, and whoever else uses the machine."""
+"""Allows for three nodes in one process on a busy machine."""
 
 
 def quick(config):
-    """The same node with a scrubber that never rests."""
+    """Return the configuration with a scrubber that never pauses."""
     return msgspec.structs.replace(config, scrub_mb_per_s=1_000, scrub_pause_s=0)
 
 
 def quiet(config):
-    """The same node without a scrubber."""
+    """Return the configuration without a scrubber."""
     return msgspec.structs.replace(config, scrub_mb_per_s=0)
 
 
 async def until(condition):
-    """Wait until it holds, and leave the processor to the nodes meanwhile."""
+    """Poll a condition, sleeping in between so that the nodes can run."""
     async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110 - it has no event
+        while not condition():  # noqa: ASYNC110 - there is no event to await
             await asyncio.sleep(0.02)
 
 
 async def record(node, count):
-    """Some transactions of one user, in blocks of their own; those blocks."""
+    """Record transactions of one user in separate blocks, and return those blocks."""
     receipts = [
         await node.record_transaction(user_id="ada", kind="note", payload=[number, PAYLOAD])
         for number in range(count)
@@ -60,7 +60,7 @@ def damage(config, name, indexes):
 
 
 def rows_of(config):
-    """Every block on a disk, as the bytes that are stored."""
+    """Return the stored bytes of every block."""
     with lmdb.open(str(config.chain_dir), max_dbs=8, readonly=True) as environment:
         found = {}
         for name in (b"headers", b"bodies", b"terms", b"history"):
@@ -71,14 +71,14 @@ def rows_of(config):
 
 
 def written(tmp_path, size, count):
-    """The folders of a cluster that has recorded something and stopped, and its blocks."""
+    """Return the directories and blocks of a stopped cluster that has recorded transactions."""
     configs = [quiet(config) for config in cluster_folders(tmp_path, size)]
     blocks = write(configs, [("ada", [number, PAYLOAD]) for number in range(count)])
     return configs, [block.index for block in blocks]
 
 
 def write(configs, notes):
-    """Write what a cluster leaves that has recorded these notes, each in a block; those blocks."""
+    """Write a cluster's files with one block for each note, and return those blocks."""
     identities = [load_identity(config.identity_file) for config in configs]
     genesis = genesis_block(load_genesis(configs[0].genesis_file.read_text()))
     sealer = Sealer(identities[0].signing_key, genesis.hash, Random(1))
@@ -88,7 +88,7 @@ def write(configs, notes):
     ]
     blocks = [genesis]
     tip = tip_after(None, genesis)
-    for content in [(), *((one,) for one in transactions)]:  # a leader begins with an empty one
+    for content in [(), *((one,) for one in transactions)]:  # a leader's first block is empty
         blocks.append(sealer.seal(tip, term=1, transactions=content, wall_us=0))
         tip = tip_after(tip, blocks[-1])
     for config, identity in zip(configs, identities, strict=True):
@@ -105,7 +105,7 @@ def write(configs, notes):
 
 @pytest.mark.asyncio
 async def test_one_read_leads_to_the_repair_of_neighbours_whose_headers_are_damaged(tmp_path):
-    """The hash of each is in the header after it, so the last of them has to be asked for first."""
+    """Each block's hash is in the next header, so the last block must be fetched first."""
     configs, indexes = written(tmp_path, 3, 12)
     bad = [indexes[3] + number for number in range(3)]
     damage(configs[0], "headers", bad)
@@ -121,8 +121,8 @@ async def test_one_read_leads_to_the_repair_of_neighbours_whose_headers_are_dama
 
 
 @pytest.mark.asyncio
-async def test_the_scrubber_repairs_what_nobody_reads(tmp_path):
-    """On all but one of the members, in blocks and in what is derived from them."""
+async def test_scrubber_repairs_blocks_that_are_never_read(tmp_path):
+    """Blocks and derived rows are damaged on all members but one."""
     configs, indexes = written(tmp_path, 3, 12)
     sound = rows_of(configs[2])
     for config in configs[:2]:
@@ -144,8 +144,8 @@ async def test_the_scrubber_repairs_what_nobody_reads(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_block_that_reads_well_again_is_no_longer_missed(tmp_path, monkeypatch):
-    """The only member has nobody to ask; its disk did badly for a while, and does well now."""
+async def test_block_that_is_readable_again_is_no_longer_missing(tmp_path, monkeypatch):
+    """The only member has no peer to ask, and its disk error was transient."""
     (config,), indexes = written(tmp_path, 1, 3)
     bad, tried = indexes[1], asyncio.Event()
     read = ChainStore.stored_block
@@ -173,7 +173,7 @@ async def test_a_block_that_reads_well_again_is_no_longer_missed(tmp_path, monke
 
 @pytest.mark.asyncio
 async def test_block_damaged_on_all_nodes_is_reported_and_kept(tmp_path):
-    """The alarm names block and members; the cluster goes on, and the block stays missed."""
+    """The alarm names the block and the members, and the cluster keeps running."""
     configs, indexes = written(tmp_path, 3, 6)
     bad = indexes[2]
     for config in configs:
@@ -197,13 +197,13 @@ async def test_block_damaged_on_all_nodes_is_reported_and_kept(tmp_path):
 
 
 def is_stopped(node):
-    """Whether it takes no part."""
+    """Return whether the node has stopped participating."""
     return node.obstacle is not None
 
 
 @pytest.mark.asyncio
-async def test_a_chain_that_has_an_id_twice_is_read_and_not_written(tmp_path):
-    """It must never be, and no copy elsewhere is better: a person must look at it."""
+async def test_chain_with_a_duplicate_id_is_read_only(tmp_path):
+    """No peer has a better copy, so an operator must investigate."""
     (config,), indexes = written(tmp_path, 1, 3)
     author_key = load_identity(config.identity_file).signing_key
     with closing(open_store(config.chain_dir)) as chain:
@@ -213,7 +213,7 @@ async def test_a_chain_that_has_an_id_twice_is_read_and_not_written(tmp_path):
         block = sealer.seal(tip, term=tip.term, transactions=doubled, wall_us=0)
         state = HardState(tip.term, chain.hard_state.vote, block.index)
         chain.save(hard_state=state, truncate_from=None, blocks=[block])
-    for _ in range(2):  # a start later it is no better
+    for _ in range(2):  # a restart does not help
         async with Node(config) as node:
             await until(partial(is_stopped, node))
             assert "CORRUPT: transaction" in str(node.obstacle)

@@ -1,4 +1,4 @@
-"""Blocks that no member has any more come back from PostgreSQL: the last copy there is."""
+"""Blocks that no member still has are restored from PostgreSQL."""
 
 import shutil
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.postgres
 
 
 async def archived(tmp_path, dsn):
-    """The only member of a cluster, which has recorded and checkpointed blocks, and stopped."""
+    """The stopped only member of a cluster, with recorded and checkpointed blocks."""
     config = quiet(cluster_folders(tmp_path, 1)[0])
     config = msgspec.structs.replace(config, postgres_dsn=dsn)
     async with Node(config) as node:
@@ -29,8 +29,7 @@ async def archived(tmp_path, dsn):
 
 
 @pytest.mark.asyncio
-async def test_a_running_node_has_a_damaged_block_from_postgresql(tmp_path, database):
-    """Header and body, byte for byte."""
+async def test_running_node_restores_a_damaged_block_from_postgresql(tmp_path, database):
     config, indexes = await archived(tmp_path, database)
     before = rows_of(config)
     damage(config, "bodies", indexes[1:2])
@@ -46,8 +45,10 @@ async def test_a_running_node_has_a_damaged_block_from_postgresql(tmp_path, data
 
 
 @pytest.mark.asyncio
-async def test_a_start_has_what_it_needs_from_postgresql(tmp_path, database, monkeypatch):
-    """An index that must be rebuilt needs every block, before the node takes part."""
+async def test_startup_restores_the_blocks_it_needs_from_postgresql(
+    tmp_path, database, monkeypatch
+):
+    """An index rebuild needs every block before the node can participate."""
     config, indexes = await archived(tmp_path, database)
     damage(config, "bodies", indexes[1:3])
     shutil.rmtree(config.index_dir)
@@ -60,7 +61,7 @@ async def test_a_start_has_what_it_needs_from_postgresql(tmp_path, database, mon
 
 @pytest.mark.asyncio
 async def test_a_forged_row_in_postgresql_repairs_nothing(tmp_path, database, monkeypatch):
-    """Only the very block that was there is taken, whoever gives it."""
+    """Only the identical block is accepted, from any source."""
     asked = []
 
     async def note(store, index):
@@ -89,7 +90,7 @@ async def test_a_forged_row_in_postgresql_repairs_nothing(tmp_path, database, mo
 
 @pytest.mark.asyncio
 async def test_a_forged_row_in_postgresql_hides_no_other_block(tmp_path, database):
-    """What comes after the forged one is sound, and comes back."""
+    """The intact blocks after the forged block are still restored."""
     config, indexes = await archived(tmp_path, database)
     bad, sound = indexes[1], indexes[4]
     damage(config, "bodies", [bad, sound])

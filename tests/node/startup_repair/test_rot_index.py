@@ -1,4 +1,4 @@
-"""Rot in the index: no wrong row is ever answered, and a new start makes it anew from the chain."""
+"""A damaged index never serves a wrong row, and a restart rebuilds it from the chain."""
 
 import asyncio
 from contextlib import closing, nullcontext
@@ -45,13 +45,13 @@ USERS = ("ada", "bob")
 
 
 def recorded(tmp_path):
-    """A node of one that has recorded one transaction for each user, and stopped; its blocks."""
+    """Return a stopped single node with one transaction for each user, and its blocks."""
     config = quiet(cluster_folders(tmp_path, 1)[0])
     return config, write([config], [(user, 1) for user in USERS])
 
 
 def point_elsewhere(config, blocks):
-    """Have ada's id, and ada's history, name the place of bob's transaction, or none at all."""
+    """Point ada's id and history at bob's transaction, or at no transaction."""
     ada, bob = (transaction_id(block.transactions[0]) for block in blocks)
     move_row(config.index_dir, "ids", ada, Place(blocks[1].index, 0))
     move_row(config.index_dir, "ids", bob, Place(9_999, 0))
@@ -59,7 +59,7 @@ def point_elsewhere(config, blocks):
 
 
 def hide(config, _):
-    """Have the filter of the ids know none, and the rows of the users name nobody."""
+    """Remove all ids from the filter, and all users from the history rows."""
     for table in ("ids-filters", "users"):
         for key, _ in rows_of(config.index_dir)[table.encode()]:
             edit(config.index_dir, table, key, lambda value: bytes(len(value)))
@@ -78,10 +78,10 @@ def hide(config, _):
         (hide, "retry"),
     ],
 )
-async def test_a_wrong_row_is_no_answer(tmp_path, spoil, read):
-    """The node stops over it, whichever way it is met; the next start has it right again.
+async def test_wrong_row_is_not_served(tmp_path, spoil, read):
+    """The node stops on any read path, and the next start repairs the index.
 
-    An id that its filter hides would be recorded twice, a row that is hidden left out.
+    Otherwise a hidden id would be recorded twice, and a hidden row would be omitted.
     """
     config, blocks = recorded(tmp_path)
     ada, bob = (block.transactions[0] for block in blocks)
@@ -115,8 +115,8 @@ async def test_a_wrong_row_is_no_answer(tmp_path, spoil, read):
 
 
 @pytest.mark.asyncio
-async def test_a_running_process_repairs_its_index_by_itself(tmp_path):
-    """The scrubber finds the row that is missing, which no read can notice."""
+async def test_running_process_repairs_its_index_automatically(tmp_path):
+    """The scrubber finds a missing row, which no read can detect."""
     config, blocks = recorded(tmp_path)
     move_row(config.index_dir, "ids", transaction_id(blocks[0].transactions[0]), None)
     try:
@@ -135,7 +135,7 @@ async def test_a_running_process_repairs_its_index_by_itself(tmp_path):
 
 
 async def expect_committed(config, blocks):
-    """A node that starts now finds the transaction of each of these blocks by its id."""
+    """Start a node and check that it finds each block's transaction by id."""
     async with Node(config) as node:
         await node.read_barrier(timeout_s=5)
         for block in blocks:
@@ -145,7 +145,7 @@ async def expect_committed(config, blocks):
 
 @pytest.mark.asyncio
 async def test_damaged_pages_of_an_index_are_found_before_they_are_mapped(tmp_path):
-    """Whatever page it is: the index is made anew, and says the same."""
+    """For any damaged page, the index is rebuilt and gives the same results."""
     config, blocks = recorded(tmp_path)
     with lmdb.open(str(config.index_dir), max_dbs=8, readonly=True) as environment:
         last = environment.info()["last_pgno"]
@@ -155,8 +155,8 @@ async def test_damaged_pages_of_an_index_are_found_before_they_are_mapped(tmp_pa
 
 
 @pytest.mark.asyncio
-async def test_an_index_without_its_data_file_is_made_anew(tmp_path):
-    """A deletion may have ended half-way, and the start that looks at all pages goes on."""
+async def test_index_without_its_data_file_is_rebuilt(tmp_path):
+    """A deletion may have been interrupted, which must not fail the page check at startup."""
     config, blocks = recorded(tmp_path)
     (config.index_dir / "data.mdb").unlink()
     assert ["lock.mdb"] == [file.name for file in config.index_dir.iterdir()]
@@ -165,8 +165,8 @@ async def test_an_index_without_its_data_file_is_made_anew(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_an_index_is_made_anew_past_a_block_that_must_be_fetched(tmp_path):
-    """Both are damaged: the block comes from the others before the node takes part."""
+async def test_index_rebuild_fetches_a_damaged_block(tmp_path):
+    """The block comes from the peers before the node participates."""
     configs = [quiet(config) for config in cluster_folders(tmp_path, 3)]
     async with Node(configs[0]) as one, Node(configs[1]) as two, Node(configs[2]):
         receipt = await one.record_transaction(user_id="ada", kind="note", payload=1)
@@ -183,7 +183,7 @@ async def test_an_index_is_made_anew_past_a_block_that_must_be_fetched(tmp_path)
 
 @pytest.mark.asyncio
 async def test_a_start_repairs_blocks_whose_neighbours_headers_are_damaged_too(tmp_path):
-    """The hash of each is in the header after it; many headers lie in one page."""
+    """Each block's hash is in the next header, and one page holds many headers."""
     configs = [quiet(config) for config in cluster_folders(tmp_path, 3)]
     async with Node(configs[0]) as one, Node(configs[1]) as two, Node(configs[2]):
         receipts = [
@@ -202,10 +202,8 @@ async def test_a_start_repairs_blocks_whose_neighbours_headers_are_damaged_too(t
 
 
 @pytest.mark.parametrize(("pause_s", "lives"), [(1.0, MOST_REPAIRS + 1), (REPAIRS_WITHIN_S, 40)])
-def test_only_damage_that_comes_back_at_once_ends_the_process(
-    tmp_path, monkeypatch, pause_s, lives
-):
-    """What is found now and then is repaired for as long as the process lives."""
+def test_only_immediately_recurring_damage_ends_the_process(tmp_path, monkeypatch, pause_s, lives):
+    """Occasional damage is repaired any number of times."""
     config = cluster_folders(tmp_path, 1)[0]
     ends = count(1)
     times = count(0.0, pause_s)
@@ -220,7 +218,7 @@ def test_only_damage_that_comes_back_at_once_ends_the_process(
 
 
 def test_error_that_a_restart_cannot_repair_ends_the_process(tmp_path):
-    """A full or failed disk, or a fault of the program, is not a reason to go on."""
+    """Examples are a full disk, a failed disk and a bug."""
     config = cluster_folders(tmp_path, 1)[0]
     for error in (
         NoSpaceError(tmp_path, free_bytes=0, needed_bytes=1),
@@ -244,7 +242,7 @@ def test_error_that_a_restart_cannot_repair_ends_the_process(tmp_path):
 
 
 def test_an_index_that_is_removed_while_it_is_opened_is_missing(tmp_path, monkeypatch):
-    """Its process has found it damaged: a start repairs that, and nothing has failed."""
+    """The index process removed it as damaged, so startup rebuilds it instead of failing."""
     config, _ = recorded(tmp_path)
     look = bitnexus.storage.lmdb.environment._check_file
 
@@ -260,7 +258,7 @@ def test_an_index_that_is_removed_while_it_is_opened_is_missing(tmp_path, monkey
 
 
 def check(folder, chain, blocks):
-    """Compare the index in a folder with these blocks."""
+    """Compare the index in a directory with these blocks."""
     with closing(IndexStore.open(folder, cluster_id=chain.cluster_id, readonly=True)) as index:
         index.check(blocks)
 
@@ -275,7 +273,7 @@ def check(folder, chain, blocks):
     ],
 )
 def test_every_row_of_the_index_is_checked(tmp_path, table, place, said):
-    """One that is missing or wrong, of ids or of users; rows beyond what is applied are not."""
+    """Missing and wrong id and user rows are found, and rows of unapplied blocks are skipped."""
     config, (ada, _) = recorded(tmp_path)
     with closing(ChainStore.open(config.chain_dir, readonly=True)) as chain:
         blocks = chain.blocks(0, max_blocks=99, max_bytes=1 << 20)
@@ -289,7 +287,7 @@ def test_every_row_of_the_index_is_checked(tmp_path, table, place, said):
 
 @pytest.mark.parametrize("change", [flip(9), lambda _: None])
 def test_the_tables_of_pieces_are_checked(tmp_path, change):
-    """One that is damaged or missing costs each reader time, and is found by the scrubber."""
+    """A damaged or missing table slows every read, so the scrubber must find it."""
     author = Author()
     block = author.seal_for(*["ada"] * 200)
     opened = partial(
@@ -308,7 +306,7 @@ def test_the_tables_of_pieces_are_checked(tmp_path, change):
 
 @pytest.mark.parametrize("damaged", [4, 5])
 def test_an_index_opens_though_a_header_at_its_end_is_damaged(tmp_path, damaged):
-    """The header after it says which block is its last, or nothing does: neither makes it wrong."""
+    """The next header identifies the last indexed block, and its absence is not an error either."""
     author = Author()
     blocks = author.blocks(7)
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:
@@ -324,8 +322,7 @@ def test_an_index_opens_though_a_header_at_its_end_is_damaged(tmp_path, damaged)
         assert 4 == index.applied_index
 
 
-def test_the_pace_is_checked(tmp_path):
-    """A negative rate or pause makes no sense."""
+def test_negative_scrub_rate_or_pause_is_rejected(tmp_path):
     config = cluster_folders(tmp_path, 1)[0]
     for key in ("scrub_mb_per_s", "scrub_pause_s"):
         with pytest.raises(ValueError, match=key):

@@ -1,4 +1,4 @@
-"""Flipped bytes in every kind of page of all but one member's files: all is repaired by itself."""
+"""Flipped bytes in every kind of LMDB page, on all members but one, are repaired automatically."""
 
 import asyncio
 import shutil
@@ -32,12 +32,12 @@ KINDS = (
     ("headers",),
     ("bodies", "overflow"),
 )
-"""What the members lose, all but one; each of these in one life of the cluster."""
+"""The kinds of pages to damage. Each entry is one run of the cluster."""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory):
-    """Three members that have recorded enough for pages of every kind, and stopped."""
+    """Three stopped members with enough data for pages of every kind."""
     configs, indexes = written(tmp_path_factory.mktemp("cluster"), 3, 50)
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, configs)
@@ -45,8 +45,8 @@ async def cluster(tmp_path_factory):
         indexes += await record(nodes[0], 5)
         for node in nodes:
             await node.read_barrier(timeout_s=5)
-    # A leader seals a block when it takes over from one that stops: the last member, whose pages
-    # stay whole, must be one that has it.
+    # A new leader seals a block when its predecessor stops. The last member, whose pages stay
+    # intact, must have that block.
     configs.sort(key=lambda config: len(rows_of(config)[b"headers"]))
     for config in configs:
         shutil.copytree(config.data_dir, config.data_dir.with_name(f"{config.name}.sound"))
@@ -55,7 +55,7 @@ async def cluster(tmp_path_factory):
 
 @pytest.fixture
 def folders(cluster):
-    """The folders as they were when the members had stopped."""
+    """The data directories as they were when the members stopped."""
     for config in cluster[0]:
         shutil.rmtree(config.data_dir)
         shutil.copytree(config.data_dir.with_name(f"{config.name}.sound"), config.data_dir)
@@ -63,7 +63,7 @@ def folders(cluster):
 
 
 def kind_of_leaf(pages, number):
-    """Which sub-database a leaf is of, by its first row."""
+    """Identify the sub-database of a leaf page by its first row."""
     item = next(pages.items(number), None)
     if item is None or any(one.key == WRITE_MARKER_KEY for one in pages.items(number)):
         return "marker"
@@ -75,7 +75,7 @@ def kind_of_leaf(pages, number):
 
 
 def pages_of(config, kind):
-    """The pages in use of one kind, or those that are free."""
+    """Return the used pages of one kind, or the free pages."""
     pages = PageFile(config.chain_dir)
     metas = sorted((0, 1), key=lambda number: pages.meta(number).transaction)
     if "meta" in kind:
@@ -91,7 +91,7 @@ def pages_of(config, kind):
 
 
 def free_pages(config):
-    """What the free list names, which is tree 0."""
+    """Return the pages in the free list, which is tree 0."""
     free = set()
     pages = PageFile(config.chain_dir)
     used = {number for number in range(pages.count) if pages.flags(number) == META_PAGE}
@@ -108,7 +108,7 @@ def free_pages(config):
 
 
 def flip_pages(config, numbers):
-    """Flip bits all over some pages, headers too."""
+    """Flip bits throughout the pages, including their headers."""
     file = config.chain_dir / "data.mdb"
     raw = bytearray(file.read_bytes())
     for number in numbers:
@@ -118,7 +118,7 @@ def flip_pages(config, numbers):
 
 
 async def blocks_of(node, last):
-    """Every block, as soon as it can be read; nothing else is ever answered."""
+    """Return every block, waiting until each is readable."""
     blocks = []
     async with asyncio.timeout(DEADLINE_S):
         while len(blocks) <= last:
@@ -130,7 +130,7 @@ async def blocks_of(node, last):
 
 
 async def expect_repair(configs, last):
-    """All run, read as one, record, and hold the same rows in the end."""
+    """Check that all nodes run, agree on reads, record transactions, and end with equal rows."""
     async with AsyncExitStack() as stack:
         nodes = [Node(quick(config)) for config in configs]
         await asyncio.gather(*(stack.enter_async_context(node) for node in nodes))
@@ -152,7 +152,7 @@ async def expect_repair(configs, last):
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("kinds", KINDS)
 async def test_all_but_one_lose_pages_of_a_kind(folders, kinds):
-    """Blocks come back from what is left and from the others; the durable state is kept."""
+    """Blocks are restored from the remaining pages and peers, and the durable state is kept."""
     configs, indexes = folders
     for config in configs[:2]:
         found = [pages_of(config, kind) for kind in kinds]
@@ -163,8 +163,8 @@ async def test_all_but_one_lose_pages_of_a_kind(folders, kinds):
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_each_has_lost_something_else(folders):
-    """No member is whole, and together they still have everything."""
+async def test_members_with_different_damage_repair_each_other(folders):
+    """No member is intact, but together they have all the data."""
     configs, indexes = folders
     for config, kind in zip(configs, ("headers", "bodies", "overflow"), strict=True):
         numbers = pages_of(config, kind)
@@ -174,7 +174,7 @@ async def test_each_has_lost_something_else(folders):
 
 @pytest.mark.asyncio(loop_scope="module")
 async def test_node_that_lost_its_durable_state_never_votes_again(folders):
-    """The node does not start, and says which commands bring it back; the others go on."""
+    """The node refuses to start and names the recovery commands, and the others continue."""
     configs, _ = folders
     flip_pages(configs[0], pages_of(configs[0], "marker"))
     async with AsyncExitStack() as stack:
@@ -186,15 +186,15 @@ async def test_node_that_lost_its_durable_state_never_votes_again(folders):
 
 
 @pytest.mark.asyncio(loop_scope="module")
-async def test_rot_under_running_members_is_never_served(folders):
-    """Bits flip in bodies of two open files while all are read: right or refused, then repaired."""
+async def test_bit_rot_on_running_members_is_never_served(folders):
+    """Reads of two damaged open files are correct or refused, and the files are then repaired."""
     configs, indexes = folders
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, [quick(config) for config in configs])
         right = await blocks_of(nodes[2], indexes[-1])
         for config in configs[:2]:
             flip_payloads(config.chain_dir / "data.mdb")
-        # The pass that is under way may be past a block that reads answer from memory.
+        # The current pass may already be past a block that reads serve from memory.
         whole = max(node.metrics["scrub_passes_total"] for node in nodes) + 2
         for node in nodes:
             assert right == await blocks_of(node, indexes[-1])
@@ -205,7 +205,7 @@ async def test_rot_under_running_members_is_never_served(folders):
 
 
 def expect_same_rows(configs):
-    """Byte for byte, as far as each had come when it was stopped."""
+    """Compare the stored bytes, up to the last block that each node had when it stopped."""
     first, *others = [rows_of(config) for config in configs]
     for other in others:
         for name in (b"headers", b"bodies", b"terms", b"history"):
@@ -215,7 +215,7 @@ def expect_same_rows(configs):
 
 
 def flip_payloads(file):
-    """Change a letter in the middle of each payload, wherever it lies in the file."""
+    """Change a letter in the middle of each payload, wherever it is in the file."""
     raw, needle = file.read_bytes(), PAYLOAD.encode()
     at = raw.find(needle)
     with file.open("r+b") as opened:

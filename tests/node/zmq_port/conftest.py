@@ -1,4 +1,4 @@
-"""A client port in front of a node held in memory."""
+"""A client port in front of an in-memory node."""
 
 import pytest_asyncio
 
@@ -7,6 +7,6 @@ from tests.node.port_stage import port_stage
 
 @pytest_asyncio.fixture
 async def stage():
-    """It lets everybody in."""
+    """A client port that admits every key."""
     async with port_stage() as stage:
         yield stage

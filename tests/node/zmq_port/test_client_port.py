@@ -1,4 +1,4 @@
-"""What the client port answers, and that it answers as HTTP does. The node is held in memory."""
+"""The client port's responses, and their agreement with HTTP, with an in-memory node."""
 
 import asyncio
 import gc
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.asyncio
 
 
 def new_raw(user_id="alice", *, kind="deposit", payload=1, identifier=b""):
-    """A transaction's canonical bytes."""
+    """Return a transaction's canonical bytes."""
     return encode_transaction(
         transaction_id=identifier or new_transaction_id(),
         user_id=user_id,
@@ -42,12 +42,11 @@ def new_raw(user_id="alice", *, kind="deposit", payload=1, identifier=b""):
 
 
 def submit(number, *raws, wait=Wait.COMMITTED, timeout_ms=5_000):
-    """A request."""
     return Submit(number, wait, timeout_ms, raws)
 
 
 async def outcomes_of(stage, request):
-    """What a client of its own hears."""
+    """Send requests from a new client and return the outcomes."""
     async with RawClient(stage) as client:
         await client.shake_hands()
         client.request(request)
@@ -55,14 +54,14 @@ async def outcomes_of(stage, request):
 
 
 async def refusal_of(stage, request):
-    """The one refusal that a client hears."""
+    """Return the only refusal that a client receives."""
     (outcome,) = await outcomes_of(stage, request)
     assert isinstance(outcome, ProblemResult)
     return outcome
 
 
-async def test_single_submits_of_one_turn_are_one_call_of_the_node(stage):
-    """Each is answered by its own number; those of another timeout are another call."""
+async def test_single_submits_of_one_iteration_are_one_call_of_the_node(stage):
+    """Each response has its request's number, and another timeout makes another call."""
     raws = [new_raw() for _ in range(5)]
     async with RawClient(stage) as client:
         await client.shake_hands()
@@ -78,7 +77,7 @@ async def test_single_submits_of_one_turn_are_one_call_of_the_node(stage):
 
 
 async def test_a_batch_has_an_outcome_for_each_in_its_order(stage):
-    """A transaction sent twice has the same receipt twice."""
+    """A duplicate transaction gets the same receipt twice."""
     raws = [new_raw() for _ in range(300)]
     raws[200] = raws[100]
     outcomes = await outcomes_of(stage, submit(1, *raws))
@@ -88,15 +87,13 @@ async def test_a_batch_has_an_outcome_for_each_in_its_order(stage):
 
 
 async def test_accepted_is_answered_without_a_receipt(stage):
-    """It is on its way."""
     raw = new_raw()
     assert (AcceptedResult(raw[3:19]),) == await outcomes_of(
         stage, submit(1, raw, wait=Wait.ACCEPTED)
     )
 
 
-async def test_look_ups_tell_recorded_pending_and_unknown(stage):
-    """As the receipt call over HTTP does."""
+async def test_lookups_report_recorded_pending_and_unknown(stage):
     raw, pending = new_raw(), new_transaction_id()
     receipt = await outcomes_of(stage, submit(1, raw))
     stage.node.pending.add(pending)
@@ -110,8 +107,7 @@ async def test_look_ups_tell_recorded_pending_and_unknown(stage):
             assert expected == await outcomes_of(stage, request)
 
 
-async def test_a_linearizable_look_up_without_a_leader_is_refused(stage):
-    """A local one is answered."""
+async def test_only_a_linearizable_lookup_is_refused_without_a_leader(stage):
     stage.node.leader = None
     refused = await refusal_of(stage, LookUp(1, bytes(16), is_linearizable=True, timeout_ms=20))
     assert ("no-leader", 1) == (refused.problem, refused.retry_after_s)
@@ -128,8 +124,7 @@ async def test_the_timeout_of_a_look_up_includes_its_wait_in_the_queue(stage, mo
     assert {"unavailable"} == {one.outcomes[0].problem for one in responses.values()}
 
 
-async def test_a_full_node_examines_nothing(stage):
-    """Neither one transaction nor a batch: each request hears that it may come again."""
+async def test_full_node_refuses_with_a_retry_hint_before_validation(stage):
     stage.node.is_full = True
     for raws in ((b"\xc1" * 30,), (new_raw("alice"), b"\xc1" * 30)):
         refused = await refusal_of(stage, submit(1, *raws))
@@ -142,7 +137,7 @@ async def test_a_full_node_examines_nothing(stage):
 
 
 async def http_problem(stage, document):
-    """What the HTTP API of the same node answers."""
+    """Return the problem that the same node's HTTP API responds with."""
     server = HttpServer(stage.node, "127.0.0.1", 0)
     await server.start()
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -154,8 +149,8 @@ async def http_problem(stage, document):
 
 @pytest.mark.parametrize("reason", RefusalReason)
 @pytest.mark.parametrize("retry_after_s", [None, 3])
-async def test_refusals_are_those_of_http(stage, reason, retry_after_s, monkeypatch):
-    """The same problem, detail and time to wait, but for the hazard in when to come again."""
+async def test_refusals_match_http(stage, reason, retry_after_s, monkeypatch):
+    """The problem, detail and retry delay are equal, apart from the delay's jitter."""
     monkeypatch.setattr("random.randint", lambda low, high: low + high)
     stage.node.refusals[b"mallory"] = Refusal(b"", reason, "because", retry_after_s)
     refused = await refusal_of(stage, submit(1, new_raw("mallory")))
@@ -164,8 +159,7 @@ async def test_refusals_are_those_of_http(stage, reason, retry_after_s, monkeypa
     assert expected == (TYPE_PREFIX + refused.problem, refused.detail, refused.retry_after_s)
 
 
-async def test_a_node_that_does_not_run_refuses(stage):
-    """In words, on a connection that stays."""
+async def test_stopped_node_refuses_and_keeps_the_connection(stage):
     stage.node.fault = NodeFailedError("the disk is gone")
     async with RawClient(stage) as client:
         await client.shake_hands()
@@ -214,7 +208,7 @@ TWO = new_transaction_id()
     ids=lambda value: value if isinstance(value, str) else "",
 )
 async def test_invalid_request_is_refused_whole(stage, raws, problem, path, detail):
-    """With the place of the fault; nothing of the request reaches the node."""
+    """The refusal locates the error, and no part of the request reaches the node."""
     refused = await refusal_of(stage, submit(1, *raws))
     assert (problem, path) == (refused.problem, refused.path)
     assert detail in refused.detail
@@ -222,8 +216,8 @@ async def test_invalid_request_is_refused_whole(stage, raws, problem, path, deta
 
 
 @pytest.mark.parametrize("count", [1, 3])
-async def test_a_name_that_could_be_mixed_up_is_for_retries_alone(stage, count):
-    """What an earlier release has recorded under it still has its receipt."""
+async def test_ambiguous_name_is_accepted_only_for_retries(stage, count):
+    """A transaction that an earlier release recorded under that name keeps its receipt."""
     raws = [*[new_raw()] * (count - 1), new_raw("cluster")]
     path = "$.user_id" if count == 1 else f"$.transactions[{count - 1}].user_id"
     refused = await refusal_of(stage, submit(1, *raws))
@@ -235,8 +229,8 @@ async def test_a_name_that_could_be_mixed_up_is_for_retries_alone(stage, count):
     assert [ReceiptResult] * count == [type(outcome) for outcome in outcomes]
 
 
-async def test_a_batch_is_examined_in_slices():
-    """By count and by bytes, at least one at a time, and the fault is found where it is."""
+async def test_batch_is_validated_in_slices():
+    """Slices are bounded by count and bytes, are never empty, and preserve error positions."""
     raws = [new_raw() for _ in range(10)]
     examination = BatchValidator(submit(1, *raws, b"x", *raws))
     assert (4, 4 * len(raws[0])) == examination.advance(4, 1_000_000)
@@ -248,7 +242,7 @@ async def test_a_batch_is_examined_in_slices():
 
 
 async def test_answers_go_to_the_connection_that_asked(stage):
-    """Whatever routing id and numbers two clients claim, each hears of its own alone."""
+    """This holds even if two clients use the same routing id and request numbers."""
     claimed = b"\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\x03me!"
     raws = [new_raw("alice"), new_raw("bob")]
     async with RawClient(stage) as alice, RawClient(stage) as bob:
@@ -264,8 +258,8 @@ async def test_answers_go_to_the_connection_that_asked(stage):
             assert raw[3:19] == outcome.id
 
 
-async def test_a_closed_connection_is_freed_at_once(stage):
-    """Nothing of it refers to itself: a node almost never collects cyclic garbage."""
+async def test_closed_connection_is_freed_without_the_garbage_collector(stage):
+    """A node almost never collects cyclic garbage."""
     gc.collect()
     gc.disable()
     try:
@@ -279,8 +273,7 @@ async def test_a_closed_connection_is_freed_at_once(stage):
         gc.enable()
 
 
-async def test_a_client_that_hangs_up_is_offered_no_longer(stage):
-    """Its call is abandoned; the answer goes nowhere."""
+async def test_call_of_a_disconnected_client_is_abandoned(stage):
     stage.node.gate = asyncio.Event()
     async with RawClient(stage) as client:
         await client.shake_hands()
@@ -291,8 +284,7 @@ async def test_a_client_that_hangs_up_is_offered_no_longer(stage):
     assert call.cancelled()
 
 
-async def test_a_stop_lets_what_is_under_way_be_answered():
-    """What comes after it is not taken."""
+async def test_shutdown_finishes_requests_in_flight_and_accepts_no_new_ones():
     async with port_stage(limits=PortStage.limits(stop_s=20)) as stage:
         stage.node.gate = asyncio.Event()
         async with RawClient(stage) as client:
@@ -310,8 +302,7 @@ async def test_a_stop_lets_what_is_under_way_be_answered():
         assert 1 == stage.node.recorded
 
 
-async def test_a_stop_lets_look_ups_be_answered(monkeypatch):
-    """The one that is under way, and those behind it."""
+async def test_shutdown_finishes_running_and_queued_lookups(monkeypatch):
     async with port_stage(limits=PortStage.limits(stop_s=20)) as stage:
         gate, found = asyncio.Event(), stage.node.receipt_status
 
@@ -334,8 +325,8 @@ async def test_a_stop_lets_look_ups_be_answered(monkeypatch):
 
 
 @pytest.mark.parametrize("fault", [RuntimeError("ours"), AssertionError()])
-async def test_a_fault_of_our_own_costs_the_connection_alone(fault):
-    """It is logged and counted; neither the loop nor the node hears of it, and others go on."""
+async def test_internal_error_closes_only_its_connection(fault):
+    """The error is logged and counted, and reaches neither the event loop nor the node."""
     async with port_stage() as stage:
         async with RawClient(stage) as victim, RawClient(stage) as other:
             await victim.shake_hands()
@@ -349,8 +340,8 @@ async def test_a_fault_of_our_own_costs_the_connection_alone(fault):
         assert 1 == stage.port.dropped.pop("node_fault")
 
 
-async def test_a_fault_in_answering_does_not_reach_the_node(monkeypatch):
-    """The node calls from its own loop: an exception there would stop it."""
+async def test_error_while_responding_does_not_reach_the_node(monkeypatch):
+    """The callback runs in the node's loop, where an exception would stop the node."""
 
     def fail(_):
         raise RuntimeError("ours")
@@ -366,8 +357,7 @@ async def test_a_fault_in_answering_does_not_reach_the_node(monkeypatch):
         assert 1 == stage.port.dropped.pop("node_fault")
 
 
-async def test_the_shortest_transaction_is_taken(stage):
-    """What is shorter cannot be one."""
+async def test_shortest_transaction_is_accepted(stage):
     shortest = new_raw("a", kind="k")
     assert MIN_TRANSACTION_BYTES == len(shortest)
     (outcome,) = await outcomes_of(stage, submit(1, shortest))
@@ -391,8 +381,7 @@ async def test_the_shortest_transaction_is_taken(stage):
         ([1, [[3, 7]]], "$[1][0][0]: Invalid value 3"),
     ],
 )
-async def test_a_message_that_breaks_the_rules_hears_why(stage, message, reason):
-    """In an answer to its request, and the connection goes on."""
+async def test_invalid_message_gets_an_error_and_keeps_the_connection(stage, message, reason):
     async with RawClient(stage) as client:
         await client.shake_hands()
         client.send(client.curve.message(msgspec.msgpack.encode(message)))
@@ -405,7 +394,7 @@ async def test_a_message_that_breaks_the_rules_hears_why(stage, message, reason)
 
 
 async def test_message_that_is_not_a_list_of_requests_is_dropped(stage):
-    """It has no number to answer to."""
+    """There is no request number to respond to."""
     good = encode_requests([submit(1, new_raw())])
     for message in (b"", b"x", good + b"x", good[:-1], b"\x92\x01\x90"):
         async with RawClient(stage) as client:

@@ -1,6 +1,6 @@
-"""libzmq against the client port: whoever has an ordinary DEALER with CURVE is served.
+"""The client port serves an ordinary libzmq DEALER with CURVE.
 
-The node is held in memory; sockets, libzmq and its threads are real.
+The node is in memory. The sockets, libzmq and its threads are real.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ PUBLIC, SECRET = zmq.curve_keypair()
 
 @contextmanager
 def dealer(stage, *, curve=True, **options):
-    """A DEALER connected to the port, with the right keys; its context goes with it."""
+    """Connect a DEALER with valid keys, and destroy its context at the end."""
     context = zmq.asyncio.Context()
     socket = context.socket(zmq.DEALER)
     socket.setsockopt(zmq.LINGER, 0)
@@ -47,14 +47,14 @@ def dealer(stage, *, curve=True, **options):
 
 
 def new_raw(user_id="alice"):
-    """A transaction's canonical bytes."""
+    """Return a transaction's canonical bytes."""
     return encode_transaction(
         transaction_id=new_transaction_id(), user_id=user_id, kind="deposit", payload={"amount": 1}
     )
 
 
 async def event_of(socket, wanted):
-    """Wait for an event of a socket; its value."""
+    """Wait for a socket event and return its value."""
     monitor = socket.get_monitor_socket()
     try:
         while True:
@@ -68,7 +68,6 @@ async def event_of(socket, wanted):
 
 
 async def test_an_ordinary_dealer_records_and_looks_up(stage):
-    """Single, batch and look-up in one message; the receipts are the chain's."""
     with dealer(stage) as socket:
         socket.connect(stage.endpoint)
         raws = [new_raw() for _ in range(3)]
@@ -89,8 +88,7 @@ async def test_an_ordinary_dealer_records_and_looks_up(stage):
 
 
 @pytest.mark.parametrize("size", [1, 222, 223, 60_000])
-async def test_messages_of_every_form_travel(stage, size):
-    """Short and long frames, in both directions."""
+async def test_short_and_long_frames_pass_in_both_directions(stage, size):
     count = 1 if size > 1 else 300
     raws = tuple(
         encode_transaction(
@@ -106,8 +104,8 @@ async def test_messages_of_every_form_travel(stage, size):
     assert (7, count) == (answer.number, len(answer.outcomes))
 
 
-async def test_another_server_s_key_ends_the_handshake(stage):
-    """The client learns nothing, and the port counts it."""
+async def test_wrong_server_key_fails_the_handshake(stage):
+    """The client gets no information, and the port counts the failure."""
     with dealer(stage) as socket:
         socket.curve_serverkey = zmq.curve_keypair()[0]
         failed = asyncio.create_task(event_of(socket, zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL))
@@ -117,8 +115,7 @@ async def test_another_server_s_key_ends_the_handshake(stage):
     assert stage.port.dropped["handshake"] > 0
 
 
-async def test_a_key_that_is_not_let_in_is_told_so_and_another_is_served():
-    """Libzmq shows the code of a ZAP refusal."""
+async def test_unauthorized_key_gets_a_zap_error_and_an_authorized_key_is_served():
     async with port_stage(client_keys=[parse_key(PUBLIC.decode())]) as stage:
         with dealer(stage) as socket:
             socket.curve_publickey, socket.curve_secretkey = zmq.curve_keypair()
@@ -131,8 +128,8 @@ async def test_a_key_that_is_not_let_in_is_told_so_and_another_is_served():
 
 
 @pytest.mark.parametrize("plain", [False, True])
-async def test_without_curve_nobody_is_let_in(stage, plain):
-    """The greetings do not fit: whichever side sees it first hangs up."""
+async def test_client_without_curve_is_refused(stage, plain):
+    """The greetings do not match, and either side may disconnect first."""
     with dealer(stage, curve=False) as socket:
         if plain:
             socket.plain_username, socket.plain_password = b"u", b"p"
@@ -147,10 +144,11 @@ async def test_without_curve_nobody_is_let_in(stage, plain):
 
 @pytest.mark.parametrize("immediate", [False, True])
 @pytest.mark.parametrize("kind", [zmq.REQ, zmq.ROUTER])
-async def test_another_kind_of_socket_hears_why(kind, immediate):
-    """In a message: a REQ in the answer to its first one, a ROUTER at once.
+async def test_wrong_socket_type_gets_an_error_message(kind, immediate):
+    """A REQ socket gets it as its first reply, and a ROUTER immediately.
 
-    With IMMEDIATE, libzmq forgets what is unread when the connection ends: it must not end at once.
+    The connection must stay open for a while, because with IMMEDIATE libzmq discards unread
+    messages on disconnect.
     """
     context = zmq.asyncio.Context()
     socket = context.socket(kind)
@@ -172,7 +170,7 @@ async def test_another_kind_of_socket_hears_why(kind, immediate):
 
 
 async def test_the_pings_of_libzmq_are_answered(stage):
-    """It would close the connection within 20 ms without a PONG; it is the same one all along."""
+    """Without a PONG, libzmq would close the connection within 20 ms."""
     with dealer(stage, HEARTBEAT_IVL=10, HEARTBEAT_TIMEOUT=2_000, HEARTBEAT_TTL=5_000) as socket:
         socket.connect(stage.endpoint)
         for number in range(20):
@@ -184,7 +182,7 @@ async def test_the_pings_of_libzmq_are_answered(stage):
 
 
 async def test_libzmq_answers_our_pings():
-    """A silent client that lives is kept: it stays connected for many times what silence costs."""
+    """An idle client stays connected for many times the idle timeout."""
     limits = PortStage.limits(ping_after_s=0.02, silent_s=0.3, unpinged_silent_s=0.3, tick_s=0.01)
     async with port_stage(limits=limits) as stage:
         with dealer(stage) as socket:
@@ -197,8 +195,7 @@ async def test_libzmq_answers_our_pings():
             assert 1 == stage.port.metrics["client_connections"]
 
 
-async def test_a_message_of_two_parts_is_refused(stage):
-    """At its first part."""
+async def test_multipart_message_is_refused_at_its_first_part(stage):
     with dealer(stage) as socket:
         ended = asyncio.create_task(event_of(socket, zmq.EVENT_DISCONNECTED))
         await asyncio.sleep(0)

@@ -1,7 +1,6 @@
-"""Hostile and broken clients against the port: each limit holds, and costs nobody else anything.
+"""The client port enforces each limit on broken and hostile clients without affecting others.
 
-Raw sockets against a port in front of a node held in memory; limits are made small where time or
-memory would be large.
+The tests use raw sockets and an in-memory node, and lower the limits to save time and memory.
 """
 
 import asyncio
@@ -23,12 +22,12 @@ pytestmark = pytest.mark.asyncio
 
 
 def with_limits(**limits):
-    """A port with the usual limits but these, that looks at its times often."""
+    """Open a port that overrides these limits and checks its timeouts frequently."""
     return port_stage(limits=PortStage.limits(**{"tick_s": 0.01, "stop_s": 0.2, **limits}))
 
 
 def submit(number, count=1, wait=Wait.COMMITTED):
-    """A request of new transactions."""
+    """Return a request with new transactions."""
     raws = [
         encode_transaction(
             transaction_id=new_transaction_id(), user_id="alice", kind="deposit", payload=1
@@ -39,7 +38,7 @@ def submit(number, count=1, wait=Wait.COMMITTED):
 
 
 def look_up(number):
-    """A request that is answered at once."""
+    """Return a request that gets an immediate response."""
     return LookUp(number, bytes(16), is_linearizable=False, timeout_ms=1_000)
 
 
@@ -47,8 +46,7 @@ def look_up(number):
 
 
 @pytest.mark.parametrize("limits", [{"connections": 2}, {"connections_per_source": 2}])
-async def test_connections_are_counted_and_turned_away(limits):
-    """In all and from one address; where one goes there is room again."""
+async def test_connections_are_limited_in_total_and_per_address(limits):
     async with with_limits(**limits) as stage, AsyncExitStack() as stack:
         first, second = [await stack.enter_async_context(RawClient(stage)) for _ in range(2)]
         await first.shake_hands()
@@ -65,7 +63,7 @@ async def test_connections_are_counted_and_turned_away(limits):
 
 
 async def test_unauthenticated_connections_do_not_lock_clients_out():
-    """The oldest of those in their handshake gives way; whoever is through it never does."""
+    """The oldest pending handshake is evicted, but never an authenticated connection."""
     async with with_limits(connections=3) as stage, AsyncExitStack() as stack:
         known = await stack.enter_async_context(RawClient(stage))
         await known.shake_hands()
@@ -80,14 +78,14 @@ async def test_unauthenticated_connections_do_not_lock_clients_out():
 
 
 async def test_evicted_client_is_closed_despite_unread_answers():
-    """One that broke the protocol is closed once it has read its answers, if it ever does."""
+    """After a protocol error, a graceful close would wait for the client to read its responses."""
     async with with_limits(connections=1) as stage, RawClient(stage) as hog:
         await hog.shake_hands()
         hog.read_nothing()
         (connection,) = stage.port._connections
         transport = connection._transport
         transport.set_write_buffer_limits(high=1 << 30)
-        transport.write(bytes(32 << 20))  # more than the kernel keeps
+        transport.write(bytes(32 << 20))  # more than the kernel buffers
         hog.send(b"\x01\0")
         await stage.until(transport.is_closing)
         assert transport.get_write_buffer_size() > 0
@@ -97,7 +95,7 @@ async def test_evicted_client_is_closed_despite_unread_answers():
 
 
 async def test_connections_leave_descriptors_to_the_node(monkeypatch):
-    """Half of what the process may open."""
+    """The port uses at most half of the open-file limit."""
     monkeypatch.setattr("resource.getrlimit", lambda _: (3, 3))
     async with with_limits() as stage, RawClient(stage) as first:
         await first.shake_hands()
@@ -105,8 +103,8 @@ async def test_connections_leave_descriptors_to_the_node(monkeypatch):
             assert b"" == await second.ended()
 
 
-async def test_handshakes_have_turns_as_well():
-    """Nothing is computed for a client where its bytes arrive; all are served in the end."""
+async def test_handshakes_are_scheduled_fairly():
+    """The receive callback does no computation, and every client is eventually served."""
     async with with_limits(turn_s=0.0) as stage, AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(RawClient(stage)) for _ in range(20)]
         await asyncio.gather(*(client.shake_hands() for client in clients))
@@ -118,8 +116,8 @@ async def test_handshakes_have_turns_as_well():
         assert all([await client.is_served() for client in clients])
 
 
-async def test_a_flood_of_frames_has_turns_as_well():
-    """One read can hold thousands; they are decrypted some at a time, and none more is read."""
+async def test_flood_of_frames_is_decrypted_in_slices():
+    """One read can hold thousands of frames, and reading pauses until they are decrypted."""
     async with with_limits() as stage, RawClient(stage) as client:
         await client.shake_hands()
         assert await client.is_served()
@@ -136,8 +134,7 @@ async def test_a_flood_of_frames_has_turns_as_well():
         assert await client.is_served()
 
 
-async def test_too_much_before_a_handshake_is_dropped():
-    """Only so much is kept until the port has a turn for it."""
+async def test_client_that_sends_too_much_before_its_handshake_is_dropped():
     async with with_limits() as stage, RawClient(stage) as client:
         client.send(greeting() + bytes(5_000))
         await client.ended()
@@ -145,26 +142,23 @@ async def test_too_much_before_a_handshake_is_dropped():
 
 
 async def test_source_is_an_ipv4_address_or_an_ipv6_network():
-    """An IPv4 address, mapped or not; of IPv6 a network, since each has 2^64 addresses."""
     assert source_of("192.0.2.1") == source_of("::ffff:192.0.2.1")
     assert source_of("2001:db8::1") == source_of("2001:db8::2:3")
     assert 4 == len({source_of(one) for one in ("192.0.2.1", "192.0.2.2", "::1", "2001:db8::1")})
 
 
-# Time
+# Timeouts
 
 
 @pytest.mark.parametrize("sent", [b"", b"\xff", greeting()[:63], greeting(), greeting() + b"\x04"])
 async def test_unfinished_handshake_times_out(sent):
-    """However far it came, within the time for a handshake."""
     async with with_limits(handshake_s=0.05) as stage, RawClient(stage) as client:
         client.send(sent)
         await client.ended()
         assert 1 == stage.port.dropped["handshake_time"]
 
 
-async def test_bytes_one_by_one_win_no_time():
-    """The time runs from the start, not from the last byte."""
+async def test_trickled_bytes_do_not_extend_the_timeout():
     async with with_limits(handshake_s=0.1) as stage, RawClient(stage) as client:
         ended = asyncio.create_task(client.ended())
         hello = greeting() + client.curve.hello()
@@ -176,7 +170,7 @@ async def test_bytes_one_by_one_win_no_time():
 
 
 async def test_a_message_that_never_ends_is_dropped():
-    """Although the client goes on sending: the whole of it has its time."""
+    """The timeout covers the whole message, even if the client keeps sending."""
     async with with_limits(arrival_s=0.1) as stage, RawClient(stage) as client:
         await client.shake_hands()
         ended = asyncio.create_task(client.ended())
@@ -188,8 +182,7 @@ async def test_a_message_that_never_ends_is_dropped():
         assert 1 == stage.port.dropped["arrival_time"]
 
 
-async def test_a_message_may_begin_long_after_the_last():
-    """Its time runs from its own first bytes."""
+async def test_message_timeout_starts_at_its_first_bytes():
     async with with_limits(arrival_s=0.4) as stage, RawClient(stage) as client:
         await client.shake_hands()
         loop = asyncio.get_running_loop()
@@ -204,7 +197,7 @@ async def test_a_message_may_begin_long_after_the_last():
 
 @pytest.mark.parametrize("minor", [0, 1])
 async def test_a_silent_client_is_dropped(minor):
-    """One that knows PING is asked first; one of ZMTP 3.0 has more time, and is not asked."""
+    """A ZMTP 3.1 client gets a PING first, and a 3.0 client gets a longer timeout instead."""
     limits = {"ping_after_s": 0.02, "silent_s": 0.1, "unpinged_silent_s": 0.2}
     async with with_limits(**limits) as stage, RawClient(stage) as client:
         client.send(greeting(minor=minor))
@@ -218,8 +211,8 @@ async def test_a_silent_client_is_dropped(minor):
         assert {(2, b"\x04PING\0\0")} == set(asked) if minor else not asked
 
 
-async def test_a_client_is_given_up_when_it_asked_to_be():
-    """RFC 37: after the TTL of its last PING."""
+async def test_client_is_dropped_after_the_ttl_of_its_last_ping():
+    """RFC 37 defines the TTL."""
     async with with_limits() as stage, RawClient(stage) as client:
         await client.shake_hands()
         client.send(client.curve.message(b"\x04PING\0\x01", inner=2))
@@ -231,7 +224,7 @@ async def test_a_client_is_given_up_when_it_asked_to_be():
 
 
 async def test_a_client_with_many_unanswered_requests_is_not_read_from():
-    """The node hears of so many and no more, and all are answered in the end."""
+    """The node receives a bounded number of requests, and all are eventually answered."""
     async with with_limits(unanswered_requests=8) as stage, RawClient(stage) as client:
         stage.node.gate = asyncio.Event()
         await client.shake_hands()
@@ -247,7 +240,7 @@ async def test_a_client_with_many_unanswered_requests_is_not_read_from():
 
 
 async def test_a_client_with_many_unanswered_transactions_is_not_read_from():
-    """Batches count by what is in them."""
+    """A batch counts by its number of transactions."""
     async with with_limits(unanswered_transactions=1_000) as stage, RawClient(stage) as client:
         stage.node.gate = asyncio.Event()
         await client.shake_hands()
@@ -262,7 +255,7 @@ async def test_a_client_with_many_unanswered_transactions_is_not_read_from():
 
 
 async def test_requests_in_one_message_count_one_by_one():
-    """Those beyond the limit wait where they are."""
+    """Requests above the limit wait in their message."""
     async with with_limits(unanswered_requests=8) as stage, RawClient(stage) as client:
         stage.node.gate = asyncio.Event()
         await client.shake_hands()
@@ -275,7 +268,7 @@ async def test_requests_in_one_message_count_one_by_one():
 
 
 async def test_a_client_that_reads_no_answers_is_dropped():
-    """First it is not read from, then its time is up; what it asked for is bounded by that."""
+    """The port first stops reading, which bounds the responses, and then times the client out."""
     async with with_limits(unread_s=0.2) as stage, RawClient(stage) as client:
         await client.shake_hands()
         client.read_nothing()
@@ -289,8 +282,8 @@ async def test_a_client_that_reads_no_answers_is_dropped():
         assert (1, heard) == (stage.port.dropped["unread"], stage.port.requests)
 
 
-async def test_answers_for_those_who_do_not_read_are_bounded_in_all():
-    """Who reads least is dropped first."""
+async def test_unread_responses_are_bounded_in_total():
+    """The client that reads least is dropped first."""
     async with with_limits(unsent_total_bytes=1) as stage, RawClient(stage) as client:
         await client.shake_hands()
         client.read_nothing()
@@ -300,8 +293,8 @@ async def test_answers_for_those_who_do_not_read_are_bounded_in_all():
         assert 1 == stage.port.dropped["unread"]
 
 
-async def test_large_messages_share_a_room_and_come_in_turn():
-    """Who finds none is not read from; it has its turn when another is done, or is gone."""
+async def test_large_messages_share_a_buffer_limit_and_wait_in_order():
+    """The port pauses a client until another client finishes or disconnects."""
     room_bytes = MAX_MESSAGE_BYTES + (65 << 10)
     limits = {"large_total_bytes": room_bytes, "large_source_bytes": room_bytes}
     head = b"\x02" + MAX_MESSAGE_BYTES.to_bytes(8, "big")
@@ -324,7 +317,7 @@ async def test_large_messages_share_a_room_and_come_in_turn():
 
 
 def large(number, count):
-    """A request of so many times 60,000 bytes."""
+    """Return a request whose size is a multiple of 60,000 bytes."""
     raws = [
         encode_transaction(
             transaction_id=new_transaction_id(), user_id="a", kind="note", payload="x" * 60_000
@@ -334,8 +327,8 @@ def large(number, count):
     return Submit(number, Wait.ACCEPTED, 60_000, tuple(raws))
 
 
-async def test_large_messages_in_a_row_do_not_wait_for_each_other():
-    """Two clients have sent one, and begun another that finds no room beside the other's first."""
+async def test_consecutive_large_messages_do_not_deadlock():
+    """Each of two clients starts a second message that does not fit with the other's first."""
     room_bytes = MAX_MESSAGE_BYTES + (65 << 10)
     limits = {"large_total_bytes": room_bytes, "large_source_bytes": room_bytes}
     async with with_limits(**limits) as stage, RawClient(stage) as one, RawClient(stage) as other:
@@ -355,7 +348,7 @@ async def test_large_messages_in_a_row_do_not_wait_for_each_other():
 
 
 async def test_a_large_message_that_comes_slowly_is_dropped():
-    """It holds room that others wait for; a small one may take its time."""
+    """A large message holds buffer space that others wait for, but a small message may be slow."""
     head = b"\x02" + MAX_MESSAGE_BYTES.to_bytes(8, "big")
     async with with_limits() as stage, RawClient(stage) as hog:
         await hog.shake_hands()
@@ -369,15 +362,15 @@ async def test_a_large_message_that_comes_slowly_is_dropped():
 
 
 class Clock:
-    """The time of all ports, which passes as a test says."""
+    """A manual clock for all ports."""
 
     def __init__(self, monkeypatch):
         self.now = 1_000.0
         monkeypatch.setattr(ClientPort, "now", property(lambda _: self.now))
 
 
-async def test_a_large_message_in_bursts_wins_no_time(monkeypatch):
-    """Each makes the port pause for a moment, and what came before the pause still counts."""
+async def test_bursts_do_not_extend_the_timeout_of_a_large_message(monkeypatch):
+    """Each burst pauses the port briefly, and the time before the pause still counts."""
     clock = Clock(monkeypatch)
     async with with_limits(tick_s=60) as stage, RawClient(stage) as hog:
         await hog.shake_hands()
@@ -394,15 +387,15 @@ async def test_a_large_message_in_bursts_wins_no_time(monkeypatch):
         assert 1 == stage.port.dropped["arrival_time"]
 
 
-async def test_a_message_is_not_late_for_what_the_port_did_not_read(monkeypatch):
-    """It began while another waited for its answer, and has its time once that is there."""
+async def test_message_does_not_time_out_while_the_port_is_not_reading(monkeypatch):
+    """Its timeout starts once the previous message has its response."""
     clock = Clock(monkeypatch)
     limits = {"tick_s": 60, "unanswered_requests": 1}
     async with with_limits(**limits) as stage, RawClient(stage) as client:
         stage.node.gate = asyncio.Event()
         await client.shake_hands()
         (connection,) = stage.port._connections
-        # Both in one piece: the second has begun before the port stops reading.
+        # Send both together, so that the second starts before the port stops reading.
         first = client.curve.message(encode_requests([submit(1)]))
         second = client.curve.message(encode_requests([submit(2, 2_000)]))
         connection.data_received(first + second[:1_000])
@@ -422,7 +415,7 @@ async def test_a_message_is_not_late_for_what_the_port_did_not_read(monkeypatch)
 
 
 async def test_a_message_beyond_the_limit_is_dropped_by_its_header():
-    """No room is asked for it."""
+    """No buffer space is requested for the message."""
     async with with_limits() as stage, RawClient(stage) as client:
         await client.shake_hands()
         client.send(b"\x02" + (MAX_MESSAGE_BYTES + 34).to_bytes(8, "big"))
@@ -430,11 +423,10 @@ async def test_a_message_beyond_the_limit_is_dropped_by_its_header():
         assert 1 == stage.port.dropped["too_large"]
 
 
-# Lies
+# Forged and broken input
 
 
-async def test_forged_and_replayed_messages_cost_the_liar_its_connection_alone():
-    """They are counted; the others are served."""
+async def test_forged_and_replayed_messages_close_only_their_connection():
     async with with_limits() as stage, RawClient(stage) as other:
         await other.shake_hands()
         for reason, count in (("forged", 0), ("replayed", 1), ("multipart", 0)):
@@ -452,8 +444,7 @@ async def test_forged_and_replayed_messages_cost_the_liar_its_connection_alone()
         assert 1 == stage.port.metrics["client_connections"]
 
 
-async def test_an_end_of_stream_in_the_middle_is_no_error():
-    """Wherever it comes."""
+async def test_end_of_stream_at_any_point_is_not_an_error():
     async with with_limits() as stage:
         for cut in (0, 1, 64, 100, 266):
             async with RawClient(stage) as client:
@@ -463,8 +454,8 @@ async def test_an_end_of_stream_in_the_middle_is_no_error():
         await stage.until(lambda: stage.port.metrics["client_connections"] == 0)
 
 
-async def test_a_flood_of_pings_that_nobody_reads_is_bounded():
-    """Each costs an answer; once those pile up nothing more is read."""
+async def test_flood_of_pings_with_unread_pongs_is_bounded():
+    """The port stops reading once the PONGs accumulate."""
     async with with_limits(unread_s=0.2) as stage, RawClient(stage) as client:
         await client.shake_hands()
         client.read_nothing()

@@ -1,4 +1,4 @@
-"""ZMTP and CurveZMQ on the server's side, without I/O: what the RFCs say, and each fault."""
+"""The server side of ZMTP and CurveZMQ without I/O: RFC conformance and each protocol error."""
 
 from hashlib import sha256
 
@@ -29,19 +29,18 @@ MAX_MESSAGE = 5_000
 
 
 class CountedEntropy:
-    """Bytes that look random and are the same in each run."""
+    """A deterministic source of random-looking bytes."""
 
     def __init__(self):
         self.count = 0
 
     def __call__(self, size):
-        """The next ones."""
         self.count += 1
         return sha256(b"%d" % self.count).digest()[:size]
 
 
 def new_session(allowed=None):
-    """A session with a known key that lets in everybody, or one."""
+    """Return a session with a known key that admits every client, or only one."""
     return Session(
         SERVER,
         allows=lambda key: allowed is None or key == allowed,
@@ -51,7 +50,7 @@ def new_session(allowed=None):
 
 
 def opened(minor=1):
-    """A session and its client after the handshake, outputs taken."""
+    """Return a session and its client after the handshake, with their output consumed."""
     session, client = new_session(), CurveClient(SERVER.public)
     assert GREETING == session.take_output()
     assert [] == session.receive(greeting(minor=minor) + client.hello())
@@ -62,7 +61,7 @@ def opened(minor=1):
 
 
 def fault_of(session, data):
-    """The fault that some bytes are; the session is of no use after it."""
+    """Return the error that the bytes cause, and check that the session is unusable afterwards."""
     with pytest.raises(ZmtpError) as caught:
         session.receive(data)
     assert not session.is_open
@@ -81,7 +80,7 @@ def test_the_greeting_is_that_of_a_server_of_zmtp_3_1_under_curve():
 
 
 def test_a_handshake_ends_with_ready_and_the_client_s_key():
-    """RFC 26: HELLO, WELCOME, INITIATE, READY; the server says that it is a ROUTER."""
+    """RFC 26: HELLO, WELCOME, INITIATE, READY, with the server's socket type ROUTER."""
     session, client = new_session(), CurveClient(SERVER.public)
     session.take_output()
     session.receive(greeting())
@@ -96,7 +95,7 @@ def test_a_handshake_ends_with_ready_and_the_client_s_key():
 
 
 def test_the_handshake_s_bytes_are_golden():
-    """The same keys and entropy give the same bytes, for ever."""
+    """The same keys and entropy must always produce the same bytes."""
     session, client = new_session(), CurveClient(SERVER.public)
     sent = [session.take_output()]
     session.receive(greeting() + client.hello())
@@ -115,8 +114,7 @@ def test_the_handshake_s_bytes_are_golden():
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 63, 64, 65, 100])
-def test_bytes_come_in_any_portions(size):
-    """A whole connection's bytes, cut anywhere, give the same messages."""
+def test_any_split_of_the_stream_gives_the_same_messages(size):
     session, client = new_session(), CurveClient(SERVER.public)
     session.take_output()
 
@@ -157,22 +155,21 @@ def test_bytes_come_in_any_portions(size):
     ],
 )
 def test_invalid_greeting_or_hello_is_dropped(data, fault):
-    """As soon as the first byte that is wrong is there, and before anything is kept for it."""
+    """The session fails at the first wrong byte, before it stores anything for the client."""
     assert fault == fault_of(new_session(), data)
 
 
 @pytest.mark.parametrize(
     ("major", "minor", "speaks_ping"), [(3, 0, False), (3, 1, True), (4, 0, True)]
 )
-def test_later_versions_speak_as_this_one(major, minor, speaks_ping):
-    """RFC 23 §3.2: a peer of a higher version steps down; one of 3.0 knows no PING."""
+def test_later_versions_are_accepted(major, minor, speaks_ping):
+    """RFC 23 §3.2: a peer with a higher version downgrades, and ZMTP 3.0 has no PING."""
     session = new_session()
     session.receive(greeting(major=major, minor=minor))
     assert speaks_ping == session.speaks_ping
 
 
-def test_a_client_with_another_server_s_key_is_dropped_at_its_hello():
-    """Nothing is answered: it does not know whom it speaks to."""
+def test_client_with_a_wrong_server_key_is_dropped_without_a_response():
     session, client = new_session(), CurveClient(crypto_scalarmult_base(b"x" * 32))
     session.take_output()
     assert ZmtpViolation.HANDSHAKE == fault_of(session, greeting() + client.hello())
@@ -180,19 +177,19 @@ def test_a_client_with_another_server_s_key_is_dropped_at_its_hello():
 
 
 def test_a_public_key_of_small_order_is_dropped():
-    """Libsodium refuses it; that must not come out as an error of another kind."""
+    """The error from libsodium must not escape as another exception type."""
     hello = b"\x05HELLO\x01\x00" + bytes(72) + bytes(32) + bytes(7) + b"\x01" + bytes(80)
     assert ZmtpViolation.HANDSHAKE == fault_of(new_session(), greeting() + frame(hello, COMMAND))
 
 
 def test_a_hello_of_another_version_of_curve_is_dropped():
-    """CurveZMQ 1.0 is the only one there is."""
+    """CurveZMQ 1.0 is the only version."""
     hello = CurveClient(SERVER.public).hello().replace(b"HELLO\x01\x00", b"HELLO\x02\x00")
     assert ZmtpViolation.HANDSHAKE == fault_of(new_session(), greeting() + hello)
 
 
 def test_a_hello_whose_box_holds_something_else_is_dropped():
-    """RFC 26: 64 zeros."""
+    """RFC 26 requires 64 zero bytes."""
     nonce = b"CurveZMQHELLO---" + (1).to_bytes(8, "big")
     box = crypto_box(b"x" * 64, nonce, SERVER.public, b"t" * 32)
     client = CurveClient(SERVER.public, faults={"hello box": box})
@@ -200,7 +197,7 @@ def test_a_hello_whose_box_holds_something_else_is_dropped():
 
 
 def welcomed(faults, allowed=None):
-    """A session that waits for an INITIATE, which will have faults."""
+    """Return a session that awaits an INITIATE, and a client that will send an invalid one."""
     session, client = new_session(allowed), CurveClient(SERVER.public, faults=faults)
     session.take_output()
     session.receive(greeting() + client.hello())
@@ -227,15 +224,15 @@ def welcomed(faults, allowed=None):
         "another transient",
     ],
 )
-def test_an_initiate_that_proves_nothing_is_dropped(faults):
-    """Who does not own the key it names, for this connection and this server, is not answered."""
+def test_initiate_with_an_invalid_vouch_is_dropped(faults):
+    """The client must prove that it owns its key, for this connection and this server."""
     session, client = welcomed(faults)
     assert ZmtpViolation.HANDSHAKE == fault_of(session, client.initiate())
     assert b"" == session.take_output()
 
 
 def test_a_cookie_of_another_connection_is_dropped():
-    """A recorded handshake cannot be replayed: each connection has a cookie key of its own."""
+    """Each connection has its own cookie key, so a recorded handshake cannot be replayed."""
     _, recorded = welcomed({})
     session = Session(
         SERVER, allows=lambda _: True, entropy=lambda size: b"z" * size, max_message_bytes=100
@@ -245,14 +242,13 @@ def test_a_cookie_of_another_connection_is_dropped():
 
 
 def test_an_initiate_with_the_hello_s_nonce_is_dropped():
-    """Nonces ascend from the first command on."""
+    """Nonces must increase from the first command on."""
     session, client = welcomed({})
     client.nonce = 0
     assert ZmtpViolation.REPLAYED == fault_of(session, client.initiate())
 
 
 def test_an_initiate_with_too_much_metadata_is_dropped_by_its_header():
-    """Before its bytes have come."""
     session, client = welcomed({})
     large = client.initiate(bytes(MAX_METADATA_BYTES + 1))
     assert ZmtpViolation.TOO_LARGE == fault_of(session, large[:9])
@@ -271,21 +267,21 @@ def test_an_initiate_with_too_much_metadata_is_dropped_by_its_header():
         DEALER + b"\x01",
     ],
 )
-def test_a_client_is_a_dealer(metadata):
-    """Any other socket type would send what a port does not take; half a property is none."""
+def test_client_must_be_a_dealer(metadata):
+    """A truncated socket-type property is refused too."""
     session, client = welcomed({})
     assert ZmtpViolation.METADATA == fault_of(session, client.initiate(metadata))
 
 
-def test_the_name_of_a_property_is_in_any_case():
-    """RFC 23: names are case-insensitive."""
+def test_property_names_are_case_insensitive():
+    """RFC 23 requires this."""
     session, client = welcomed({})
     session.receive(client.initiate(DEALER.upper()))
     assert session.is_open
 
 
-def test_a_key_that_is_not_let_in_is_told_so():
-    """RFC 26: ERROR with a reason; 400 is what a ZAP handler says, and libzmq tells its user."""
+def test_unauthorized_key_gets_an_error_command():
+    """RFC 26: ERROR carries a reason, here the ZAP status 400, which libzmq reports."""
     session, client = welcomed({}, allowed=crypto_scalarmult_base(b"y" * 32))
     assert ZmtpViolation.KEY == fault_of(session, client.initiate())
     assert [(COMMAND, b"\x05ERROR\x03400")] == frames(session.take_output())
@@ -298,7 +294,7 @@ def test_a_key_that_is_not_let_in_is_told_so():
 
 
 def test_messages_travel_both_ways_under_ascending_nonces():
-    """RFC 26; a MESSAGE may have the command flag, as the RFC has it, or not, as libzmq has it."""
+    """RFC 26 sets the command flag on a MESSAGE and libzmq does not, so both are accepted."""
     session, client = opened()
     data = client.message(b"one") + client.message(b"two", flags=COMMAND)
     assert [b"one", b"two"] == session.receive(data)
@@ -309,22 +305,21 @@ def test_messages_travel_both_ways_under_ascending_nonces():
     assert [2, 3] == [int.from_bytes(body[8:16], "big") for _, body in frames(output)]
 
 
-def test_a_short_message_in_a_long_frame_is_taken():
-    """RFC 23 asks for the short form where it fits and does not forbid the other."""
+def test_short_message_in_a_long_frame_is_accepted():
+    """RFC 23 recommends the short form but does not forbid the long form."""
     session, client = opened()
     assert [b"a"] == session.receive(client.message(b"a", flags=LONG))
 
 
 def test_messages_in_another_order_are_dropped():
-    """Nonces ascend strictly."""
+    """Nonces must increase strictly."""
     session, client = opened()
     first, second = client.message(b"1"), client.message(b"2")
     session.receive(second)
     assert ZmtpViolation.REPLAYED == fault_of(session, first)
 
 
-def test_every_flipped_bit_of_a_message_is_seen():
-    """Name, nonce, box: nothing of it can be changed on the way."""
+def test_every_flipped_bit_of_a_message_is_detected():
     _, client = opened()
     length = len(client.message(b"abc"))
     for place in range(2, length):
@@ -336,7 +331,7 @@ def test_every_flipped_bit_of_a_message_is_seen():
 
 @pytest.mark.parametrize("body", [b"", b"\x07MESSAGE", b"\x07MESSAGE" + bytes(24), bytes(40)])
 def test_frame_too_short_for_a_message_is_dropped(body):
-    """Also what is no MESSAGE at all."""
+    """A frame that is not a MESSAGE is dropped too."""
     session, _ = opened()
     assert ZmtpViolation.FORGED == fault_of(session, frame(body))
 
@@ -345,20 +340,19 @@ def test_frame_too_short_for_a_message_is_dropped(body):
     ("inner", "fault"),
     [(1, ZmtpViolation.MULTIPART), (3, ZmtpViolation.FRAME), (4, ZmtpViolation.FRAME)],
 )
-def test_a_message_of_several_parts_is_dropped_at_the_first(inner, fault):
-    """It announces another part, which is not waited for."""
+def test_multipart_message_is_dropped_at_its_first_part(inner, fault):
     session, client = opened()
     assert fault == fault_of(session, client.message(b"part", inner=inner))
 
 
 def test_parts_announced_outside_the_box_are_dropped_too():
-    """By the frame's own flag, before the frame has arrived."""
+    """The frame's own MORE flag is enough, before its body arrives."""
     session, client = opened()
     assert ZmtpViolation.MULTIPART == fault_of(session, client.message(b"part", flags=MORE)[:2])
 
 
 def test_a_message_beyond_the_limit_is_dropped_by_its_header():
-    """Not a byte of it is kept; the largest one is taken."""
+    """No byte of the message is buffered, and the largest legal message is accepted."""
     session, client = opened()
     assert [bytes(MAX_MESSAGE)] == session.receive(client.message(bytes(MAX_MESSAGE)))
     assert ZmtpViolation.TOO_LARGE == fault_of(session, client.message(bytes(MAX_MESSAGE + 1))[:9])
@@ -368,7 +362,7 @@ def test_a_message_beyond_the_limit_is_dropped_by_its_header():
 
 
 def test_a_ping_is_answered_with_its_context():
-    """RFC 37: PONG with up to 16 bytes of context; the TTL is in tenths of a second."""
+    """RFC 37: a PONG echoes up to 16 bytes of context, and the TTL is in tenths of a second."""
     session, client = opened()
     context = b"0123456789abcdef"
     assert [] == session.receive(client.message(b"\x04PING\x00\x19" + context, inner=2))
@@ -378,8 +372,8 @@ def test_a_ping_is_answered_with_its_context():
     assert session.ttl_s is None
 
 
-def test_a_ping_of_our_own_asks_for_nothing_but_an_answer():
-    """No TTL: libzmq would close the connection by it."""
+def test_server_ping_has_no_ttl():
+    """With a TTL, libzmq would close the connection when it expires."""
     session, client = opened()
     session.queue_ping()
     assert [(2, b"\x04PING\x00\x00")] == client.opened(session.take_output())
@@ -399,13 +393,12 @@ def test_a_ping_of_our_own_asks_for_nothing_but_an_answer():
     ],
 )
 def test_any_other_command_is_dropped(command):
-    """A DEALER has no other; a context has at most 16 bytes."""
+    """A DEALER has no other commands, and a PING's context has at most 16 bytes."""
     session, client = opened()
     assert ZmtpViolation.FRAME == fault_of(session, client.message(command, inner=2))
 
 
-def test_nothing_is_kept_of_a_dropped_connection():
-    """Its buffer is let go of with it."""
+def test_dropped_connection_releases_its_buffer():
     session, client = opened()
     session.receive(client.message(bytes(3_000))[:2_000])
     assert (2_000, 3_042) == (session.buffered_bytes, session.expected_bytes)

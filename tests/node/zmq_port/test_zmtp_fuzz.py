@@ -1,8 +1,7 @@
-"""Hostile bytes against a session: nothing comes out but messages and `ZmtpError`.
+"""Fuzzing of a ZMTP session, which must produce only messages and `ZmtpError`.
 
-Random bytes, and a real client's bytes cut, changed, repeated and left out anywhere, in random
-portions: a session never raises anything else, never keeps more than the frame that its limits
-allow, and never gives out a message that the client did not send. Relies on hypothesis.
+The input is random bytes, or a real client's bytes with cuts, changes, repeats and omissions. A
+session never buffers more than its largest frame, and never returns a message that was not sent.
 """
 
 import itertools
@@ -19,18 +18,18 @@ from tests.node.curve_client import CurveClient, greeting
 SERVER = KeyPair.of(b"s" * 32)
 MAX_MESSAGE = 400
 MAX_FRAME = 1_300
-"""The largest frame that any state takes, its header included: an INITIATE."""
+"""The largest frame that any state accepts is an INITIATE, including its header."""
 
 
 @dataclass
-class Line:
-    """A session at the end of a line of bytes in portions."""
+class Feeder:
+    """Feeds bytes to a session in pieces."""
 
     session: Session
     is_dropped: bool = False
 
     def feed(self, data, cuts):
-        """Send bytes in portions; the messages that come out."""
+        """Send bytes in pieces and return the resulting messages."""
         messages = []
         places = sorted({0, len(data), *(cut % (len(data) + 1) for cut in cuts)})
         for start, end in itertools.pairwise(places):
@@ -43,8 +42,7 @@ class Line:
 
 
 def new_line():
-    """A line to a fresh session."""
-    return Line(
+    return Feeder(
         Session(SERVER, allows=lambda _: True, entropy=os.urandom, max_message_bytes=MAX_MESSAGE)
     )
 
@@ -62,7 +60,7 @@ changes = st.lists(
 
 
 def changed(data, steps):
-    """The bytes after some damage."""
+    """Return the bytes with the damage applied."""
     for kind, place, more in steps:
         at = place % (len(data) + 1)
         match kind:
@@ -79,16 +77,16 @@ def changed(data, steps):
 
 @settings(max_examples=300, deadline=None)
 @given(data=st.binary(max_size=3_000), cuts=portions, prefix=st.sampled_from([b"", greeting()]))
-def test_random_bytes_never_come_through(data, cuts, prefix):
-    """Neither as a message nor as an error of another kind, nor do they pile up."""
+def test_random_bytes_yield_no_message(data, cuts, prefix):
+    """They also cause no unexpected exception, and are not buffered without bound."""
     line = new_line()
     assert [] == line.feed(prefix + data, cuts)
 
 
 @settings(max_examples=200, deadline=None)
 @given(steps=changes, cuts=portions, stage=st.integers(0, 2))
-def test_a_damaged_client_gets_no_message_through_that_it_did_not_send(steps, cuts, stage):
-    """Damage at any stage of the handshake, or after it."""
+def test_damaged_stream_yields_only_messages_that_were_sent(steps, cuts, stage):
+    """The damage may occur during or after the handshake."""
     line, client = new_line(), CurveClient(SERVER.public, transient=os.urandom(32))
     session = line.session
     session.take_output()
@@ -106,7 +104,7 @@ def test_a_damaged_client_gets_no_message_through_that_it_did_not_send(steps, cu
             assert stage == 2 or messages == sent
         output = session.take_output()
         if line.is_dropped or not output:
-            return  # the client would wait for an answer that does not come
+            return  # the client would wait for a response forever
         if number == 0:
             client.take_welcome(output)
 
@@ -114,7 +112,6 @@ def test_a_damaged_client_gets_no_message_through_that_it_did_not_send(steps, cu
 @settings(max_examples=200, deadline=None)
 @given(contents=st.lists(st.binary(max_size=MAX_MESSAGE), max_size=6), cuts=portions)
 def test_messages_arrive_however_the_stream_is_split(contents, cuts):
-    """All of it, in order, and nothing is left over."""
     line, client = new_line(), CurveClient(SERVER.public)
     line.session.take_output()
     line.feed(greeting() + client.hello(), cuts)
