@@ -1,4 +1,4 @@
-"""The audit of a chain: what holds passes, and whatever is planted is found at its index."""
+"""The audit passes a valid chain, and finds each planted defect at its index."""
 
 import gc
 import tempfile
@@ -42,8 +42,8 @@ from bitnexus.storage.errors import (
 from tests.storage.builders import Author, make_genesis, make_transaction
 
 
-class SpoilableChain(MemoryChain):
-    """A chain whose blocks can be changed behind its back, as a disk or an attacker does."""
+class CorruptibleChain(MemoryChain):
+    """A chain whose blocks can be changed directly, as by a disk fault or an attacker."""
 
     def __init__(self, genesis):
         super().__init__(genesis)
@@ -52,11 +52,11 @@ class SpoilableChain(MemoryChain):
         self.false_terms = None
 
     def plant(self, block):
-        """Put a block in the place of the one at its index."""
+        """Replace the block at the same index."""
         self._blocks[block.index] = block
 
     def block(self, index):
-        """Return the block, or find it damaged."""
+        """Return the block, or raise if it is marked as damaged."""
         if index in self.damaged:
             raise DamagedBlockError(index, "its body is not what was saved")
         block = super().block(index)
@@ -67,25 +67,25 @@ class SpoilableChain(MemoryChain):
         return block
 
     def blocks(self, first, *, max_blocks, max_bytes):
-        """Return the blocks, or find the first of them that is damaged."""
+        """Return the blocks, or raise at the first damaged block."""
         found = super().blocks(first, max_blocks=max_blocks, max_bytes=max_bytes)
         return [self.block(block.index) for block in found]
 
     def tip(self, index):
-        """Return the tip, or a false one."""
+        """Return the tip, or the planted tip."""
         return self.false_tip or super().tip(index)
 
     def term_starts(self):
-        """Return where terms start, or what is planted."""
+        """Return the term starts, or the planted term starts."""
         return super().term_starts() if self.false_terms is None else self.false_terms
 
 
 class Ledger:
-    """A chain of a few blocks by one author, and the author to seal more."""
+    """A short chain with its author, who can seal more blocks."""
 
     def __init__(self):
         self.author = Author()
-        self.chain = SpoilableChain(self.author.genesis)
+        self.chain = CorruptibleChain(self.author.genesis)
         self.save(self.author.seal(term=1))
         for _ in range(3):
             self.save(self.author.seal_for("alice", "bob", term=1))
@@ -99,31 +99,30 @@ class Ledger:
         self.chain.save(hard_state=state, truncate_from=None, blocks=[block])
 
     def finding(self):
-        """What an audit finds; every step before the last one holds."""
+        """Return the audit's finding, and check that all earlier steps passed."""
         steps = list(audit_store(self.chain))
         assert all(step.finding is None for step in steps[:-1])
         return steps[-1].finding
 
     def broken_rule(self):
-        """Where that is, and which rule is broken."""
+        """Return the index and the broken rule of the finding."""
         finding = self.finding()
         return finding.index, finding.what.split(":")[0]
 
 
 @pytest.fixture
 def ledger():
-    """A chain of seven blocks that holds."""
+    """A valid chain of seven blocks."""
     return Ledger()
 
 
-def test_a_chain_that_holds_is_walked_whole(ledger):
-    """Each block is a step of its own, with its number of transactions."""
+def test_valid_chain_is_audited_completely(ledger):
+    """Each block is one step, which reports its number of transactions."""
     steps = list(audit_store(ledger.chain))
     assert steps == [Step(index, count) for index, count in enumerate([1, 0, 2, 2, 2, 0, 1])]
 
 
-def test_the_genesis_given_is_the_one_trusted(ledger):
-    """A chain that holds in itself is refused where another genesis was expected."""
+def test_chain_with_another_genesis_than_expected_is_refused(ledger):
     own = genesis_of(ledger.author.genesis)
     assert all(step.finding is None for step in audit_store(ledger.chain, genesis=own))
     other = genesis_of(make_genesis(name="other"))
@@ -141,7 +140,7 @@ def test_a_block_zero_that_is_no_genesis_is_found(ledger):
 
 
 def resigned(ledger, place, /, **fields):
-    """The block at an index with other header fields, signed anew by the member itself."""
+    """Return the block at an index with changed header fields, validly signed by the member."""
     block = ledger.chain.block(place)
     header = msgspec.structs.replace(block.header, **fields)
     unsigned = assemble_block(header, block.signature, block.transactions)
@@ -165,14 +164,13 @@ def resigned(ledger, place, /, **fields):
     ],
 )
 def test_each_broken_rule_is_found_though_a_member_signed_it(ledger, rule, fields):
-    """No rule rests on the word of the member that sealed the block."""
     block = resigned(ledger, 3, **fields)
     ledger.chain._blocks[3] = block
     assert (3, rule) == ledger.broken_rule()
 
 
 def test_a_changed_signature_is_found(ledger):
-    """One bit is enough."""
+    """One flipped bit is enough."""
     block = ledger.chain.block(3)
     signature = bytes([block.signature[0] ^ 1]) + block.signature[1:]
     ledger.chain.plant(replace(block, signature=signature))
@@ -180,13 +178,12 @@ def test_a_changed_signature_is_found(ledger):
 
 
 def test_a_block_resealed_whole_breaks_the_next_link(ledger):
-    """A member that rewrites a block of its own is betrayed by the block after it."""
     ledger.chain.plant(resigned(ledger, 3, nonce=1))
     assert (4, "previous_hash") == ledger.broken_rule()
 
 
 def test_a_broken_page_behind_a_damaged_block_does_not_hide_it(ledger, monkeypatch):
-    """Several blocks are read at once; of those that cannot be read the first one is told."""
+    """Blocks are read in groups, and the first unreadable block is reported."""
 
     def fail(_first, **_limits):
         raise DamagedStoreError(Path("chain"), "a page of the wrong type")
@@ -197,7 +194,7 @@ def test_a_broken_page_behind_a_damaged_block_does_not_hide_it(ledger, monkeypat
 
 
 def test_a_page_that_cannot_be_read_does_not_hide_a_fault_before_it(ledger, monkeypatch):
-    """Pages are read ahead of those that are looked at."""
+    """Pages are read ahead of the blocks that are being checked."""
     read = ledger.chain.block
 
     def fail(index):
@@ -215,7 +212,6 @@ def test_a_page_that_cannot_be_read_does_not_hide_a_fault_before_it(ledger, monk
 
 
 def test_a_damaged_block_is_found(ledger):
-    """What the store itself finds damaged is the finding."""
     ledger.chain.damaged.add(4)
     expected = AuditFailure(4, "its body is not what was saved")
     assert ledger.finding() == expected
@@ -223,7 +219,7 @@ def test_a_damaged_block_is_found(ledger):
 
 
 def test_an_id_that_is_there_twice_is_found(ledger):
-    """Ids are unique over the whole chain; the second one is named."""
+    """Ids are unique across the chain, and the finding names the second occurrence."""
     again = ledger.chain.block(2).transactions[0]
     fresh = make_transaction(ledger.author.random)
     ledger.save(ledger.author.seal([fresh, again], term=3))
@@ -232,7 +228,7 @@ def test_an_id_that_is_there_twice_is_found(ledger):
 
 
 def test_bytes_that_are_no_transaction_are_found(ledger):
-    """A member may seal what it likes; the audit reads every byte."""
+    """A member can seal arbitrary bytes, so the audit decodes all of them."""
     raw = make_transaction(ledger.author.random)
     ledger.save(ledger.author.seal([raw + b"\x00"], term=3))
     assert (7, "transaction 0") == ledger.broken_rule()
@@ -240,7 +236,7 @@ def test_bytes_that_are_no_transaction_are_found(ledger):
 
 @pytest.mark.parametrize("place", [0, SLICE_TRANSACTIONS - 1, SLICE_TRANSACTIONS, 300])
 def test_a_fault_is_found_in_whichever_slice_it_is(ledger, place):
-    """And named by its place in the block; lawful ones that are not plain come before it."""
+    """The finding gives the position in the block, after valid transactions of special kinds."""
     news = [make_transaction(ledger.author.random) for _ in range(301)]
     deep = encode_transaction(
         transaction_id=bytes(16), user_id="x", kind="k", payload=[[[[[[1]]]]]]
@@ -261,7 +257,7 @@ def test_a_second_genesis_is_found(ledger):
 
 
 def test_a_false_history_tree_is_found(ledger):
-    """The nodes kept for proofs must be those of the blocks."""
+    """The stored tree nodes, which proofs use, must match the blocks."""
     tip = ledger.chain.tip(6)
     history = CompactRange.EMPTY
     for number in range(tip.index + 1):
@@ -272,7 +268,7 @@ def test_a_false_history_tree_is_found(ledger):
 
 
 def test_false_term_starts_are_found(ledger):
-    """Elections replicate by them, so they must be what the blocks say."""
+    """Replication after an election depends on them, so they must match the blocks."""
     ledger.chain.false_terms = [(0, 0), (1, 1), (6, 3)]
     expected = AuditFailure(6, "terms: the stored term boundaries do not match the blocks")
     assert ledger.finding() == expected
@@ -286,7 +282,7 @@ def test_a_hard_state_behind_the_chain_is_found(ledger):
 
 
 def test_a_tail_replaced_during_the_walk_is_left_out(ledger):
-    """A new leader may replace what is not committed; that is no fault of the chain."""
+    """A new leader may replace uncommitted blocks, which is not a defect."""
     fork_tip = ledger.author.tip
     ledger.save(ledger.author.seal_for("dora", term=3), commit=False)
     ledger.save(ledger.author.seal_for("dora", term=3), commit=False)
@@ -302,7 +298,7 @@ def test_a_tail_replaced_during_the_walk_is_left_out(ledger):
 
 @pytest.mark.parametrize("truncate_from", [7, 8])
 def test_a_tail_cut_off_during_the_walk_is_left_out(ledger, truncate_from):
-    """A new leader may leave a shorter tail, even without the block after the one walked last."""
+    """A new leader may shorten the tail, even removing the next block to be audited."""
     for _ in range(2):
         ledger.save(ledger.author.seal_for("dora", term=3), commit=False)
     walk = audit_store(ledger.chain)
@@ -314,7 +310,7 @@ def test_a_tail_cut_off_during_the_walk_is_left_out(ledger, truncate_from):
 
 @pytest.mark.parametrize("walked", [8, 9])
 def test_a_tail_replaced_and_committed_during_the_walk_is_left_out(ledger, walked):
-    """What counts is what was committed when the walk began; also once all blocks are walked."""
+    """Only the commit index at the start of the audit counts, even after the last block."""
     fork_tip = ledger.author.tip
     for _ in range(2):
         ledger.save(ledger.author.seal_for("dora", term=3), commit=False)
@@ -327,8 +323,8 @@ def test_a_tail_replaced_and_committed_during_the_walk_is_left_out(ledger, walke
     assert all(step.finding is None for step in steps)
 
 
-def test_a_chain_that_grows_during_the_last_comparison_holds(ledger, monkeypatch):
-    """By a new leader's first block, whose term the walk has not come to."""
+def test_chain_that_grows_during_the_last_comparison_passes(ledger, monkeypatch):
+    """The new block is a new leader's first, with a term that the audit has not reached."""
     tip_of = ledger.chain.tip
 
     def grow(index):
@@ -340,7 +336,6 @@ def test_a_chain_that_grows_during_the_last_comparison_holds(ledger, monkeypatch
 
 
 def test_derived_data_is_checked_while_the_chain_grows(ledger):
-    """A busy node is compared as well as one that rests."""
     ledger.chain.false_terms = [(0, 0), (1, 1), (6, 3), (7, 4)]
     walk = audit_store(ledger.chain)
     for _ in range(7):
@@ -353,25 +348,24 @@ def test_derived_data_is_checked_while_the_chain_grows(ledger):
 
 
 def test_a_committed_block_that_is_gone_is_found(ledger, monkeypatch):
-    """Nobody may cut off what is committed."""
     monkeypatch.setattr(audit, "_READ_BLOCKS", 1)
     walk = audit_store(ledger.chain)
     for _ in range(5):
         next(walk)
-    del ledger.chain._blocks[6:]  # the one before it may have been read by now
+    del ledger.chain._blocks[6:]  # block 5 may already have been read
     *_, step = walk
     assert step.finding == AuditFailure(6, "is missing from the store")
 
 
 class Index:
-    """An index that is wrong about some blocks."""
+    """A fake index with wrong rows for some blocks."""
 
     def __init__(self, ledger):
         self.applied_index = ledger.chain.last_index
         self.mistaken = set()
 
     def check(self, blocks, **_):
-        """Find the first of them that it is wrong about."""
+        """Report the first of these blocks that has wrong rows."""
         for block in blocks:
             if block.index in self.mistaken:
                 raise IndexMismatchError("a row is wrong")
@@ -381,8 +375,8 @@ class Index:
         return []
 
 
-def test_an_index_that_holds_is_walked_as_far_as_it_reaches(ledger):
-    """An index may lag behind its chain; what it covers must be right."""
+def test_valid_index_is_audited_as_far_as_it_reaches(ledger):
+    """An index may lag behind its chain, but the part that it covers must be correct."""
     index = Index(ledger)
     index.applied_index = 4
     expected = [Step(number, count) for number, count in enumerate([1, 0, 2, 2, 2])]
@@ -390,7 +384,7 @@ def test_an_index_that_holds_is_walked_as_far_as_it_reaches(ledger):
 
 
 def test_an_index_that_is_wrong_about_a_block_is_found(ledger):
-    """The first such block is named, with what is wrong, and the walk ends there."""
+    """The audit names the first such block and its defect, and then stops."""
     index = Index(ledger)
     index.mistaken = {3, 5}
     steps = list(audit_index(ledger.chain, index))
@@ -403,7 +397,6 @@ def test_an_index_that_is_wrong_about_a_block_is_found(ledger):
 
 
 def test_an_index_beyond_its_chain_is_found(ledger):
-    """What is derived cannot know more than what it comes from."""
     index = Index(ledger)
     index.applied_index = 9
     (step,) = audit_index(ledger.chain, index)
@@ -427,13 +420,13 @@ PAYLOADS = [
 
 
 def told(ledger, index):
-    """A block as a client reads it off the wire."""
+    """Return a block as a client decodes it from a response."""
     raw = msgspec.json.encode(block_detail(ledger.chain.block(index)))
     return msgspec.json.decode(raw, type=BlockDetail)
 
 
-def test_a_chain_told_in_json_is_the_same_chain(ledger):
-    """Every kind of payload comes out of JSON as the bytes that were hashed."""
+def test_chain_served_as_json_is_the_same_chain(ledger):
+    """Every kind of payload is re-encoded from JSON to the bytes that were hashed."""
     raws = [
         encode_transaction(
             transaction_id=bytes([number]) * 16, user_id="ü", kind="k", payload=payload
@@ -460,8 +453,8 @@ def test_a_chain_told_in_json_is_the_same_chain(ledger):
         ("sealer", "zz", "encoding: "),
     ],
 )
-def test_a_node_that_tells_another_block_is_found(ledger, field, value, what):
-    """Each field is encoded anew: it must make the hash, and hold."""
+def test_node_that_serves_a_changed_block_is_found(ledger, field, value, what):
+    """The re-encoded fields must match the hash and pass the rules."""
     auditor = ChainAuditor()
     for index in range(3):
         assert check_served_block(auditor, told(ledger, index)) is None
@@ -480,8 +473,8 @@ def test_a_node_that_tells_another_block_is_found(ledger, field, value, what):
         ("id", "7", "encoding: "),
     ],
 )
-def test_a_node_that_tells_another_transaction_is_found(ledger, field, value, what):
-    """The transactions root is recomputed from the JSON; what makes none is a finding too."""
+def test_node_that_serves_a_changed_transaction_is_found(ledger, field, value, what):
+    """The transactions root is recomputed, and JSON that cannot be encoded is a finding too."""
     auditor = ChainAuditor()
     for index in range(3):
         check_served_block(auditor, told(ledger, index))
@@ -496,13 +489,12 @@ def test_a_node_that_tells_another_transaction_is_found(ledger, field, value, wh
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    """Where temporary folders come to be."""
+    """The parent of temporary directories."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     return tmp_path
 
 
-def test_an_id_is_known_wherever_it_lies(folder):
-    """In memory, in any of the runs on disk, or twice among those that are added."""
+def test_duplicate_id_is_found_in_memory_on_disk_and_within_one_addition(folder):
     random = Random(1)
     seen = SeenIds(in_memory=500)
     blocks = [[random.randbytes(16) for _ in range(100)] for _ in range(60)]
@@ -516,8 +508,7 @@ def test_an_id_is_known_wherever_it_lies(folder):
     assert 2 == seen.first_known([one, random.randbytes(16), one])
 
 
-def test_memory_holds_no_more_than_it_shall(folder):
-    """What is beyond is on disk."""
+def test_ids_above_the_memory_limit_are_spilled_to_disk(folder):
     random = Random(2)
     seen = SeenIds(in_memory=500)
     for _ in range(20):
@@ -526,8 +517,8 @@ def test_memory_holds_no_more_than_it_shall(folder):
     assert len(list(folder.iterdir())) == 1
 
 
-def test_the_temporary_folder_goes_with_its_owner(folder):
-    """Whether the walk came to its end or not; and a short walk makes none."""
+def test_temporary_directory_is_removed_with_its_owner(folder):
+    """This holds for an unfinished audit too, and a short audit creates no directory."""
     seen = SeenIds(in_memory=2)
     assert [] == list(folder.iterdir())
     seen.first_known([bytes(16), b"1" * 16])

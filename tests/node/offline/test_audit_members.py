@@ -1,4 +1,4 @@
-"""The audit follows the members: lawful changes are listed, and whatever is forged is found."""
+"""The audit lists valid membership changes and finds forged changes."""
 
 import msgspec
 import pytest
@@ -20,18 +20,18 @@ from tests.storage.society import Society
 
 
 class ForgetfulChain(MemoryChain):
-    """A chain whose list of changes may be another than its blocks tell."""
+    """A chain whose list of changes may disagree with its blocks."""
 
     stored = None
 
     def change_indexes(self):
-        """Return the list, or what is planted."""
+        """Return the list, or the planted list."""
         return super().change_indexes() if self.stored is None else self.stored
 
 
 @pytest.fixture
 def society():
-    """Three members, to whom a fourth was added, then promoted; and the first was removed."""
+    """Three members, after which a fourth is added and promoted, and the first is removed."""
     society = Society(3)
     society.record()
     society.change(ChangeKind.ADD, 4)
@@ -43,7 +43,7 @@ def society():
 
 
 def chain_of(society):
-    """The society's blocks, saved and committed."""
+    """Return a chain with the blocks saved and committed."""
     chain = ForgetfulChain(society.genesis)
     state = HardState(society.tip.term, None, society.tip.index)
     chain.save(hard_state=state, truncate_from=None, blocks=society.blocks[1:])
@@ -51,18 +51,17 @@ def chain_of(society):
 
 
 def finding(society):
-    """What an audit finds."""
+    """Return the audit's finding."""
     return [*audit_store(chain_of(society))][-1].finding
 
 
 def broken_rule(society):
-    """Where that is, and which rule is broken."""
+    """Return the index and the broken rule of the finding."""
     found = finding(society)
     return found.index, found.what.split(":")[0]
 
 
-def test_lawful_changes_are_listed(society):
-    """Each with its block, its time, and who is a member from there on."""
+def test_valid_changes_are_listed_with_their_block_time_and_members(society):
     steps = list(audit_store(chain_of(society)))
     assert [None] * 7 == [step.finding for step in steps]
     made = [step.change for step in steps if step.change is not None]
@@ -75,15 +74,15 @@ def test_lawful_changes_are_listed(society):
 
 
 def test_a_removed_leader_seals_until_the_next_change_and_no_longer(society):
-    """It leads until its removal is committed; a further change waits for that."""
+    """It leads until its removal commits, and the next change waits for that commit."""
     assert finding(society) is None
     society.change(ChangeKind.ADD, 5, by=4, term=2)
     society.record(by=1, term=3)
     assert (8, "sealer") == broken_rule(society)
 
 
-def test_a_stranger_seals_nothing_before_it_is_a_member():
-    """From then on it may, though it only learns: it may have to lead for a moment."""
+def test_node_may_seal_only_once_it_is_a_member():
+    """A learner may seal, because it may have to lead briefly."""
     society = Society(3)
     society.change(ChangeKind.ADD, 4)
     society.record(by=4)
@@ -93,37 +92,37 @@ def test_a_stranger_seals_nothing_before_it_is_a_member():
 
 
 def payload_of(society, kind, number):
-    """The payload of a change that makes sense, to be spoilt."""
+    """Return the payload of a valid change, for a test to corrupt."""
     raw = society.change_bytes(kind, number)
     return msgspec.msgpack.decode(check_transaction(raw).payload)
 
 
 def plant_listed(society):
-    """Another member is listed than the change says."""
+    """List a different member than the change names."""
     payload = payload_of(society, ChangeKind.ADD, 5)
     payload["members"] = payload["members"][1:]
     return society.seal([society.forged_bytes(payload)], by=4, term=2)
 
 
 def plant_voter(society):
-    """A new member votes at once."""
+    """Add a new member directly as a voter."""
     payload = payload_of(society, ChangeKind.ADD, 5)
     payload["members"][-1]["role"] = "voter"
     return society.seal([society.forged_bytes(payload)], by=4, term=2)
 
 
 def plant_former(society):
-    """A key comes back that was removed."""
+    """Add a key that was removed earlier."""
     return society.seal([society.change_bytes(ChangeKind.ADD, 1)], by=4, term=2)
 
 
 def plant_recovery(society):
-    """A member gives up the others in the name of another one."""
+    """Force a recovery in the name of another member."""
     return society.seal([society.change_bytes(ChangeKind.RECOVER, 2)], by=4, term=2)
 
 
 def plant_nonsense(society):
-    """The payload is no change at all."""
+    """Use a payload that is not a change."""
     return society.seal([society.forged_bytes({"change": "add"})], by=4, term=2)
 
 
@@ -131,14 +130,14 @@ def plant_nonsense(society):
     "plant", [plant_listed, plant_voter, plant_former, plant_recovery, plant_nonsense]
 )
 def test_a_forged_change_is_found(society, plant):
-    """Though a member has sealed and signed it."""
+    """A member's valid signature does not make the change valid."""
     plant(society)
     assert (7, "membership") == broken_rule(society)
 
 
 @pytest.mark.parametrize("position", [0, 1])
 def test_a_change_among_other_transactions_is_found(society, position):
-    """It would change nothing, and must not look as if it did."""
+    """Such a change has no effect, and must not appear to have one."""
     other = society.forged_bytes(1, user_id="alice")
     raws = [other, society.change_bytes(ChangeKind.ADD, 5)]
     society.seal(raws if position else raws[::-1], by=4, term=2)
@@ -146,8 +145,7 @@ def test_a_change_among_other_transactions_is_found(society, position):
     assert AuditFailure(7, expected) == finding(society)
 
 
-def test_a_change_for_somebody_else_than_the_cluster_is_found(society):
-    """Alone in its block, but a user's."""
+def test_change_with_a_user_id_is_found(society):
     society.seal([society.forged_bytes({}, user_id="alice")], by=4, term=2)
     found = finding(society)
     assert found.what == "membership: a membership change must be the only transaction in its block"
@@ -167,14 +165,13 @@ def test_a_change_for_somebody_else_than_the_cluster_is_found(society):
     ],
 )
 def test_a_false_list_of_changes_is_found(society, stored, expected):
-    """A node reads its members by that list alone."""
+    """A node derives its members from that list alone."""
     chain = chain_of(society)
     chain.stored = stored
     assert expected == [*audit_store(chain)][-1].finding
 
 
-def test_a_member_that_goes_on_alone_holds_and_is_listed(society):
-    """The break is lawful, and told."""
+def test_forced_recovery_passes_and_is_listed(society):
     society.change(ChangeKind.RECOVER, 4, by=4, term=3)
     society.record(by=4, term=4)
     steps = list(audit_store(chain_of(society)))
@@ -184,14 +181,13 @@ def test_a_member_that_goes_on_alone_holds_and_is_listed(society):
 
 
 def test_members_dropped_by_a_recovery_may_not_seal(society):
-    """Not even the next block: nobody waits for them as for a leader that removes itself."""
+    """Unlike a leader that removes itself, they may not seal even the next block."""
     society.change(ChangeKind.RECOVER, 4, by=4, term=3)
     society.record(by=2, term=4)
     assert (8, "sealer") == broken_rule(society)
 
 
 def test_the_members_are_followed_over_http(society):
-    """What a node tells in JSON is audited in the same way."""
     auditor = ChainAuditor()
     for block in society.blocks:
         raw = msgspec.json.encode(block_detail(block))

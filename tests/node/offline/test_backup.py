@@ -1,4 +1,4 @@
-"""`bitnexus backup`: committed blocks alone, whole or not at all."""
+"""`bitnexus backup` copies only committed blocks, and does so atomically."""
 
 import json
 import os
@@ -46,12 +46,12 @@ def society():
 
 @pytest.fixture
 def folder(tmp_path, society):
-    """A member's folder; its last two blocks are not known to be committed."""
+    """A member's data directory, whose last two blocks are not known to be committed."""
     return make_folder(tmp_path / "n2", society.blocks, committed=BLOCKS - 2)
 
 
-def test_a_backup_is_the_committed_chain_and_no_memory_of_votes(tmp_path, folder, society):
-    """Byte for byte, without the tail, the vote, the member's term, or the key."""
+def test_backup_is_the_committed_chain_without_votes(tmp_path, folder, society):
+    """The copy is exact, and omits the tail, the vote, the member's term and the key."""
     result = back_up(folder, tmp_path / "b")
     assert 0 == result.code
     assert bytes_of(society.blocks[:-2]) == chain_of(tmp_path / "b")
@@ -65,8 +65,7 @@ def test_a_backup_is_the_committed_chain_and_no_memory_of_votes(tmp_path, folder
     )
 
 
-def test_the_manifest_says_what_is_in_it(tmp_path, folder, society):
-    """Which cluster, how far, and every other file; machines are told the same."""
+def test_manifest_lists_the_cluster_the_last_block_and_the_files(tmp_path, folder, society):
     document = back_up(folder, tmp_path / "b", "--json").document
     last = society.blocks[-3]
     manifest = json.loads((tmp_path / "b" / "manifest.json").read_text())
@@ -82,7 +81,7 @@ def test_the_manifest_says_what_is_in_it(tmp_path, folder, society):
 
 
 def test_indexed_blocks_count_as_committed(tmp_path, folder, society):
-    """An idle node saves no hard state after its last commit; its index knows, if it is its own."""
+    """An idle node saves no hard state after its last commit, but its own index records it."""
     cluster_id = society.genesis.hash
     with closing(open_index(folder, cluster_id=cluster_id, readonly=False)) as index:
         index.apply(society.blocks[:-1])
@@ -99,10 +98,8 @@ def test_indexed_blocks_count_as_committed(tmp_path, folder, society):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
-def test_an_interrupted_backup_leaves_nothing_that_passes_for_one(
-    tmp_path, folder, society, number
-):
-    """Nothing stands at its place; the same command then makes it, and leaves nothing else."""
+def test_interrupted_backup_leaves_no_partial_backup(tmp_path, folder, society, number):
+    """A second run creates the backup and removes the leftovers."""
     code = interrupt(number, "backup", "--data-dir", folder, "--output", tmp_path / "b")
     assert code == (-number if number is signal.SIGKILL else 128 + number)
     assert (number is signal.SIGKILL) == (tmp_path / "b.partial").exists()
@@ -119,8 +116,8 @@ def test_an_interrupted_backup_leaves_nothing_that_passes_for_one(
     assert ["b", "n2"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
-def test_a_backup_fills_an_empty_folder_that_is_there(tmp_path, folder, society):
-    """From within: it may be a mount point. What a killed run left there is no backup."""
+def test_backup_fills_an_existing_empty_directory(tmp_path, folder, society):
+    """The directory may be a mount point, and a killed run's leftovers are not a backup."""
     output = tmp_path / "b"
     output.mkdir()
     before = output.stat().st_ino
@@ -136,7 +133,7 @@ def test_a_backup_fills_an_empty_folder_that_is_there(tmp_path, folder, society)
 
 
 def test_nothing_is_overwritten(tmp_path, folder):
-    """Neither a backup, nor anything else at its place, nor what another run makes of it now."""
+    """This covers an existing backup, other files, and the output of a concurrent run."""
     assert 0 == back_up(folder, tmp_path / "b").code
     before = (tmp_path / "b" / "manifest.json").read_bytes()
     assert ExitCode.ALREADY_THERE == back_up(folder, tmp_path / "b").code
@@ -153,15 +150,14 @@ def test_nothing_is_overwritten(tmp_path, folder):
 
 
 def test_a_damaged_chain_is_not_passed_on_as_a_good_backup(tmp_path, folder):
-    """The block is named, and nothing is left."""
+    """The error names the block, and no files remain."""
     edit(folder / "chain", "bodies", key_of(HALF_WAY), flip(20))
     result = back_up(folder, tmp_path / "b")
     assert (ExitCode.CORRUPT, True) == (result.code, f"block {HALF_WAY} is" in result.error)
     assert ["n2"] == [entry.name for entry in tmp_path.iterdir()]
 
 
-def test_a_backup_can_be_verified_and_backed_up_like_a_folder(tmp_path, folder):
-    """It has the genesis, and the second is as good as the first."""
+def test_backup_can_be_verified_and_backed_up_like_a_data_directory(tmp_path, folder):
     assert 0 == back_up(folder, tmp_path / "b").code
     assert 0 == run("verify", "--data-dir", tmp_path / "b").code
     assert 0 == back_up(tmp_path / "b", tmp_path / "c").code
@@ -182,7 +178,7 @@ print(json.dumps([(result.code, result.stderr) for result in results]))
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory):
-    """A backup of a member's folder."""
+    """A backup of a member's data directory."""
     society = Society(3)
     for _ in range(FEW_BLOCKS):
         society.record()
@@ -199,7 +195,7 @@ def backup(tmp_path, made):
 
 
 def without_override():
-    """What a command begins with so that modes of files hold for it, also where root runs it."""
+    """Return a command prefix that makes file modes apply even to root."""
     if os.geteuid() != 0:
         return []
     setpriv = shutil.which("setpriv")
@@ -209,8 +205,8 @@ def without_override():
     return [setpriv, f"--inh-caps={capabilities}", f"--bounding-set={capabilities}"]
 
 
-def test_a_write_protected_backup_is_as_good(tmp_path, backup):
-    """Nobody writes to one, so no command that reads it wants to."""
+def test_write_protected_backup_is_usable(tmp_path, backup):
+    """No command that reads a backup needs write access."""
     commands = [
         ["verify", "--data-dir", backup],
         ["export", "--data-dir", backup, "--output", tmp_path / "lines"],
@@ -231,7 +227,7 @@ def test_a_write_protected_backup_is_as_good(tmp_path, backup):
 
 
 def spoil_unused_byte(backup):
-    """Within the first page, where LMDB keeps nothing."""
+    """Change an unused byte in LMDB's first page."""
     with (backup / "chain" / "data.mdb").open("r+b") as file:
         file.seek(UNUSED_OFFSET)
         (byte,) = file.read(1)
@@ -253,7 +249,7 @@ def spoil_unused_byte(backup):
     ids=["unused byte", "no manifest", "a field less", "does not match its manifest"],
 )
 def test_verify_refuses_what_a_restore_refuses(tmp_path, backup, spoil, words):
-    """It is how a backup is checked before it is needed."""
+    """Operators use `verify` to check a backup before they need it."""
     spoil(backup)
     options = ("--data-dir", tmp_path / "n7", *NEW_NODE, "--from-backup", backup)
     for result in (run("verify", "--data-dir", backup), run("node", "init", *options)):
@@ -262,7 +258,7 @@ def test_verify_refuses_what_a_restore_refuses(tmp_path, backup, spoil, words):
 
 @pytest.mark.parametrize("command", ["backup", "export", "verify"])
 def test_a_long_command_holds_no_old_pages(tmp_path, made, command):
-    """Half-way through a node's chain it has no read transaction open: the node could free none."""
+    """An open read transaction would prevent the node from reusing free pages."""
     folder = made.with_name("n2")
     output = () if command == "verify" else ("--output", tmp_path / "output")
     with (
@@ -272,8 +268,8 @@ def test_a_long_command_holds_no_old_pages(tmp_path, made, command):
         assert "(no active readers)\n" == chain.readers()
 
 
-def test_a_verification_ends_in_order(made):
-    """It may have a table in TMPDIR, which goes when Python ends, not when it is killed."""
+def test_verification_exits_cleanly(made):
+    """Its table in TMPDIR is removed when Python exits, but not when the process is killed."""
     arguments = ("verify", "--data-dir", made.with_name("n2"))
     with stopped_half_way(*arguments, at=FEW_BLOCKS // 2) as process:
         process.terminate()

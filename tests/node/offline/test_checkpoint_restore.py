@@ -1,4 +1,4 @@
-"""`bitnexus checkpoint restore`: a data folder from PostgreSQL's rows alone, every byte of it."""
+"""`bitnexus checkpoint restore` rebuilds a data directory exactly from PostgreSQL's rows."""
 
 import asyncio
 import signal
@@ -31,12 +31,12 @@ PAYLOADS = (
     {},
     [],
 )
-"""What JSON does not give back as it was: the bytes must come from elsewhere."""
+"""Payloads that do not round-trip through JSON, so the restore must use the stored bytes."""
 
 
 @pytest.fixture(scope="module")
 def society():
-    """A chain with changes of the members, empty blocks, and payloads of all kinds."""
+    """A chain with membership changes, empty blocks and payloads of all kinds."""
     society = Society(3)
     for number in range(1, BLOCKS - 1):
         raws = [
@@ -56,7 +56,7 @@ def society():
 
 @pytest.fixture
 def filled(database, society):
-    """A database with checkpoints of the chain; its DSN."""
+    """The DSN of a database with checkpoints of the chain."""
 
     async def fill():
         async with await CheckpointStore.connect(
@@ -70,13 +70,12 @@ def filled(database, society):
 
 
 def restore(folder, dsn, *options):
-    """Run it."""
     arguments = ("--postgres", dsn, "--data-dir", folder, *NEW_NODE)
     return run("checkpoint", "restore", *arguments, *options)
 
 
-def test_the_chain_comes_back_byte_for_byte(tmp_path, filled, society):
-    """In a folder that a new node can run on; the database then agrees with it."""
+def test_chain_is_restored_byte_for_byte(tmp_path, filled, society):
+    """A new node can run on the directory, and the database matches it."""
     result = restore(tmp_path / "n7", filled, "--json")
     assert (0, "", BLOCKS, society.tip.hash.hex()) == (
         result.code,
@@ -90,7 +89,7 @@ def test_the_chain_comes_back_byte_for_byte(tmp_path, filled, society):
 
 
 def test_blocks_up_to_the_cursor_are_restored(tmp_path, filled, society):
-    """Rows beyond the cursor were never checkpoints; they are left where they are."""
+    """Rows beyond the cursor were never checkpointed, and are left alone."""
     with psycopg.connect(filled, autocommit=True) as connection:
         connection.execute(
             "UPDATE bitnexus.checkpoint SET index = %s, hash = %s",
@@ -125,11 +124,11 @@ CHANGES = {
     "history": "UPDATE bitnexus.blocks SET history_root ="
     " set_byte(history_root, 0, 1 # get_byte(history_root, 0)) WHERE index = 30",
 }
-"""What is done to the rows of block 30."""
+"""Changes to the rows of block 30."""
 
 
 def test_a_changed_row_is_refused_with_its_block(tmp_path, filled, society):
-    """Whatever it is that was changed, nothing is made."""
+    """No directory is created, whichever column was changed."""
     named = {}
     for name, statement in CHANGES.items():
         execute(filled, statement)
@@ -142,11 +141,11 @@ def test_a_changed_row_is_refused_with_its_block(tmp_path, filled, society):
 
 
 def test_a_changed_column_is_named_and_the_recorded_one_restored(tmp_path, filled, society):
-    """The chain comes from the exact bytes beside it; the row is named as one finds it in SQL."""
+    """The restore uses the row's exact bytes, and names the row so that SQL can find it."""
     changes = {"payload": "'{\"a\": 1}'", "user_id": "'mallory'", "kind": "'gift'"}
     names = []
     for position, (column, value) in enumerate(changes.items()):
-        set_column = f"UPDATE bitnexus.transactions SET {column} = {value}"  # noqa: S608 - our own
+        set_column = f"UPDATE bitnexus.transactions SET {column} = {value}"  # noqa: S608 - constants
         execute(filled, f"{set_column} WHERE block_index = 34 AND position = {position}")
         found = decode_transaction(society.blocks[34].transactions[position])
         names.append(f"block 34, transaction {position} (id {UUID(bytes=found.id)}): ")
@@ -163,7 +162,7 @@ def test_a_changed_column_is_named_and_the_recorded_one_restored(tmp_path, fille
 
 
 def test_a_row_that_keeps_the_chain_from_being_restored_is_named(tmp_path, filled):
-    """Its exact bytes were changed, and its other columns tell which row it is."""
+    """Its exact bytes were changed, so its other columns identify the row."""
     execute(filled, CHANGES["transaction"])
     result = restore(tmp_path / "n7", filled)
     assert ExitCode.VERIFY_FAILED == result.code
@@ -172,13 +171,13 @@ def test_a_row_that_keeps_the_chain_from_being_restored_is_named(tmp_path, fille
 
 
 def execute(dsn, statement, *values):
-    """Change some rows behind the back of the checkpoints."""
+    """Change rows directly, bypassing the checkpointer."""
     with psycopg.connect(dsn, autocommit=True) as connection:
         assert connection.execute(statement.encode(), values or None).rowcount > 0
 
 
 async def repair(dsn, block):
-    """Put the rows of a block back."""
+    """Restore the rows of a block."""
     async with (
         await psycopg.AsyncConnection.connect(dsn) as connection,
         connection.cursor() as cursor,
@@ -191,8 +190,7 @@ async def repair(dsn, block):
         await _copy_transactions(cursor, [block])
 
 
-def test_a_forger_who_makes_the_hash_anew_lacks_the_signature(tmp_path, filled, society):
-    """What the row says of itself is true, and no member has signed it."""
+def test_forged_block_with_a_recomputed_hash_lacks_the_signature(tmp_path, filled, society):
     header = msgspec.structs.replace(society.blocks[BAD].header, nonce=1)
     forged = sha256(msgspec.msgpack.encode(header)).digest()
     execute(filled, "UPDATE bitnexus.blocks SET nonce = 1, hash = %s WHERE index = 30", forged)
@@ -201,7 +199,7 @@ def test_a_forger_who_makes_the_hash_anew_lacks_the_signature(tmp_path, filled, 
 
 
 def test_the_last_block_must_be_the_one_that_the_cursor_names(tmp_path, filled):
-    """A tail that was cut off together with its rows would not show otherwise."""
+    """Otherwise a tail that was deleted with all its rows would go unnoticed."""
     execute(filled, "UPDATE bitnexus.checkpoint SET index = index - 1")
     result = restore(tmp_path / "n7", filled)
     assert (ExitCode.VERIFY_FAILED, True) == (result.code, f"block {BLOCKS - 1}: " in result.error)
@@ -211,8 +209,8 @@ def test_the_last_block_must_be_the_one_that_the_cursor_names(tmp_path, filled):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_an_interrupted_restore_leaves_no_folder(tmp_path, filled, society, number):
-    """Nothing stands at its place; the same command then makes all of it."""
+def test_interrupted_restore_leaves_no_directory(tmp_path, filled, society, number):
+    """A second run completes the restore."""
     arguments = ("--postgres", filled, "--data-dir", tmp_path / "n7", *NEW_NODE)
     code = interrupt(number, "checkpoint", "restore", *arguments)
     assert code == (ExitCode.INTERRUPTED if number is signal.SIGINT else -signal.SIGKILL)
@@ -223,8 +221,8 @@ def test_an_interrupted_restore_leaves_no_folder(tmp_path, filled, society, numb
     assert ["n7"] == [entry.name for entry in tmp_path.iterdir()]
 
 
-def test_a_database_without_checkpoints_is_told_so(tmp_path, database):
-    """Nor is a password told where it cannot be reached."""
+def test_database_without_checkpoints_is_reported(tmp_path, database):
+    """The error for an unreachable database does not reveal the password."""
     result = restore(tmp_path / "n7", database)
     assert (ExitCode.POSTGRES, "PostgreSQL: the database contains no checkpoints") == (
         result.code,
@@ -235,7 +233,7 @@ def test_a_database_without_checkpoints_is_told_so(tmp_path, database):
     assert [] == list(tmp_path.iterdir())
 
 
-def test_another_cluster_than_the_one_meant_is_refused(tmp_path, filled):
-    """The rows are consistent whoever wrote them."""
+def test_unexpected_cluster_is_refused(tmp_path, filled):
+    """The rows of any cluster are self-consistent."""
     result = restore(tmp_path / "n7", filled, "--cluster-id", "ab" * 32)
     assert (ExitCode.OTHER_CLUSTER, False) == (result.code, (tmp_path / "n7").exists())

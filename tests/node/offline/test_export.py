@@ -1,4 +1,4 @@
-"""`bitnexus export`: the committed chain as JSON lines, the same however often it was stopped."""
+"""`bitnexus export` writes the committed chain as JSON lines, identically after interruptions."""
 
 import json
 import signal
@@ -39,7 +39,7 @@ WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
 @pytest.fixture(scope="module")
 def society():
-    """Blocks of three transactions, every tenth of none."""
+    """Blocks of three transactions, with every tenth block empty."""
     society = Society(3)
     for number in range(1, BLOCKS + 1):
         count = 3 if number % 10 else 0
@@ -49,17 +49,15 @@ def society():
 
 @pytest.fixture
 def folder(tmp_path, society):
-    """A member's folder; its last two blocks are not known to be committed."""
+    """A member's data directory, whose last two blocks are not known to be committed."""
     return make_folder(tmp_path / "n2", society.blocks, committed=COMMITTED)
 
 
 def export(folder, output, what, *options):
-    """Run it."""
     return run("export", "--data-dir", folder, "--output", output, "--what", what, *options)
 
 
-def test_blocks_are_whole(tmp_path, folder, society):
-    """Every committed block can be made of its line, byte for byte."""
+def test_every_committed_block_can_be_rebuilt_from_its_line(tmp_path, folder, society):
     result = export(folder, tmp_path / "lines", "blocks", "--json")
     assert (0, COMMITTED, COMMITTED + 1) == (
         result.code,
@@ -73,8 +71,8 @@ def test_blocks_are_whole(tmp_path, folder, society):
     assert bytes_of(society.blocks[:-2]) == bytes_of([rebuild_block(one) for one in details])
 
 
-def test_transactions_stand_in_the_order_of_the_chain(tmp_path, folder, society):
-    """Each with its place, and without those of the uncommitted tail."""
+def test_transactions_are_exported_in_chain_order(tmp_path, folder, society):
+    """Each line has its position, and the uncommitted tail is omitted."""
     assert 0 == export(folder, tmp_path / "lines", "transactions").code
     lines = [json.loads(line) for line in (tmp_path / "lines").read_text().split("\n")[:-1]]
     assert [
@@ -85,8 +83,10 @@ def test_transactions_stand_in_the_order_of_the_chain(tmp_path, folder, society)
 
 
 @WHAT
-def test_a_running_node_tells_what_its_folder_holds(tmp_path, folder, society, what):
-    """The same bytes, in one run or resumed in the middle of a line."""
+def test_export_from_a_running_node_equals_the_export_of_its_directory(
+    tmp_path, folder, society, what
+):
+    """This also holds if the export resumes in the middle of a line."""
     assert 0 == export(folder, tmp_path / "whole", what).code
     whole = (tmp_path / "whole").read_bytes()
     node = FakeNode()
@@ -118,8 +118,8 @@ def test_export_fails_if_no_leader_confirms_the_node(tmp_path, society):
 
 
 @pytest.mark.parametrize("lie", ["hash", "transactions"])
-def test_a_block_that_a_node_tells_wrongly_is_not_written(tmp_path, society, lie):
-    """What is encoded anew must have the hash that was told, and the root of a true header."""
+def test_block_that_a_node_serves_wrongly_is_not_written(tmp_path, society, lie):
+    """The re-encoded block must match the reported hash and the header's root."""
     node = FakeNode()
     lies = {"hash": bytes(32), "transactions": (make_transaction(society.random),) * 3}
     node.blocks = [*society.blocks[:3], replace(society.blocks[3], **{lie: lies[lie]})]
@@ -128,8 +128,7 @@ def test_a_block_that_a_node_tells_wrongly_is_not_written(tmp_path, society, lie
     assert (ExitCode.REFUSED, True) == (result.code, "block 3" in result.error)
 
 
-def test_it_is_a_folder_or_a_node(tmp_path, folder):
-    """Not both, and not neither."""
+def test_exactly_one_of_directory_and_node_is_required(tmp_path, folder):
     both = ("--data-dir", folder, "--node", "http://127.0.0.1:1")
     for options in ((), both):
         result = run("export", "--output", tmp_path / "lines", *options)
@@ -137,8 +136,8 @@ def test_it_is_a_folder_or_a_node(tmp_path, folder):
 
 
 @WHAT
-def test_it_goes_on_after_the_last_whole_line_wherever_it_was_torn(tmp_path, folder, what):
-    """At any byte: in a line, at its end, within a block, at the beginning."""
+def test_export_resumes_after_the_last_complete_line(tmp_path, folder, what):
+    """The file may be truncated at any byte."""
     assert 0 == export(folder, tmp_path / "whole", what).code
     whole = (tmp_path / "whole").read_bytes()
     torn = tmp_path / "torn"
@@ -151,7 +150,7 @@ def test_it_goes_on_after_the_last_whole_line_wherever_it_was_torn(tmp_path, fol
 
 @WHAT
 def test_a_page_that_a_power_cut_lost_is_written_again(tmp_path, folder, what):
-    """It reads as NUL bytes, although later ones are there."""
+    """The lost page reads as NUL bytes, although later pages are intact."""
     assert 0 == export(folder, tmp_path / "whole", what).code
     whole = (tmp_path / "whole").read_bytes()
     cut = bytearray(whole[: 4 * PAGE_BYTES])
@@ -162,8 +161,8 @@ def test_a_page_that_a_power_cut_lost_is_written_again(tmp_path, folder, what):
 
 
 @WHAT
-def test_a_first_page_that_a_power_cut_lost_is_told_of(tmp_path, folder, what):
-    """Nothing is left to go on with, and the file may be another one: a person must remove it."""
+def test_first_page_lost_in_a_power_cut_is_reported(tmp_path, folder, what):
+    """The file cannot be identified as this export, so the operator must remove it."""
     assert 0 == export(folder, tmp_path / "cut", what).code
     cut = bytes(PAGE_BYTES) + (tmp_path / "cut").read_bytes()[PAGE_BYTES:]
     (tmp_path / "cut").write_bytes(cut)
@@ -182,7 +181,7 @@ def test_a_first_page_that_a_power_cut_lost_is_told_of(tmp_path, folder, what):
     ],
 )
 def test_an_interrupted_run_is_resumed(tmp_path, folder, what, number):
-    """What the killed process has left is the start of what one run makes."""
+    """The killed process leaves a prefix of the complete export."""
     assert 0 == export(folder, tmp_path / "whole", what).code
     whole = (tmp_path / "whole").read_bytes()
     part = tmp_path / "part"
@@ -197,8 +196,8 @@ def test_an_interrupted_run_is_resumed(tmp_path, folder, what, number):
     assert whole == part.read_bytes()
 
 
-def test_an_export_that_finds_no_room_says_where(tmp_path, folder):
-    """A chain and its export are often on two disks; what was written is good to go on with."""
+def test_export_to_a_full_disk_names_the_path(tmp_path, folder):
+    """The chain and the export are often on different disks, and the export can be resumed."""
     output = tmp_path / "lines"
     arguments = ("export", "--data-dir", str(folder), "--output", str(output))
     with start_python(ON_A_FULL_DISK, *arguments) as process:
@@ -216,8 +215,8 @@ def test_an_export_that_finds_no_room_says_where(tmp_path, folder):
 
 
 @WHAT
-def test_a_chain_that_has_grown_is_added(tmp_path, folder, society, what):
-    """Run again later it comes to what one run would make then; there need be no file at first."""
+def test_resume_appends_new_blocks(tmp_path, folder, society, what):
+    """The result equals a single run, and the file need not exist at first."""
     grown = make_folder(tmp_path / "n3", society.blocks, committed=BLOCKS)
     assert 0 == export(grown, tmp_path / "whole", what).code
     assert 0 == export(folder, tmp_path / "part", what, "--resume").code
@@ -231,7 +230,7 @@ def test_a_chain_that_has_grown_is_added(tmp_path, folder, society, what):
     ("made", "resumed"), [("blocks", "transactions"), ("transactions", "blocks")]
 )
 def test_another_file_is_not_touched(tmp_path, folder, made, resumed):
-    """Not the other kind's, not another chain's, not what is no export at all."""
+    """This covers an export of the other kind or of another chain, and unrelated files."""
     assert 0 == export(folder, tmp_path / "lines", made).code
     other = Society(3)
     other.random.seed(8)
@@ -247,14 +246,13 @@ def test_another_file_is_not_touched(tmp_path, folder, made, resumed):
 
 
 def test_two_runs_do_not_write_one_file(tmp_path, folder):
-    """The second is refused while the first one writes."""
+    """The second run is refused while the first run writes."""
     output = tmp_path / "lines"
     with stopped_half_way("export", "--data-dir", folder, "--output", output):
         result = export(folder, output, "transactions", "--resume")
     assert (ExitCode.REFUSED, True) == (result.code, "another process" in result.error)
 
 
-def test_a_folder_without_a_chain_leaves_no_file(tmp_path):
-    """It is refused before anything is made."""
+def test_directory_without_a_chain_leaves_no_file(tmp_path):
     assert ExitCode.CONFIG == export(tmp_path, tmp_path / "lines", "blocks").code
     assert not (tmp_path / "lines").exists()

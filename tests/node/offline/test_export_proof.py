@@ -1,4 +1,4 @@
-"""The proof beside an export: what `export --resume` and `verify --export` find, and where."""
+"""An export's proof file: what `export --resume` and `verify --export` detect, and where."""
 
 import json
 import random
@@ -26,7 +26,7 @@ WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
 
 def make_society(seed=0):
-    """Blocks of three transactions, some of none, two leaders, and two changes of the members."""
+    """Return a chain with full and empty blocks, two leaders and two membership changes."""
     society = Society(3)
     society.random = random.Random(seed)
     for number in range(1, BLOCKS + 1):
@@ -50,7 +50,7 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory, folder):
-    """A whole export of each kind, to be copied."""
+    """A complete export of each kind, for tests to copy."""
     base = tmp_path_factory.mktemp("made")
     for what in ("blocks", "transactions"):
         assert 0 == export(folder, base / what, what).code
@@ -62,7 +62,7 @@ def export(folder, output, what, *options):
 
 
 def copied(made, what, to):
-    """The lines of a whole export, which is copied with its proof."""
+    """Copy a complete export with its proof, and return its lines."""
     for ending in ("", ".proof"):
         (to / f"{what}{ending}").write_bytes((made / f"{what}{ending}").read_bytes())
     return to / what, (made / what).read_bytes().splitlines(keepends=True)
@@ -81,7 +81,7 @@ def verify(file, *options):
 
 
 def changed(line):
-    """Another amount."""
+    """Return the line with another amount."""
     return line.replace(b'"amount":', b'"amount":1', 1)
 
 
@@ -97,7 +97,7 @@ EDITS = {
 @WHAT
 @pytest.mark.parametrize("edit", EDITS)
 def test_a_changed_line_is_named(tmp_path, folder, made, what, edit):
-    """By a later run, which writes nothing, and by an auditor, who has no node."""
+    """Both a resumed export, which writes nothing, and an auditor without a node find the line."""
     file, lines = copied(made, what, tmp_path)
     number, change = EDITS[edit]
     file.write_bytes(b"".join(change(lines)))
@@ -126,7 +126,7 @@ def test_lines_after_the_last_block_are_refused(tmp_path, folder, made, what):
 
 @WHAT
 def test_a_file_without_a_proof_is_compared_whole_and_gets_one(tmp_path, folder, made, what):
-    """As the release before proofs made it."""
+    """Releases without proofs wrote such files."""
     file, lines = copied(made, what, tmp_path)
     whole = content(file)
     proof_of(file).unlink()
@@ -140,7 +140,7 @@ def test_a_file_without_a_proof_is_compared_whole_and_gets_one(tmp_path, folder,
 
 @WHAT
 def test_an_export_that_is_cut_off_is_completed(tmp_path, folder, made, what):
-    """Verification names the line that is not whole."""
+    """Verification names the incomplete line."""
     file, lines = copied(made, what, tmp_path)
     whole = content(file)
     file.write_bytes(b"".join(lines[:30])[:-9])
@@ -197,7 +197,7 @@ def test_edited_field_of_the_proof_is_rejected_or_not_reported(tmp_path, what):
 
 
 def test_a_changed_header_in_the_proof_is_found(tmp_path, folder, made):
-    """No line can be blamed: the blocks are others than the signed ones."""
+    """No line is blamed, because the blocks differ from the signed blocks."""
     file, _ = copied(made, "transactions", tmp_path)
     lines = proof_of(file).read_bytes().splitlines(keepends=True)
     nonce = json.loads(lines[9])[0]
@@ -213,7 +213,7 @@ def test_a_changed_header_in_the_proof_is_found(tmp_path, folder, made):
 
 @WHAT
 def test_file_and_proof_forged_together_are_found(tmp_path, folder, made, what):
-    """Whoever can write both can make them fit, and cannot sign: no digest alone is believed."""
+    """An attacker can make both files consistent but cannot sign, so no digest is trusted alone."""
     file, _ = copied(made, what, tmp_path)
     forged = Society(3)
     for block in SOCIETY.blocks[1:]:
@@ -271,7 +271,7 @@ def test_an_auditor_needs_the_ledger_id_and_the_two_files(tmp_path, made, what):
 
 
 def test_verify_export_refuses_bad_arguments(tmp_path, made):
-    """No file, no proof, a node beside it."""
+    """The cases are a missing file, a missing proof, and a node given together with the file."""
     assert ExitCode.INPUT == verify(tmp_path / "none").code
     file, _ = copied(made, "blocks", tmp_path)
     proof_of(file).unlink()
@@ -281,8 +281,8 @@ def test_verify_export_refuses_bad_arguments(tmp_path, made):
 
 
 @WHAT
-def test_a_backup_or_another_member_goes_on_with_it(tmp_path, folder, what):
-    """Neither has the key that has authenticated the proof: the file is checked by itself."""
+def test_backup_or_another_member_can_resume_the_export(tmp_path, folder, what):
+    """Neither has the key that authenticated the proof, so the file is verified on its own."""
     short = make_folder(tmp_path / "short", SOCIETY.blocks[:45], committed=44, number=1)
     assert 0 == back_up(folder, tmp_path / "backup").code
     file = tmp_path / "lines"
@@ -295,7 +295,7 @@ def test_a_backup_or_another_member_goes_on_with_it(tmp_path, folder, what):
 
 @WHAT
 def test_a_checked_export_is_not_read_from_the_chain_again(tmp_path, folder, made, what):
-    """Blocks 0, those that change the members and the last one are all that is looked at."""
+    """Only genesis, the membership changes and the last block are read."""
     file, _ = copied(made, what, tmp_path)
     read = []
     with pytest.MonkeyPatch.context() as patched:
@@ -311,8 +311,8 @@ def test_a_checked_export_is_not_read_from_the_chain_again(tmp_path, folder, mad
 
 
 @WHAT
-def test_a_proof_that_a_power_cut_has_torn_is_made_again(tmp_path, folder, made, what):
-    """At any byte, or with NUL bytes at its end."""
+def test_proof_torn_by_a_power_cut_is_rebuilt(tmp_path, folder, made, what):
+    """The proof may end at any byte, or with NUL bytes."""
     file, _ = copied(made, what, tmp_path)
     whole = content(file)
     proof = whole[1]
@@ -324,7 +324,7 @@ def test_a_proof_that_a_power_cut_has_torn_is_made_again(tmp_path, folder, made,
 
 
 class HeldSource:
-    """Blocks that nobody has checked."""
+    """A source of unverified blocks."""
 
     def __init__(self, blocks):
         self.through = len(blocks) - 1
@@ -335,10 +335,10 @@ class HeldSource:
 @WHAT
 @pytest.mark.parametrize("marked_bytes", [1, MARKED_BYTES])
 @pytest.mark.parametrize("index", [33, BLOCKS - 1, BLOCKS])
-def test_a_forged_block_is_not_vouched_for(tmp_path, monkeypatch, what, marked_bytes, index):
-    """It passes each check that looks at it alone; no block names it, and no member has signed it.
+def test_forged_block_is_not_added_to_the_proof(tmp_path, monkeypatch, what, marked_bytes, index):
+    """The block is self-consistent, but no block links to it and no member signed it.
 
-    What was written since the last signed block is taken back.
+    Everything written after the last signed block is rolled back.
     """
     monkeypatch.setattr("bitnexus.node.offline.export.MARKED_BYTES", marked_bytes)
     lies = [make_transaction(random.Random(1))]
@@ -363,7 +363,7 @@ def test_a_forged_block_is_not_vouched_for(tmp_path, monkeypatch, what, marked_b
 @WHAT
 @pytest.mark.parametrize("secret", [None, b"k" * 32], ids=["any-source", "own-folder"])
 def test_any_pair_that_a_crash_leaves_is_completed(tmp_path, monkeypatch, what, secret):
-    """File and proof end anywhere, each on its own, with or without NUL bytes behind that."""
+    """The file and the proof may each end anywhere, with or without trailing NUL bytes."""
     monkeypatch.setattr("bitnexus.node.offline.export.MARKED_BYTES", 3000)
     options = {"what": What(what), "on_block": lambda _: None, "secret": secret}
     file, source = tmp_path / "lines", HeldSource(SOCIETY.blocks)

@@ -1,4 +1,4 @@
-"""`node recover --unsafe --from-backup`: a voter's key goes on where no chain is left."""
+"""`node recover --unsafe --from-backup` recovers with a voter's key when no chain is left."""
 
 import shutil
 import signal
@@ -25,7 +25,7 @@ BLOCKS = 60
 
 @pytest.fixture(scope="module")
 def society():
-    """Three members and their chain, and a fourth that learns."""
+    """Three voters with their chain, and one learner."""
     society = Society(3)
     for _ in range(BLOCKS - 1):
         society.record()
@@ -34,7 +34,7 @@ def society():
 
 
 def lose_chain(base, society, number=2):
-    """The folder of member `number` without its chain, beside a backup `b` of it."""
+    """Return the directory of member `number` without its chain, next to its backup `b`."""
     committed = society.tip.index
     folder = make_folder(base / f"n{number}", society.blocks, committed=committed, number=number)
     if not (base / "b").exists():
@@ -44,13 +44,13 @@ def lose_chain(base, society, number=2):
 
 
 def recover(folder, *options):
-    """Run it with the backup beside the folder."""
+    """Run the recovery with the backup next to the directory."""
     backup = folder.parent / "b"
     return run("node", "recover", "--data-dir", folder, "--from-backup", backup, *options)
 
 
 def test_without_yes_nothing_is_changed(tmp_path, society):
-    """It says what would be lost and how to do it; the chain is still lost."""
+    """The command prints what would be lost and how to proceed."""
     folder = lose_chain(tmp_path, society)
     before = sorted(entry.name for entry in folder.iterdir())
     result = recover(folder, "--unsafe")
@@ -61,8 +61,8 @@ def test_without_yes_nothing_is_changed(tmp_path, society):
     assert sorted([*before, "lock"]) == sorted(entry.name for entry in folder.iterdir())
 
 
-def test_the_key_goes_on_in_a_new_incarnation_alone(tmp_path, society):
-    """The backup's blocks and the break come to be together, and the node may run on them."""
+def test_key_continues_as_the_only_member_of_a_new_incarnation(tmp_path, society):
+    """The backup's blocks and the recovery block are created atomically."""
     folder = lose_chain(tmp_path, society)
     document = recover(folder, "--unsafe", "--yes", "--json").document
     own = society.members[2]
@@ -85,7 +85,7 @@ def test_the_key_goes_on_in_a_new_incarnation_alone(tmp_path, society):
     [pytest.param(signal.SIGINT, marks=pytest.mark.thorough), signal.SIGTERM, signal.SIGKILL],
 )
 def test_an_interrupted_recovery_leaves_no_chain(tmp_path, society, number):
-    """A chain without the break would be one under a key that has forgotten its votes."""
+    """Without the recovery block, the key could run although it has forgotten its votes."""
     folder = lose_chain(tmp_path, society)
     arguments = ("--data-dir", folder, "--from-backup", tmp_path / "b", "--unsafe", "--yes")
     code = interrupt(number, "node", "recover", *arguments)
@@ -107,16 +107,16 @@ def test_recovery_spends_an_unused_key_and_forgets_the_disk_ids(tmp_path, societ
     assert not (folder / DISK_IDS_FILE).exists()
 
 
-def test_a_restored_chain_put_there_by_hand_needs_the_break_too(tmp_path, society):
-    """The store knows that it was restored, with or without the option."""
+def test_manually_copied_restored_chain_also_needs_a_recovery(tmp_path, society):
+    """The store records that it was restored, with or without the option."""
     folder = lose_chain(tmp_path, society)
     shutil.copytree(tmp_path / "b" / "chain", folder / "chain")
     assert 0 == run("node", "recover", "--unsafe", "--yes", "--data-dir", folder).code
     open_chain(load_config(folder), society.genesis).close()
 
 
-def test_another_members_chain_is_gone_on_with_as_a_restored_one(tmp_path, society):
-    """It is the only one left, under a key whose own is lost; the key's node runs on it then."""
+def test_chain_of_another_member_is_recovered_like_a_restored_chain(tmp_path, society):
+    """It is the only chain left, and the node that lost its own chain then runs on it."""
     folder = lose_chain(tmp_path, society, 2)
     other = make_folder(tmp_path / "n3", society.blocks, committed=0, number=3)
     open_chain(load_config(other), society.genesis).close()
@@ -128,7 +128,7 @@ def test_another_members_chain_is_gone_on_with_as_a_restored_one(tmp_path, socie
 
 
 def test_the_only_voter_begins_a_new_incarnation_too(tmp_path):
-    """A learner may hold what it recorded after the backup."""
+    """A learner may hold blocks that the voter recorded after the backup."""
     society = Society(1)
     society.record()
     folder = lose_chain(tmp_path, society, 1)
@@ -139,7 +139,7 @@ def test_the_only_voter_begins_a_new_incarnation_too(tmp_path):
 
 @pytest.mark.parametrize(("number", "words"), [(4, "is a learner"), (7, "is not a member")])
 def test_a_key_that_does_not_vote_is_refused(tmp_path, society, number, words):
-    """Else anybody could lengthen a chain."""
+    """Otherwise any key could extend a chain."""
     folder = lose_chain(tmp_path, society, number)
     for options in (("--unsafe",), ("--unsafe", "--yes")):
         result = recover(folder, *options)
@@ -149,7 +149,7 @@ def test_a_key_that_does_not_vote_is_refused(tmp_path, society, number, words):
 
 @pytest.mark.parametrize("number", [2, 3])
 def test_recovery_from_backup_is_refused_while_a_member_answers(tmp_path, number):
-    """Not even the member itself, which then has not lost its chain at all."""
+    """This includes the member itself, which then has not lost its chain."""
     there = FakeNode()
     with serving(there) as (url,):
         society = Society(3, http_of_3=url.removeprefix("http://"))
@@ -164,7 +164,7 @@ def test_recovery_from_backup_is_refused_while_a_member_answers(tmp_path, number
 
 
 def test_a_backup_of_another_cluster_is_refused(tmp_path, society):
-    """The folder's own genesis says which one is meant."""
+    """The directory's own genesis identifies the expected cluster."""
     folder = lose_chain(tmp_path, society)
     (tmp_path / "elsewhere").mkdir()
     other = lose_chain(tmp_path / "elsewhere", Society(2))

@@ -1,4 +1,4 @@
-"""`node recover --unsafe`: what it tells, what it does in one save, and when it refuses."""
+"""`node recover --unsafe`: its output, its single save, and its refusals."""
 
 import os
 import shutil
@@ -25,22 +25,21 @@ from tests.storage.society import Society
 
 
 class Survivor(NamedTuple):
-    """The folder of one stopped member of a society."""
+    """The data directory of one stopped member."""
 
     folder: Path
     society: Society
 
     def open(self):
-        """Its chain."""
+        """Open the member's chain."""
         return closing(ChainStore.open(self.folder / "chain", reserve_bytes=0))
 
     def recover(self, *options):
-        """Run the command."""
         return run("node", "recover", "--data-dir", self.folder, *options)
 
 
 def settle(base, society, number, *, committed):
-    """The folder of member `number`, with all blocks of the society."""
+    """Create the data directory of member `number` with all blocks."""
     term = society.tip.term + 2
     folder = base / f"n{number}"
     make_folder(folder, society.blocks, committed=committed, number=number, term=term)
@@ -49,7 +48,7 @@ def settle(base, society, number, *, committed):
 
 @pytest.fixture
 def survivor(tmp_path):
-    """Member 2 of three, with four blocks, of which it knows two to be committed."""
+    """Member 2 of three, with four blocks, of which two are known to be committed."""
     society = Society(3)
     for _ in range(4):
         society.record()
@@ -57,7 +56,7 @@ def survivor(tmp_path):
 
 
 def test_without_yes_nothing_is_changed(survivor):
-    """It says what is, what would be lost, who is given up, and how to do it."""
+    """The command prints the state, the possible loss, the dropped members and how to proceed."""
     result = survivor.recover("--unsafe")
     assert (0, "") == (result.code, result.stderr)
     said = " ".join(result.stdout.split())
@@ -79,8 +78,8 @@ def test_without_yes_nothing_is_changed(survivor):
         assert (4, HardState(3, own, 2)) == (chain.last_index, chain.hard_state)
 
 
-def test_it_tells_which_incarnations_the_chain_has_had(tmp_path):
-    """The list of one who was given up is shorter; its terms say nothing."""
+def test_output_lists_the_incarnations_of_the_chain(tmp_path):
+    """A dropped member has a shorter list, whereas its terms would not reveal that."""
     society = Society(3)
     society.record()
     old = settle(tmp_path, society, 2, committed=1)
@@ -100,8 +99,8 @@ def test_it_tells_which_incarnations_the_chain_has_had(tmp_path):
         assert words in said
 
 
-def test_with_yes_one_save_makes_it_alone_and_the_leader(survivor):
-    """The block is sealed in the next term, with its own vote, and committed."""
+def test_with_yes_one_save_makes_the_node_the_only_member_and_leader(survivor):
+    """The block is sealed in the next term with the node's own vote, and is committed."""
     document = survivor.recover("--unsafe", "--yes", "--json").document
     own = survivor.society.members[2]
     with survivor.open() as chain:
@@ -129,8 +128,8 @@ def test_with_yes_one_save_makes_it_alone_and_the_leader(survivor):
     } == document
 
 
-def test_verify_accepts_the_chain_and_shows_the_break(survivor):
-    """Loudly: which block, who, and when."""
+def test_verify_accepts_the_chain_and_shows_the_recovery(survivor):
+    """The output names the block, the member and the time."""
     survivor.recover("--unsafe", "--yes")
     result = run("verify", "--data-dir", survivor.folder)
     assert (0, "") == (result.code, result.stderr)
@@ -148,7 +147,7 @@ def test_verify_accepts_the_chain_and_shows_the_break(survivor):
 
 @pytest.mark.parametrize("is_ours", [True, False])
 def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
-    """Unless that is insisted on. A node of another cluster at the address is nobody."""
+    """A flag overrides the refusal, and a node of another cluster at the address does not count."""
     there = FakeNode()
     with serving(there) as (url,):
         society = Society(3, http_of_3=url.removeprefix("http://"))
@@ -169,7 +168,7 @@ def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
 
 @pytest.mark.parametrize("is_told", [True, False])
 def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
-    """Or where `node rejoin` was told that it is, of which this chain does not know yet."""
+    """It is also probed at an address from `node rejoin` that the chain does not have yet."""
     there = FakeNode()
     with serving(there) as (url,):
         address = url.removeprefix("http://")
@@ -188,14 +187,14 @@ def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
 
 
 def test_mistyped_host_does_not_prevent_a_recovery(tmp_path):
-    """It is in the chain for good, and it is nothing that a resolver would look up."""
+    """The host stays in the chain permanently, and is not a valid name for the resolver."""
     society = Society(3, http_of_3="10.0.0..5:8003")
     survivor = settle(tmp_path, society, 2, committed=0)
     assert ExitCode.OK == survivor.recover("--unsafe", "--yes").code
 
 
 def test_member_unknown_to_the_chain_is_probed_too(tmp_path):
-    """This chain has never heard of it; `node rejoin` was told, and it may be of a majority."""
+    """Only `node rejoin` recorded that member, and it may be part of a majority."""
     there = FakeNode()
     with serving(there) as (url,):
         society = Society(3)
@@ -208,8 +207,8 @@ def test_member_unknown_to_the_chain_is_probed_too(tmp_path):
     assert (ExitCode.REFUSED, True) == (refused.code, "still respond: n4." in refused.stderr)
 
 
-def test_a_second_time_is_refused(survivor):
-    """It has its majority by itself now."""
+def test_second_recovery_is_refused(survivor):
+    """The node is now a majority on its own."""
     survivor.recover("--unsafe", "--yes")
     result = survivor.recover("--unsafe", "--yes")
     assert (ExitCode.REFUSED, "n2 is already the only voter; start it normally") == (
@@ -218,8 +217,8 @@ def test_a_second_time_is_refused(survivor):
     )
 
 
-def test_it_must_be_asked_for_as_what_it_is(survivor):
-    """Without --unsafe it is a usage error that names the place to read."""
+def test_recovery_requires_the_unsafe_flag(survivor):
+    """The usage error points to the documentation."""
     result = survivor.recover("--yes")
     assert ExitCode.USAGE == result.code
     assert "may lose committed transactions" in result.error
@@ -227,7 +226,7 @@ def test_it_must_be_asked_for_as_what_it_is(survivor):
 
 @pytest.mark.parametrize("options", [("--unsafe",), ("--unsafe", "--yes")])
 def test_a_running_node_is_refused(survivor, options):
-    """What it would tell is out of date at once, and what it would do is ruin."""
+    """The plan would be outdated immediately, and the recovery would corrupt the node."""
     with DirectoryLock(survivor.folder / "lock"):
         result = survivor.recover(*options)
     assert ExitCode.FOLDER_IN_USE == result.code
@@ -235,7 +234,7 @@ def test_a_running_node_is_refused(survivor, options):
 
 
 def test_a_damaged_chain_is_refused(survivor):
-    """Nobody is left to say what it should be."""
+    """No peer is left to repair the chain from."""
     edit(survivor.folder / "chain", "bodies", key_of(2), flip(20))
     result = survivor.recover("--unsafe", "--yes")
     assert ExitCode.CORRUPT == result.code
@@ -245,7 +244,7 @@ def test_a_damaged_chain_is_refused(survivor):
 
 
 def test_recovery_of_a_non_member_is_refused(tmp_path):
-    """By its own chain, whatever was committed of that."""
+    """Membership follows the node's own chain, including its uncommitted blocks."""
     society = Society(3)
     society.change(ChangeKind.REMOVE, 2)
     result = settle(tmp_path, society, 2, committed=0).recover("--unsafe", "--yes")
@@ -254,7 +253,7 @@ def test_recovery_of_a_non_member_is_refused(tmp_path):
 
 
 def test_a_learner_is_refused(tmp_path):
-    """It was in no majority, so a majority may have what it lacks."""
+    """A learner was in no majority, so a majority may have blocks that it lacks."""
     society = Society(3)
     society.change(ChangeKind.ADD, 4)
     result = settle(tmp_path, society, 4, committed=1).recover("--unsafe", "--yes")
@@ -262,7 +261,7 @@ def test_a_learner_is_refused(tmp_path):
 
 
 def test_a_node_without_a_chain_is_refused(survivor):
-    """Nothing is made in its place."""
+    """No chain is created."""
     shutil.rmtree(survivor.folder / "chain")
     result = survivor.recover("--unsafe", "--yes")
     assert (ExitCode.CONFIG, True) == (result.code, "contains no chain" in result.error)

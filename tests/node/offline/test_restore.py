@@ -1,4 +1,4 @@
-"""`node init --from-backup`: a new node with a verified chain, and never a member's old one."""
+"""`node init --from-backup` creates a new node with a verified chain, never under an old key."""
 
 import shutil
 import signal
@@ -33,7 +33,7 @@ BAD = 20
 
 @pytest.fixture(scope="module")
 def society():
-    """Three members, of whom the third was removed, a fourth that learns, and one block more."""
+    """Three members with the third removed, a learner, and one more block."""
     society = Society(3)
     for _ in range(BLOCKS - 2):
         society.record()
@@ -45,7 +45,7 @@ def society():
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory, society):
-    """Where a member's folder is, and its backup of all blocks but the last."""
+    """The location of a member's directory and its backup of all blocks but the last."""
     base = tmp_path_factory.mktemp("made")
     folder = make_folder(base / "n2", society.blocks, committed=BLOCKS)
     assert 0 == back_up(folder, base / "b").code
@@ -54,13 +54,13 @@ def made(tmp_path_factory, society):
 
 @pytest.fixture
 def backup(tmp_path, made):
-    """A backup that the test may change, beside the folder that it was made of."""
+    """A backup that the test may change, next to its source directory."""
     shutil.copytree(made, tmp_path, dirs_exist_ok=True)
     return tmp_path / "b"
 
 
 def node_of(society, *, blocks=BLOCKS):
-    """A node of the cluster, which tells that many blocks after genesis."""
+    """Return a fake node of the cluster that serves this many blocks after genesis."""
     node = FakeNode()
     node.cluster_id = node.incarnation = society.genesis.hash
     node.blocks = society.blocks[: blocks + 1]
@@ -68,12 +68,11 @@ def node_of(society, *, blocks=BLOCKS):
 
 
 def restore(folder, backup, *options):
-    """Run it."""
     return run("node", "init", "--data-dir", folder, *NEW_NODE, "--from-backup", backup, *options)
 
 
 def test_a_new_node_has_the_backups_chain_and_a_key_of_its_own(tmp_path, backup, society):
-    """Byte for byte; it knows who the members were, and starts, again and again."""
+    """The chain is identical, includes the former members, and survives repeated starts."""
     result = restore(tmp_path / "n7", backup, "--json")
     assert (0, BLOCKS) == (result.code, result.document["through"])
     assert bytes_of(society.blocks[:-1]) == chain_of(tmp_path / "n7")
@@ -92,7 +91,7 @@ def test_a_new_node_has_the_backups_chain_and_a_key_of_its_own(tmp_path, backup,
 
 
 def test_a_restored_chain_is_refused_under_a_used_key(tmp_path, backup, society):
-    """Put into a member's folder by hand, it would have forgotten that member's votes."""
+    """If it were copied into a member's directory, that member would forget its votes."""
     shutil.rmtree(tmp_path / "n2" / "chain")
     shutil.copytree(backup / "chain", tmp_path / "n2" / "chain")
     config = load_config(tmp_path / "n2")
@@ -101,8 +100,7 @@ def test_a_restored_chain_is_refused_under_a_used_key(tmp_path, backup, society)
             open_chain(config, society.genesis)
 
 
-def test_a_node_that_joins_is_told_the_members_of_today(tmp_path, backup, society):
-    """By the cluster, not by the backup."""
+def test_joining_node_gets_the_current_members_from_the_cluster(tmp_path, backup, society):
     with serving(node_of(society, blocks=BLOCKS + 1)) as (url,):
         result = restore(tmp_path / "n7", backup, "--join", url)
     assert (0, True) == (result.code, f"member.json --node {url}" in result.stdout)
@@ -110,8 +108,8 @@ def test_a_node_that_joins_is_told_the_members_of_today(tmp_path, backup, societ
     assert (BLOCKS + 1, ["node1"]) == (invitation.index, [one.name for one in invitation.members])
 
 
-def test_a_cluster_that_went_on_without_the_backups_blocks_is_not_joined(tmp_path, backup, society):
-    """A node that holds them would take it for an attacker; nor one that may yet do so."""
+def test_cluster_that_lacks_the_backups_blocks_is_not_joined(tmp_path, backup, society):
+    """The node would treat a diverged cluster as an attacker, and a shorter one may yet diverge."""
     other = Society(3)
     other.random.seed(9)
     for _ in range(BLOCKS):
@@ -125,14 +123,14 @@ def test_a_cluster_that_went_on_without_the_backups_blocks_is_not_joined(tmp_pat
     assert ["b", "n2"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
-def test_another_cluster_than_the_one_meant_is_refused(tmp_path, backup):
-    """A backup is self-consistent whoever made it."""
+def test_unexpected_cluster_is_refused(tmp_path, backup):
+    """The backup of any cluster is self-consistent."""
     result = restore(tmp_path / "n7", backup, "--cluster-id", "ab" * 32)
     assert (ExitCode.OTHER_CLUSTER, False) == (result.code, (tmp_path / "n7").exists())
 
 
 def test_a_name_that_is_taken_is_refused(tmp_path, backup):
-    """As where a node joins without a backup; nothing is left."""
+    """The refusal is the same as for a join without a backup, and no files remain."""
     options = ("--name", "n1", "--peer", "127.0.0.1:7107", "--http", "127.0.0.1:8107")
     result = run("node", "init", "--data-dir", tmp_path / "n7", *options, "--from-backup", backup)
     assert ExitCode.ALREADY_THERE == result.code
@@ -141,7 +139,7 @@ def test_a_name_that_is_taken_is_refused(tmp_path, backup):
 
 @pytest.mark.parametrize("name", ["chain/data.mdb", "genesis.json"])
 def test_a_changed_file_is_named(tmp_path, backup, name):
-    """Before anything else reads it: LMDB trusts its pages."""
+    """The checksum is verified before the file is opened, because LMDB trusts its pages."""
     content = bytearray((backup / name).read_bytes())
     content[len(content) // 2] ^= 1
     (backup / name).write_bytes(content)
@@ -156,8 +154,8 @@ def test_a_changed_file_is_named(tmp_path, backup, name):
     ("database", "change"),
     [("bodies", flip(20)), ("headers", flip(40)), ("headers", lambda _: None)],
 )
-def test_a_block_that_does_not_hold_is_named(tmp_path, backup, database, change):
-    """Also where the manifest was made to agree; and nothing is left."""
+def test_invalid_block_is_named(tmp_path, backup, database, change):
+    """This holds even if the manifest was changed to match, and no files remain."""
     edit(backup / "chain", database, key_of(BAD), change)
     edit_manifest(backup, lambda _: None)
     result = restore(tmp_path / "n7", backup)
@@ -178,7 +176,6 @@ def test_a_block_that_does_not_hold_is_named(tmp_path, backup, database, change)
     ],
 )
 def test_a_manifest_that_is_wrong_is_refused(tmp_path, backup, key, value, words):
-    """Whatever the chain beside it is."""
     edit_manifest(backup, lambda manifest: manifest.update({key: value}))
     result = restore(tmp_path / "n7", backup)
     assert (ExitCode.VERIFY_FAILED, True) == (result.code, words in result.error)
@@ -189,8 +186,8 @@ def test_a_manifest_that_is_wrong_is_refused(tmp_path, backup, key, value, words
     "number",
     [pytest.param(signal.SIGINT, marks=pytest.mark.thorough), signal.SIGTERM, signal.SIGKILL],
 )
-def test_an_interrupted_restore_leaves_no_folder(tmp_path, backup, society, number):
-    """Nothing stands at its place; the same command then makes all of it."""
+def test_interrupted_restore_leaves_no_directory(tmp_path, backup, society, number):
+    """A second run completes the restore."""
     arguments = ("node", "init", "--data-dir", tmp_path / "n7", *NEW_NODE, "--from-backup", backup)
     code = interrupt(number, *arguments)
     assert code == (-number if number is signal.SIGKILL else 128 + number)
@@ -201,8 +198,8 @@ def test_an_interrupted_restore_leaves_no_folder(tmp_path, backup, society, numb
     assert ["b", "n2", "n7"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
-def test_a_restore_fills_an_empty_folder_that_is_there(tmp_path, backup, society):
-    """From within: it may be a mount point, or all that a service's user may write."""
+def test_restore_fills_an_existing_empty_directory(tmp_path, backup, society):
+    """It may be a mount point, or the only directory that a service's user can write."""
     folder = tmp_path / "n7"
     folder.mkdir()
     before = folder.stat().st_ino
@@ -217,7 +214,7 @@ def test_a_restore_fills_an_empty_folder_that_is_there(tmp_path, backup, society
 
 
 def test_nothing_is_overwritten(tmp_path, backup):
-    """Neither a node's folder, nor any other, nor one that is being made."""
+    """This covers a node's directory, any other directory, and the output of a concurrent run."""
     assert ExitCode.ALREADY_THERE == restore(tmp_path / "n2", backup).code
     (tmp_path / "own").mkdir()
     (tmp_path / "own" / "letters").write_text("mine")

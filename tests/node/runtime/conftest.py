@@ -1,4 +1,4 @@
-"""A real node, alone in its cluster."""
+"""A real node in a single-member cluster."""
 
 import pytest_asyncio
 
@@ -8,6 +8,5 @@ from tests.node.real_nodes import cluster_folders
 
 @pytest_asyncio.fixture
 async def node(tmp_path):
-    """It runs until the test ends."""
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         yield node

@@ -1,4 +1,4 @@
-"""The administrative calls of a real node, alone in its cluster, and of one that does not lead."""
+"""Administrative calls on a real single-member node, and on a follower."""
 
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -19,15 +19,15 @@ NODE4 = Member("node4", KEY, "127.0.0.1:1", "127.0.0.1:1")
 
 
 async def refusal(call):
-    """The reason and the words with which a call is refused."""
+    """Return the reason and message of a refused call."""
     with pytest.raises(ChangeError) as caught:
         await call
     return caught.value.reason, caught.value.detail
 
 
 @pytest.mark.asyncio
-async def test_a_change_is_answered_by_the_block_that_records_it(node):
-    """The members after it are those of the block, and of the node's status."""
+async def test_change_returns_the_block_that_records_it(node):
+    """The resulting members match both the block and the node's status."""
     await node.read_barrier(timeout_s=5)
     calls = node.administration
     added = await calls.add(NODE4, timeout_s=5)
@@ -43,8 +43,8 @@ async def test_a_change_is_answered_by_the_block_that_records_it(node):
 
 
 @pytest.mark.asyncio
-async def test_a_refusal_says_whose_a_name_or_an_address_is(node):
-    """Rather than the place in a list of members that nobody sees."""
+async def test_refusal_names_the_member_that_has_a_name_or_address(node):
+    """A position in the internal member list would mean nothing to the operator."""
     await node.read_barrier(timeout_s=5)
     calls = node.administration
     await calls.add(NODE4, timeout_s=5)
@@ -66,8 +66,8 @@ async def test_a_refusal_says_whose_a_name_or_an_address_is(node):
 
 
 @pytest.mark.asyncio
-async def test_a_mistyped_address_ends_no_quorum(tmp_path):
-    """Of two members none can be spared, and only a majority can repair the address."""
+async def test_mistyped_address_cannot_break_the_quorum(tmp_path):
+    """A quorum of two needs both members, and only a quorum can correct the address."""
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 2))
         await nodes[0].read_barrier(timeout_s=5)
@@ -80,8 +80,8 @@ async def test_a_mistyped_address_ends_no_quorum(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_follower_judges_nothing():
-    """Its chain may be behind: a member that it does not know may be one all the same."""
+async def test_follower_refuses_changes_without_validating_them():
+    """Its chain may be behind, so an unknown name may still be a member."""
     log = SimpleNamespace(roster=SimpleNamespace(latest=Membership((NODE4,))))
     replica = SimpleNamespace(raft=SimpleNamespace(leadership=None, log=log))
     calls = Administration(
@@ -98,7 +98,7 @@ async def test_a_follower_judges_nothing():
 
 
 @pytest.mark.asyncio
-async def test_log_names_who_asked_for_a_change_and_what_became_of_it(tmp_path):
+async def test_log_names_the_requester_and_the_outcome_of_a_change(tmp_path):
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         await node.read_barrier(timeout_s=5)
         calls = node.administration
@@ -118,7 +118,7 @@ async def test_log_names_who_asked_for_a_change_and_what_became_of_it(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_log_tells_a_transfer_and_a_change_of_unknown_fate(tmp_path):
+async def test_log_reports_a_transfer_and_a_change_with_an_unknown_outcome(tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 2))
         await nodes[0].read_barrier(timeout_s=5)
@@ -150,8 +150,7 @@ async def test_text_of_a_request_adds_no_line_to_the_log(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_is_alone_hands_nothing_over(tmp_path):
-    """It stops without a warning that nobody can do anything about."""
+async def test_single_node_stops_without_a_leadership_transfer_or_warning(tmp_path):
     async with AsyncExitStack() as stack:
         node = await stack.enter_async_context(Node(cluster_folders(tmp_path, 1)[0]))
         await node.read_barrier(timeout_s=5)

@@ -1,4 +1,4 @@
-"""What goes wrong slowly is an alarm in time, with what to do about it. Time is given."""
+"""Slowly developing problems raise an early alarm with a remedy, tested in virtual time."""
 
 import os
 from datetime import UTC, datetime, timedelta
@@ -26,7 +26,7 @@ from tests.node.real_nodes import cluster_folders
 from tests.node.transport_members import until
 
 
-def test_a_certificate_is_told_of_30_and_7_days_before_it_ends(tmp_path):
+def test_certificate_alarm_is_raised_30_and_7_days_before_expiry(tmp_path):
     file = tmp_path / "tls.pem"
     file.write_text(Authority.create("test").certify("node1", "127.0.0.1"))
     watch = CertificateMonitor(file)
@@ -58,7 +58,7 @@ def test_a_renewed_certificate_ends_the_alarm(tmp_path):
     assert watch.ends_s > 0
 
 
-def test_a_chain_that_is_ahead_of_the_clock_is_told():
+def test_chain_ahead_of_the_clock_raises_an_alarm():
     raft = SimpleNamespace(log=SimpleNamespace(last_tip=None))
     raft.log.last_tip = SimpleNamespace(timestamp_us=1_000_000_000)
     assert (0, None) == (chain_ahead_s(raft, 1_000), chain_alarm(raft, 1_001 - CHAIN_AHEAD_S))
@@ -66,25 +66,25 @@ def test_a_chain_that_is_ahead_of_the_clock_is_told():
     assert "is 400 s ahead" in str(chain_alarm(raft, 600))
 
 
-class Copy:
-    """What a checkpointer says of itself."""
+class CheckpointerStatus:
+    """The status fields of a checkpointer."""
 
     alarm = last_error = None
     checkpointed_index = 10
     lag = 0
 
 
-def test_a_copy_that_lags_or_is_gone_is_told():
-    copy = Copy()
+def test_lagging_or_unreachable_postgres_raises_an_alarm():
+    copy = CheckpointerStatus()
     watch = CheckpointLagMonitor(copy)
     for now_s in range(0, LAG_S + 20, 10):
-        copy.checkpointed_index += 5  # it works, and new blocks come as quickly
+        copy.checkpointed_index += 5  # copying works, but new blocks arrive just as fast
         copy.lag = 20
         watch.check(now_s)
     assert watch.lag_s <= 40
     assert watch.alarm is None
     for now_s in range(LAG_S + 20, 2 * LAG_S + 80, 10):
-        copy.lag += 5  # it stands still
+        copy.lag += 5  # copying has stalled
         watch.check(now_s)
     assert watch.lag_s >= LAG_S
     assert "11 min behind" in str(watch.alarm)
@@ -98,12 +98,12 @@ def test_a_copy_that_lags_or_is_gone_is_told():
     assert (0, None) == (watch.lag_s, watch.alarm)
 
 
-def test_a_disk_that_fills_within_three_days_is_told():
+def test_disk_that_fills_within_three_days_raises_an_alarm():
     gib = 1 << 30
     pace = DiskFillForecast()
     pace.check(0, 100 * gib)
     pace.check(SAMPLE_S, 10 * gib)
-    assert (NEVER, None) == (pace.hours_left, pace.alarm)  # ten minutes tell no pace
+    assert (NEVER, None) == (pace.hours_left, pace.alarm)  # ten minutes are too few for a rate
     pace = DiskFillForecast()
     for hour in range(11):
         pace.check(hour * HOUR_S, (100 - hour) * gib)
@@ -116,8 +116,8 @@ def test_a_disk_that_fills_within_three_days_is_told():
 
 
 @pytest.mark.asyncio
-async def test_a_running_node_tells_of_its_certificate(tmp_path, monkeypatch):
-    """As an alarm that others hear of too, and as a metric."""
+async def test_running_node_reports_its_certificate_expiry(tmp_path, monkeypatch):
+    """Other members see the alarm, and the expiry is also a metric."""
     monkeypatch.setattr(authority, "NODE_DAYS", 6)
     (config,) = cluster_folders(tmp_path, 1)
     file = config.data_dir / "tls.pem"

@@ -1,4 +1,4 @@
-"""What the checkpointer and the streams of blocks are given to read."""
+"""The applied blocks that the checkpointer and the block streams read."""
 
 import asyncio
 
@@ -18,19 +18,19 @@ SAVED = 3
 
 
 class AppliedThrough:
-    """A member that says how far it has applied its chain, and applies no more."""
+    """A member whose applied index never advances."""
 
     def __init__(self, index):
         self.applied_index = index
 
     async def wait_applied(self, beyond):
-        """Wait for what never comes."""
+        """Wait forever."""
         await asyncio.Event().wait()
         return beyond
 
 
 def saved_chain():
-    """A chain of genesis and `SAVED` blocks, and these themselves."""
+    """Return a chain of genesis and `SAVED` blocks, and those blocks."""
     author = Author()
     chain = MemoryChain(author.genesis)
     blocks = author.blocks(SAVED)
@@ -39,13 +39,13 @@ def saved_chain():
 
 
 def applied_blocks(through):
-    """Those of a saved chain as far as it is applied, and all that are saved."""
+    """Return a reader of the applied part of a saved chain, and all saved blocks."""
     chain, blocks = saved_chain()
     return AppliedBlocks(AppliedThrough(through), chain), blocks
 
 
 async def test_only_what_is_applied_is_read():
-    """What is saved beyond that may still be truncated."""
+    """Later saved blocks may still be truncated."""
     applied, blocks = applied_blocks(SAVED - 1)
 
     assert blocks[:-1] == await applied.committed_blocks(1, 1 << 20)
@@ -53,8 +53,8 @@ async def test_only_what_is_applied_is_read():
         await applied.committed_blocks(SAVED, 1 << 20)
 
 
-async def test_an_applied_block_that_is_not_there_is_a_fault_and_is_not_waited_for():
-    """A block is applied once it is saved; a stream that read on until it came would never end."""
+async def test_missing_applied_block_is_an_error():
+    """A block is applied only after it is saved, so a stream that waited for it would hang."""
     applied, _ = applied_blocks(SAVED + 1)
     node = FakeNode()
     node.applied_blocks = applied
@@ -70,8 +70,8 @@ async def test_an_applied_block_that_is_not_there_is_a_fault_and_is_not_waited_f
     feed.close(stream)
 
 
-async def test_the_blocks_before_a_damaged_one_are_read_and_the_damage_is_told():
-    """Who copies them need not wait for the repair; a read that begins with it is refused."""
+async def test_blocks_before_a_damaged_block_are_read_and_the_damage_is_reported():
+    """Copying need not wait for the repair, but a read that starts at that block is refused."""
     chain, blocks = saved_chain()
     chain.quarantine(SAVED)
     told = []
@@ -86,8 +86,8 @@ async def test_the_blocks_before_a_damaged_one_are_read_and_the_damage_is_told()
     assert [SAVED] * 2 == told
 
 
-async def test_timeout_ends_though_no_block_comes():
-    """So that the checkpointer looks at PostgreSQL while nobody records."""
+async def test_wait_times_out_without_a_new_block():
+    """The timeout lets the checkpointer check PostgreSQL while the ledger is idle."""
     chain, _ = saved_chain()
     applied = AppliedBlocks(AppliedThrough(SAVED), chain, timeout_s=0.01)
     async with asyncio.timeout(5):

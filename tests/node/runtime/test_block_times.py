@@ -1,4 +1,4 @@
-"""Where the blocks of a time begin, on a real chain."""
+"""Finding the first block at or after a given time, on a real chain."""
 
 from contextlib import closing
 
@@ -13,7 +13,7 @@ from tests.storage.chain_folder import open_store
 
 @pytest.fixture
 def chain(tmp_path):
-    """Blocks of the times +0, +0, +1, +2 and so on: those of genesis and of the first are equal."""
+    """Blocks with times +0, +0, +1, +2 and so on, so that genesis and block 1 share a time."""
     author = Author()
     with closing(open_store(tmp_path / "chain", genesis=author.genesis)) as chain:
         blocks = author.blocks(40)
@@ -31,8 +31,8 @@ def test_the_first_block_that_is_not_older(chain):
     assert 21 == times.first_at(CREATED_US + 30, 20)
 
 
-def test_a_changed_header_leads_nobody_astray(chain, monkeypatch):
-    """Whoever writes to the file can make a header with its digest, and none that is proven."""
+def test_forged_header_does_not_mislead_the_search(chain, monkeypatch):
+    """An attacker with file access can forge a header and its digest, but not its proof."""
     header = ChainStore.header
 
     class Forged:

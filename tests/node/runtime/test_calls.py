@@ -1,4 +1,4 @@
-"""Submits under way: how each of them ends, and that nothing of it stays behind."""
+"""Submits in flight: how each call ends, and that it leaves no state behind."""
 
 import asyncio
 import uuid
@@ -17,14 +17,14 @@ LONG_S = 3_600.0
 
 
 def transaction(number):
-    """The bytes of a transaction of its own."""
+    """Return the bytes of a distinct transaction."""
     return encode_transaction(
         transaction_id=uuid.UUID(int=number).bytes, user_id="alice", kind="deposit", payload=number
     )
 
 
-class Desk:
-    """Calls beside what a replica keeps of them."""
+class CallStage:
+    """The calls in flight, together with a replica's pending submissions."""
 
     def __init__(self):
         self.waiting = PendingSubmissions()
@@ -35,7 +35,7 @@ class Desk:
         self.answered = asyncio.Event()
 
     def begin(self, *numbers, wait=Wait.COMMITTED, timeout_s=LONG_S):
-        """A call for those transactions."""
+        """Start a call for these transactions."""
         return self.calls.begin(
             [transaction(number) for number in numbers],
             wait=wait,
@@ -58,22 +58,21 @@ class Desk:
 
 
 def reasons(outcomes):
-    """What became of each: the reason of a refusal, or the kind of the answer."""
+    """Return each outcome's refusal reason or type."""
     return [one.reason if isinstance(one, Refusal) else type(one) for one in outcomes]
 
 
-async def test_a_call_past_its_time_is_unknown_and_offered_no_more():
-    """The deadline settles what is open, and nothing is left to offer."""
-    desk = Desk()
+async def test_expired_call_is_unknown_and_no_longer_offered():
+    desk = CallStage()
     desk.begin(1, 2, timeout_s=0)
     await desk.answered.wait()
     assert [[RefusalReason.UNKNOWN] * 2] == [reasons(one) for one in desk.answers]
     assert len(desk.waiting) == 0
 
 
-async def test_calls_of_one_moment_end_together():
-    """They share a timer; what was answered before is not ended by it, nor what ends later."""
-    desk = Desk()
+async def test_calls_with_the_same_deadline_share_a_timer():
+    """The timer ends neither completed calls nor calls with a later deadline."""
+    desk = CallStage()
     answered = desk.begin(1, timeout_s=0)
     desk.begin(2, timeout_s=0)
     desk.begin(3, timeout_s=0)
@@ -89,9 +88,9 @@ async def test_calls_of_one_moment_end_together():
     assert [transaction(4)] == [desk.waiting.raw_of(wanted) for wanted in desk.waiting]
 
 
-async def test_a_caller_that_fails_keeps_none_from_its_end():
-    """The others of that moment hear of theirs; whoever called the timer hears of the fault."""
-    desk = Desk()
+async def test_failing_callback_does_not_keep_other_calls_from_expiring():
+    """The exception propagates to the timer's caller."""
+    desk = CallStage()
     faults = []
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: faults.append(context.get("exception")))
@@ -111,9 +110,9 @@ async def test_a_caller_that_fails_keeps_none_from_its_end():
     assert [[RefusalReason.UNKNOWN]] * 2 == [reasons(one) for one in desk.answers]
 
 
-async def test_a_caller_that_is_gone_is_offered_no_more():
-    """Only one that waits for the commit: what was accepted is held on its behalf."""
-    desk = Desk()
+async def test_abandoned_call_is_no_longer_offered():
+    """This applies only to a call that waits for the commit, because accepted calls are kept."""
+    desk = CallStage()
     gone, accepted = desk.begin(1), desk.begin(2, wait=Wait.ACCEPTED)
     desk.calls.abandon(gone)
     desk.calls.abandon(accepted)
@@ -121,9 +120,9 @@ async def test_a_caller_that_is_gone_is_offered_no_more():
     assert [transaction(2)] == [desk.waiting.raw_of(wanted) for wanted in desk.waiting]
 
 
-async def test_the_end_of_all_calls_ends_each_that_is_open_once():
-    """A call that has its answer is not open, unless it is held beyond it."""
-    desk = Desk()
+async def test_ending_all_calls_ends_each_open_call_once():
+    """A completed call is not open, unless it is kept after its response."""
+    desk = CallStage()
     answered = desk.begin(1)
     accepted = desk.begin(2, wait=Wait.ACCEPTED)
     desk.begin(3)
@@ -140,11 +139,11 @@ async def test_the_end_of_all_calls_ends_each_that_is_open_once():
 
 
 async def test_deadline_holds_while_an_old_retry_is_read():
-    """Though nothing of the call is held any more: the last outcome may never come."""
+    """The call has no pending submission any more, but its last outcome may never arrive."""
     waiting, answers = PendingSubmissions(), []
 
     def offer(call):
-        """The first is new; the second is recorded, in a block that is being read."""
+        """Treat the first transaction as new, and the second as recorded in a block being read."""
         waiting.add(call.ids[0], Waiter(call.transactions[0], call, 0))
         waiting.note_forward(call.ids[0], 7)
 

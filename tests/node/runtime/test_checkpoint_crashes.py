@@ -1,7 +1,4 @@
-"""SIGKILL between any two words to PostgreSQL leaves a prefix of the chain there, each row once.
-
-Relies on a real server and on the shipped checkpointer in processes of their own.
-"""
+"""SIGKILL between any two exchanges with PostgreSQL leaves a chain prefix without duplicates."""
 
 import signal
 import subprocess
@@ -19,14 +16,13 @@ from tests.storage.builders import ROOT
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
 LEAST_BOUNDARIES = 30
-"""Fewer would mean that exchanges were overlooked."""
+"""Fewer boundaries would mean that the test missed some exchanges."""
 
 
-class Copies:
-    """The program that forks a checkpointer for each boundary."""
+class CrashDriver:
+    """A process that forks a checkpointer for each boundary."""
 
     def __init__(self, dsn):
-        """Start it."""
         self._program = subprocess.Popen(
             [sys.executable, "-m", "tests.node.crash_checkpoint", dsn],
             cwd=ROOT,
@@ -36,7 +32,7 @@ class Copies:
         )
 
     def run(self, kill_at):
-        """Copy until that boundary: the last block known to be there, and how it ended."""
+        """Copy up to a boundary, and return the last confirmed block and how the run ended."""
         self._program.stdin.write(f"{kill_at}\n")
         self._program.stdin.flush()
         copied = -1
@@ -46,20 +42,18 @@ class Copies:
         return copied, int(line.split()[1])
 
     def close(self):
-        """End it."""
         self._program.communicate(timeout=20)
 
 
 @pytest.fixture
 def copies(database):
-    """The program, ended with the test."""
-    program = Copies(database)
+    program = CrashDriver(database)
     yield program
     program.close()
 
 
 async def end_of_others(dsn):
-    """The server may still carry out what a killed client sent last."""
+    """Wait for other sessions, because the server may still run a killed client's statement."""
     query = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
     async with await psycopg.AsyncConnection.connect(dsn, autocommit=True) as connection:
         while await (await connection.execute(query)).fetchone() != (1,):
@@ -67,7 +61,7 @@ async def end_of_others(dsn):
 
 
 async def check_prefix(dsn, chain, copied):
-    """What is there is a prefix of the chain, as long as the cursor says, and no shorter."""
+    """Check that the tables hold a prefix of the chain that ends exactly at the cursor."""
     async with await CheckpointStore.connect(dsn, cluster_id=chain.cluster_id) as store:
         tables = await store.connection.execute("SELECT to_regclass('bitnexus.checkpoint')")
         if await tables.fetchone() == (None,):
@@ -80,7 +74,7 @@ async def check_prefix(dsn, chain, copied):
 
 @pytest.mark.parametrize("step", [3, pytest.param(1, marks=pytest.mark.thorough)])
 async def test_a_kill_at_every_exchange_copies_nothing_twice(database, copies, step):
-    """The next checkpointer goes on where the tables end, whatever the last one knew."""
+    """The next checkpointer resumes from the tables, whatever the killed one had confirmed."""
     chain = make_chain()
     boundary, status, copied = -step, int(signal.SIGKILL), -1
     while status == signal.SIGKILL:

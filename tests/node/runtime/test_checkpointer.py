@@ -1,4 +1,4 @@
-"""The checkpointer against a real PostgreSQL that is killed, away, shared, or not what it was."""
+"""The checkpointer against a real PostgreSQL that is killed, unavailable, shared or replaced."""
 
 import asyncio
 import contextlib
@@ -34,29 +34,29 @@ from tests.postgres_fixture import Chain
 pytestmark = pytest.mark.postgres
 
 
-class Pace:
-    """Stands in for sleeping: notes how long, and lets everything else go on at once."""
+class FakeSleep:
+    """Records the requested delays instead of sleeping."""
 
     def __init__(self):
         self.slept = []
         self.on_sleep = lambda: None
 
     async def sleep(self, seconds):
-        """Take no time to speak of, and leave the processor to PostgreSQL."""
+        """Sleep very briefly, so that PostgreSQL gets the processor."""
         self.slept.append(seconds)
         self.on_sleep()
         await asyncio.sleep(0.001)
 
 
 def make_checkpointer(dsn, chain, pace=None):
-    """Make a checkpointer that never really sleeps."""
-    pace = pace or Pace()
+    """Return a checkpointer that skips its delays."""
+    pace = pace or FakeSleep()
     return Checkpointer(dsn, chain, cluster_id=chain.cluster_id, random=Random(1), sleep=pace.sleep)
 
 
 @asynccontextmanager
 async def running(*checkpointers):
-    """Run checkpointers, and cancel those that still run in the end."""
+    """Run checkpointers, and cancel the remaining ones at the end."""
     tasks = [asyncio.create_task(each.run()) for each in checkpointers]
     try:
         yield tasks
@@ -66,21 +66,21 @@ async def running(*checkpointers):
 
 
 async def cancel(task):
-    """Cancel a task and wait until it is gone."""
+    """Cancel a task and wait for it to finish."""
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
 
 
 async def until(condition):
-    """Let the loop run until something holds."""
+    """Run the event loop until a condition holds."""
     async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - counters tell no event
+        while not condition():  # noqa: ASYNC110 - counters have no event to await
             await asyncio.sleep(0.001)
 
 
 async def copy_all(checkpointer):
-    """Run it until PostgreSQL has all blocks."""
+    """Run a checkpointer until PostgreSQL has all blocks."""
     async with running(checkpointer):
         await until(lambda: checkpointer.lag == 0)
 
@@ -92,15 +92,14 @@ async def compared(dsn, chain):
 
 
 def all_of(chain):
-    """What `compared` returns where PostgreSQL equals the chain."""
+    """Return the result of `compared` for a database that equals the chain."""
     transactions = sum(len(block.transactions) for block in chain.blocks)
     last = chain.commit_index
     return Comparison(last, last, last + 1, transactions, None)
 
 
 @pytest.mark.asyncio
-async def test_it_follows_the_chain_from_genesis_on(database, chain):
-    """What is there is copied, and then whatever is committed, into tables it makes itself."""
+async def test_checkpointer_creates_its_tables_and_follows_the_chain_from_genesis(database, chain):
     chain.grow(blocks=5)
     checkpointer = make_checkpointer(database, chain)
     async with running(checkpointer):
@@ -114,8 +113,7 @@ async def test_it_follows_the_chain_from_genesis_on(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_large_arrears_are_copied_in_bounded_transactions(database, chain, monkeypatch):
-    """After hours without PostgreSQL no SQL transaction is larger than a batch."""
+async def test_large_backlog_is_copied_in_bounded_transactions(database, chain, monkeypatch):
     monkeypatch.setattr(module, "BATCH_ROWS", 100)
     chain.grow(blocks=10, transactions=40)
     chain.grow(blocks=1, transactions=150)
@@ -126,15 +124,15 @@ async def test_large_arrears_are_copied_in_bounded_transactions(database, chain,
         rows = connection.execute(
             "SELECT sum(transaction_count) FROM bitnexus.blocks GROUP BY xmin::text ORDER BY 1"
         ).fetchall()
-    # Genesis is in the first batch; a block larger than a batch makes one of its own.
+    # Genesis is in the first batch, and a block above the batch size gets its own batch.
     assert [40, 80, 80, 80, 80, 81, 150] == [row[0] for row in rows]
 
 
 @pytest.mark.asyncio
-async def test_a_damaged_block_is_waited_for_while_its_node_mends_it(database, chain, monkeypatch):
-    """That takes a moment, and has an alarm of its own: no half minute is lost over it."""
+async def test_checkpointer_waits_for_the_repair_of_a_damaged_block(database, chain, monkeypatch):
+    """The repair is quick and has its own alarm, so the 30-second backoff does not apply."""
     chain.grow(blocks=5)
-    pace, read = Pace(), chain.committed_blocks
+    pace, read = FakeSleep(), chain.committed_blocks
 
     async def fail(first, max_bytes):
         raise DamagedBlockError(first, "rot")
@@ -151,9 +149,9 @@ async def test_a_damaged_block_is_waited_for_while_its_node_mends_it(database, c
 
 
 @pytest.mark.asyncio
-async def test_blocks_gather_while_it_pauses(database, chain):
-    """Each SQL transaction costs an fsync: after one that caught up it pauses."""
-    pace = Pace()
+async def test_blocks_accumulate_during_the_pause(database, chain):
+    """Each SQL transaction costs an fsync, so the checkpointer pauses once it has caught up."""
+    pace = FakeSleep()
     checkpointer = make_checkpointer(database, chain, pace)
     async with running(checkpointer):
         await until(lambda: checkpointer.lag == 0)
@@ -164,7 +162,7 @@ async def test_blocks_gather_while_it_pauses(database, chain):
 
 @pytest.mark.asyncio
 async def test_the_rate_is_a_mean_over_the_last_seconds(database, chain):
-    """It falls back to nothing when nothing is copied any more."""
+    """The rate returns to zero when copying stops."""
     now_s = 100.0
     chain.grow(blocks=5, transactions=30)
     checkpointer = Checkpointer(
@@ -181,13 +179,13 @@ async def test_the_rate_is_a_mean_over_the_last_seconds(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_metrics_tell_how_the_copy_is(database, chain):
-    """How far it is, how much and how fast, and that something is wrong; little without a DSN."""
+async def test_metrics_report_progress_rate_and_errors(database, chain):
+    """Most of the metrics are absent without a DSN."""
     chain.grow(blocks=4)
     checkpointer = make_checkpointer(database, chain)
     await copy_all(checkpointer)
     await chain.commit(blocks=2)
-    repair = Repair()
+    repair = SleepUntilRepaired()
     lost = Checkpointer(
         database, Chain("other"), cluster_id=bytes(32), random=Random(1), sleep=repair.sleep
     )
@@ -203,18 +201,17 @@ async def test_metrics_tell_how_the_copy_is(database, chain):
 
 
 def has_copied(checkpointer, rows):
-    """Say whether it has copied more than that."""
+    """Return whether the checkpointer has copied beyond that index."""
     return checkpointer.rows > rows
 
 
 def children_of(pid):
-    """List a process's children."""
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii")
     return [int(child) for child in children.split()]
 
 
 async def kill_server(server):
-    """End every process of a server by SIGKILL, as a power cut of the machine would."""
+    """Kill every process of a server with SIGKILL, as a power cut would."""
     pid = server.pid
     for each in (pid, *children_of(pid)):
         with contextlib.suppress(ProcessLookupError):
@@ -224,11 +221,10 @@ async def kill_server(server):
 
 @pytest.mark.asyncio
 async def test_each_row_is_there_once_however_often_postgres_is_killed(tmp_path, monkeypatch):
-    """SIGKILL in the middle of copying, restart, go on: every row once, none missing."""
     monkeypatch.setattr(module, "BATCH_ROWS", 1_000)
     server = EmbeddedPostgres(tmp_path / "postgres", stop_timeout_s=0)
     chain = Chain()
-    pace = Pace()
+    pace = FakeSleep()
     dsn = await server.start()
     checkpointer = make_checkpointer(dsn, chain, pace)
     try:
@@ -249,8 +245,8 @@ async def test_each_row_is_there_once_however_often_postgres_is_killed(tmp_path,
 
 
 @pytest.mark.asyncio
-async def test_each_row_is_there_once_however_often_it_is_cancelled(database, monkeypatch):
-    """A node that dies at any moment leaves whole SQL transactions, and the next run goes on."""
+async def test_each_row_is_copied_once_despite_cancellations(database, monkeypatch):
+    """A node that dies leaves only complete SQL transactions, and the next run resumes."""
     monkeypatch.setattr(module, "BATCH_ROWS", 50)
     chain = Chain()
     chain.grow(blocks=400, transactions=10)
@@ -267,10 +263,10 @@ async def test_each_row_is_there_once_however_often_it_is_cancelled(database, mo
 
 @pytest.mark.asyncio
 async def test_of_several_nodes_one_writes_at_a_time(database, monkeypatch):
-    """Three nodes point at one database: each row is copied by one of them, once."""
+    """Three nodes share one database, and each row is copied once."""
     monkeypatch.setattr(module, "BATCH_ROWS", 50)
     chain = Chain()
-    pace = Pace()
+    pace = FakeSleep()
     nodes = [make_checkpointer(database, chain, pace) for _ in range(3)]
     writers = []
     copying = 0
@@ -297,7 +293,7 @@ async def test_of_several_nodes_one_writes_at_a_time(database, monkeypatch):
 
 
 class StuckChain(Chain):
-    """A chain that is read no further than a gate allows."""
+    """A chain whose reads block at a given index."""
 
     def __init__(self, *, stuck_at):
         super().__init__()
@@ -305,7 +301,7 @@ class StuckChain(Chain):
         self._stuck_at = stuck_at
 
     async def committed_blocks(self, first, max_bytes):
-        """Never return from the read at the gate."""
+        """Hang at the gate index."""
         if first >= self._stuck_at:
             self.reached.set()
             await asyncio.Event().wait()
@@ -313,8 +309,8 @@ class StuckChain(Chain):
 
 
 @pytest.mark.asyncio
-async def test_a_writer_that_is_stuck_keeps_nobody_from_copying(database, chain):
-    """It holds no lock between its transactions, and the next node goes on where it was."""
+async def test_stuck_writer_does_not_block_other_nodes(database, chain):
+    """It holds no lock between its transactions, so the next node resumes from its position."""
     stuck = StuckChain(stuck_at=3)
     stuck.grow(blocks=6)
     chain.grow(blocks=6)
@@ -329,10 +325,10 @@ async def test_a_writer_that_is_stuck_keeps_nobody_from_copying(database, chain)
 
 
 @pytest.mark.asyncio
-async def test_it_stands_by_while_a_node_of_the_release_before_copies(database, chain):
-    """That one has the lock for as long as it is connected; nothing of it is an error."""
+async def test_checkpointer_stands_by_while_a_node_of_an_older_release_copies(database, chain):
+    """The older node holds the lock for its whole connection, which is not an error."""
     chain.grow(blocks=3)
-    pace = Pace()
+    pace = FakeSleep()
     checkpointer = make_checkpointer(database, chain, pace)
     async with await psycopg.AsyncConnection.connect(database, autocommit=True) as older:
         await older.execute("SELECT pg_advisory_lock(%s, %s)", LOCK_KEY)
@@ -346,10 +342,10 @@ async def test_it_stands_by_while_a_node_of_the_release_before_copies(database, 
 
 
 @pytest.mark.asyncio
-async def test_a_stand_by_waits_for_as_long_as_the_copy_grows(database, chain):
-    """Between two transactions of another node the lock is free, and is left to it."""
+async def test_standby_waits_while_the_copy_grows(database, chain):
+    """The standby leaves the lock alone, although it is free between the writer's transactions."""
     chain.grow(blocks=6)
-    pace = Pace()
+    pace = FakeSleep()
     checkpointer = make_checkpointer(database, chain, pace)
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as other:
         await other.ensure_schema()
@@ -369,10 +365,10 @@ async def test_a_stand_by_waits_for_as_long_as_the_copy_grows(database, chain):
 
 
 class OvertakenChain(Chain):
-    """A chain that somebody without the lock copies while it is being read."""
+    """A chain that a writer without the lock copies during a read."""
 
     async def committed_blocks(self, first, max_bytes):
-        """Return what is stored already when it is returned."""
+        """Return blocks that have already been copied in the meantime."""
         blocks = await super().committed_blocks(first, max_bytes)
         if first == 1:
             await self.rival.append(blocks)
@@ -380,9 +376,9 @@ class OvertakenChain(Chain):
 
 
 @pytest.mark.asyncio
-async def test_a_writer_that_is_overtaken_goes_on_from_there(database):
-    """No alarm: whoever was first copied the same blocks."""
-    chain, pace = OvertakenChain(), Pace()
+async def test_overtaken_writer_resumes_from_the_new_cursor(database):
+    """No alarm is raised, because the other writer copied the same blocks."""
+    chain, pace = OvertakenChain(), FakeSleep()
     checkpointer = make_checkpointer(database, chain, pace)
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as rival:
         chain.rival = rival
@@ -398,8 +394,8 @@ async def test_a_writer_that_is_overtaken_goes_on_from_there(database):
 
 
 @pytest.mark.asyncio
-async def test_a_writer_with_nothing_left_gives_the_lock_back(database, chain):
-    """A member that is cut off from the rest must not keep the rest from copying."""
+async def test_idle_writer_releases_the_lock(database, chain):
+    """A partitioned member must not prevent the others from copying."""
     checkpointer = make_checkpointer(database, chain)
     async with running(checkpointer):
         await until(lambda: checkpointer.lag == 0 and not checkpointer.is_writer)
@@ -407,14 +403,14 @@ async def test_a_writer_with_nothing_left_gives_the_lock_back(database, chain):
             assert await store.try_lock()
 
 
-class Repair:
-    """Stands in for sleeping, until the time comes to look whether an alarm was heeded."""
+class SleepUntilRepaired:
+    """Skips delays, except the delay after an alarm."""
 
     def __init__(self):
         self.done = asyncio.Event()
 
     async def sleep(self, seconds):
-        """Take no time, or wait for `done`."""
+        """Return immediately, or wait for `done` after an alarm."""
         if seconds == ALARM_RETRY_S:
             await self.done.wait()
         await asyncio.sleep(0)
@@ -423,14 +419,14 @@ class Repair:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("more", [0, 2])
 async def test_another_chain_in_the_database_raises_the_alarm(database, more):
-    """It copies nothing, changes nothing, and goes on by itself once the database is repaired."""
+    """The checkpointer changes nothing, and resumes automatically once the database is repaired."""
     other, chain = Chain(seed=8), Chain(seed=9)
     other.grow(blocks=3)
     chain.grow(blocks=3 + more)
     before = make_checkpointer(database, other)
     await copy_all(before)
 
-    repair = Repair()
+    repair = SleepUntilRepaired()
     checkpointer = Checkpointer(
         database, chain, cluster_id=chain.cluster_id, random=Random(1), sleep=repair.sleep
     )
@@ -448,7 +444,6 @@ async def test_another_chain_in_the_database_raises_the_alarm(database, more):
 
 @pytest.mark.asyncio
 async def test_another_cluster_in_the_database_raises_the_alarm(database, chain):
-    """One database holds one cluster."""
     first = make_checkpointer(database, chain)
     second = make_checkpointer(database, Chain("other"))
     await copy_all(first)
@@ -459,12 +454,11 @@ async def test_another_cluster_in_the_database_raises_the_alarm(database, chain)
 
 
 @pytest.mark.asyncio
-async def test_it_waits_for_a_database_that_is_away_and_comes_back(tmp_path):
-    """Down at the start, up, shut down and up again: it catches up each time by itself."""
+async def test_checkpointer_catches_up_after_each_database_outage(tmp_path):
     server = EmbeddedPostgres(tmp_path / "postgres", stop_timeout_s=10)
     dsn = await server.start()
     await server.stop()
-    chain, pace = Chain(), Pace()
+    chain, pace = Chain(), FakeSleep()
     chain.grow(blocks=3)
     checkpointer = make_checkpointer(dsn, chain, pace)
     try:
@@ -472,7 +466,7 @@ async def test_it_waits_for_a_database_that_is_away_and_comes_back(tmp_path):
             await until(lambda: len(pace.slept) > 20)
             assert checkpointer.last_error is not None
             assert checkpointer.alarm is None
-            # Longer each time, never in step, and bounded.
+            # The delays grow, have jitter and are bounded.
             assert 0.1 >= pace.slept[0]
             assert pace.slept[0] < pace.slept[3] < LAST_RETRY_S
             assert LAST_RETRY_S / 2 <= min(pace.slept[10:])
@@ -493,7 +487,7 @@ async def test_it_waits_for_a_database_that_is_away_and_comes_back(tmp_path):
 
 @pytest.mark.asyncio
 async def test_refusal_by_the_database_raises_the_alarm(database, chain):
-    """A role without the right to create anything is for a person to repair, not to retry."""
+    """A role without CREATE privileges needs an operator, because retries cannot help."""
     with psycopg.connect(database, autocommit=True) as connection:
         connection.execute("DROP ROLE IF EXISTS reader")
         connection.execute("CREATE ROLE reader LOGIN")
@@ -504,8 +498,7 @@ async def test_refusal_by_the_database_raises_the_alarm(database, chain):
 
 
 @pytest.mark.asyncio
-async def test_it_goes_on_where_its_host_cannot_be_a_name(chain):
-    """What is wrong is told, and the node lives on without a copy."""
+async def test_invalid_host_name_is_reported_and_does_not_stop_the_node(chain):
     checkpointer = make_checkpointer("host=a..b dbname=ledger", chain)
     async with running(checkpointer) as [task]:
         await until(lambda: checkpointer.errors > 2 or task.done())
@@ -516,7 +509,7 @@ async def test_it_goes_on_where_its_host_cannot_be_a_name(chain):
 @pytest.mark.parametrize("dsn", ["host=h password=it's Q7Z9", "postgresql://u:a@Q7Z9/b@h/d"])
 @pytest.mark.asyncio
 async def test_no_password_is_in_the_status_or_the_log(chain, dsn):
-    """Of a connection string that cannot be read it says what is wrong, and waits for a person."""
+    """An invalid connection string is reported with its cause, and needs an operator."""
     with capture_logs() as logged:
         checkpointer = make_checkpointer(dsn, chain)
         async with running(checkpointer):
@@ -528,18 +521,17 @@ async def test_no_password_is_in_the_status_or_the_log(chain, dsn):
 
 
 class IdleChain(Chain):
-    """One to which nothing is added; whoever waits is told so after a while, as nodes do."""
+    """A chain that never grows, and whose waits time out as a node's do."""
 
     async def wait_committed(self, beyond):
-        """No block comes."""
+        """Time out without a new block."""
         del beyond
         await asyncio.sleep(0)
         return self.commit_index
 
 
 @pytest.mark.asyncio
-async def test_a_database_that_goes_while_nobody_records_is_missed(tmp_path):
-    """That the last copy went well says nothing of now."""
+async def test_database_outage_is_detected_while_the_ledger_is_idle(tmp_path):
     server = EmbeddedPostgres(tmp_path / "postgres", stop_timeout_s=0)
     chain = IdleChain()
     chain.grow(blocks=2)

@@ -1,4 +1,4 @@
-"""A PostgreSQL with more blocks than the node: copied by others, or lost in a recovery."""
+"""PostgreSQL has more blocks than the node, because of other writers or a forced recovery."""
 
 import pytest
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.postgres
 @pytest.mark.asyncio
 @pytest.mark.parametrize("own", [0, 1])
 async def test_blocks_that_were_lost_raise_the_alarm_at_once(database, own):
-    """With the first block of its own, not when the chain has outgrown the lost one."""
+    """The node's first new block raises the alarm, before its chain outgrows the lost chain."""
     lost, chain = Chain(seed=8), Chain(seed=9)
     lost.grow(blocks=3)
     await copy_all(make_checkpointer(database, lost))
@@ -37,7 +37,7 @@ async def test_blocks_that_were_lost_raise_the_alarm_at_once(database, own):
 
 @pytest.mark.asyncio
 async def test_a_node_that_is_behind_the_others_raises_no_alarm(database):
-    """They have copied what it has yet to commit; it goes on where they stopped."""
+    """Other nodes have copied blocks that it has not committed yet, and it resumes after them."""
     others, chain, pace = Chain(), Chain(), Pace()
     others.grow(blocks=3)
     await copy_all(make_checkpointer(database, others))

@@ -1,6 +1,6 @@
-"""The checkpointer behind PgBouncer, which gives each transaction another session.
+"""The checkpointer behind PgBouncer, which gives each transaction a different session.
 
-Relies on Debian's package `pgbouncer`; skipped where that is missing.
+The tests are skipped if `pgbouncer` is not installed.
 """
 
 import os
@@ -46,10 +46,10 @@ pytestmark = [
 
 @contextmanager
 def pooled(database, mode):
-    """A pooler before the database, on a socket of its own; its connection string."""
+    """Start a pooler on its own socket in front of the database, and yield its DSN."""
     server = conninfo_to_dict(database)
     cluster = Path(str(server["host"]))
-    owner = cluster.stat()  # the socket is for its owner alone, and pgbouncer refuses to be root
+    owner = cluster.stat()  # only its owner may use the socket, and pgbouncer refuses root
     identity = {"user": owner.st_uid, "group": owner.st_gid, "extra_groups": []}
     with tempfile.TemporaryDirectory(prefix="bitnexus-pooler-", dir="/tmp") as folder:
         settings = Path(folder) / "pgbouncer.ini"
@@ -73,7 +73,7 @@ def pooled(database, mode):
 
 
 async def test_nodes_copy_through_a_transaction_pooler(database, chain, monkeypatch):
-    """No lock, setting or prepared statement is looked for in a session that is another one."""
+    """No lock, setting or prepared statement may depend on the session."""
     monkeypatch.setattr(module, "BATCH_ROWS", 50)
     chain.grow(blocks=40, transactions=10)
     with pooled(database, "transaction") as dsn:
@@ -93,7 +93,7 @@ async def test_nodes_copy_through_a_transaction_pooler(database, chain, monkeypa
 
 
 async def test_a_statement_pooler_is_refused_with_its_remedy(database, chain):
-    """It allows no transactions, without which nothing is copied exactly once."""
+    """Such a pooler forbids transactions, which exactly-once copying needs."""
     with pooled(database, "statement") as dsn:
         checkpointer = make_checkpointer(dsn, chain)
         async with running(checkpointer):

@@ -1,4 +1,4 @@
-"""A wrong wall clock is told of where the others are heard: at the leader."""
+"""The leader, which receives every member's time, reports a wrong wall clock."""
 
 from types import SimpleNamespace
 
@@ -11,7 +11,7 @@ from tests.consensus.raft_network import Network
 
 
 def test_a_wrong_clock_is_an_alarm_and_one_line_of_the_log():
-    """For as long as it is wrong, with its owner's name."""
+    """The alarm names the member, and lasts while the clock is wrong."""
     network = Network(3)
     network.clock_errors_us = {"b": 3_600 * SECOND_US, "c": -2 * SECOND_US}
     network.elect("a")

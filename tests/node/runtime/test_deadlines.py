@@ -1,4 +1,4 @@
-"""Deadlines end each item in its time, with one timer, and keep nothing of what has ended."""
+"""Deadlines expire each item on time with one timer, and release finished items."""
 
 import asyncio
 from unittest.mock import Mock
@@ -9,7 +9,7 @@ from bitnexus.node.aio.deadlines import GRAIN_S, Deadlines
 
 
 class Loop:
-    """A clock that the test moves, and the timers that it has not reached."""
+    """A manual clock and its pending timers."""
 
     def __init__(self):
         self.now_s = 100.0
@@ -53,7 +53,7 @@ def test_items_end_in_the_order_of_their_deadlines(loop):
     assert ([1, 3, 4, 5], []) == (ended, loop.timers)
 
 
-def test_an_item_that_the_end_of_another_discards_is_not_ended(loop):
+def test_item_discarded_by_the_expiry_of_another_item_does_not_expire(loop):
     ended = []
     deadlines = Deadlines(lambda item: (ended.append(item), deadlines.discard(2)))
     for timeout_s in (1, 2, 3):
@@ -62,7 +62,7 @@ def test_an_item_that_the_end_of_another_discards_is_not_ended(loop):
     assert [1, 3] == ended
 
 
-def test_items_that_end_by_themselves_wake_the_loop_once_in_a_timeout(loop):
+def test_items_that_finish_early_wake_the_loop_once_per_timeout(loop):
     deadlines = Deadlines(pytest.fail)
     for item in range(2_500):
         deadlines.add(item, 10)

@@ -1,4 +1,4 @@
-"""What the threads beside the loop do where the disk has no room, and at the end of a node."""
+"""A node's disk threads on a full disk and during shutdown."""
 
 import asyncio
 import errno
@@ -23,16 +23,16 @@ MIB = 1 << 20
 
 
 class FullChain(MemoryChain):
-    """There is no room for a repair."""
+    """A chain without free space for a repair."""
 
     def repair(self, block):
-        """Refuse it."""
+        """Fail for lack of space."""
         raise NoSpaceError(self.path, free_bytes=0, needed_bytes=block.size_bytes)
 
 
 @pytest.mark.asyncio
-async def test_a_repair_without_room_stops_nobody(tmp_path):
-    """Neither of a block, which is told, nor of other rows; saves go on."""
+async def test_repair_on_a_full_disk_does_not_stop_the_node(tmp_path):
+    """A failed block repair is reported, a failed row repair is ignored, and saves continue."""
     author = Author()
     chain = FullChain(author.genesis)
     chain.path = tmp_path
@@ -61,7 +61,7 @@ async def test_a_repair_without_room_stops_nobody(tmp_path):
 
 
 def small_chain(folder):
-    """A chain of 2 MiB at most, which is full from the start."""
+    """Return a chain that is limited to 2 MiB and already full."""
     config = NodeConfig(
         data_dir=folder, name="n1", http_port=0, reserve_bytes=MIB, max_map_bytes=2 * MIB
     )
@@ -72,8 +72,8 @@ def small_chain(folder):
     return chain, room
 
 
-def test_only_a_full_node_reads_its_limit_again_and_only_from_a_whole_file(tmp_path):
-    """A file that is absent or half written changes nothing, and is told of once."""
+def test_only_a_full_node_reloads_its_limit_and_only_from_a_valid_file(tmp_path):
+    """A missing or half-written file changes nothing, and is logged once."""
     chain, room = small_chain(tmp_path)
     file = tmp_path / NODE_FILE
     text = dump_toml(
@@ -95,8 +95,8 @@ def test_only_a_full_node_reads_its_limit_again_and_only_from_a_whole_file(tmp_p
     chain.close()
 
 
-def test_a_limit_seen_half_way_through_an_edit_is_not_the_last(tmp_path):
-    """Its line is taken out and written anew; in between there is none, and so there is room."""
+def test_limit_read_during_an_edit_is_not_final(tmp_path):
+    """The edit removes the line and rewrites it, so the node briefly appears to have no limit."""
     chain, room = small_chain(tmp_path)
     settings = {"name": "n1", "http_port": 0, "reserve_bytes": MIB}
     (tmp_path / NODE_FILE).write_text(dump_toml(settings))
@@ -107,8 +107,8 @@ def test_a_limit_seen_half_way_through_an_edit_is_not_the_last(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_look_that_ends_after_the_close_is_the_last():
-    """Else it would plan another, in a thread that has ended."""
+async def test_disk_check_that_ends_after_the_close_schedules_no_other():
+    """The thread that would run the next check has ended."""
     looks, may_end = [0], threading.Event()
     faults = []
     loop = asyncio.get_running_loop()
@@ -127,14 +127,14 @@ async def test_a_look_that_ends_after_the_close_is_the_last():
     may_end.set()
     await closing
     for _ in range(5):
-        await asyncio.to_thread(int)  # turns of the loop, in which a timer would fire
+        await asyncio.to_thread(int)  # event-loop iterations in which a timer would fire
     assert [] == faults
     assert ([], [1]) == (heard, looks)
 
 
 @pytest.mark.asyncio
-async def test_a_save_that_ends_after_the_close_asks_for_no_look():
-    """The thread that would look has ended by then."""
+async def test_save_that_ends_after_the_close_requests_no_disk_check():
+    """The thread that would run the check has ended."""
     looks, heard = [0], asyncio.Event()
     faults = []
 
@@ -151,7 +151,7 @@ async def test_a_save_that_ends_after_the_close_asks_for_no_look():
 
 
 def test_a_disk_that_no_longer_writes_is_an_alarm(tmp_path, monkeypatch):
-    """Also while nobody records; one that is full has an alarm of its own."""
+    """This works while the ledger is idle, and a full disk has a separate alarm."""
     chain, room = small_chain(tmp_path)
     now_s, error = 100.0, 0
 
@@ -175,6 +175,5 @@ def test_a_disk_that_no_longer_writes_is_an_alarm(tmp_path, monkeypatch):
 
 
 def test_a_probe_leaves_nothing_behind(tmp_path):
-    """Whoever looks at the folder finds what was there."""
     assert sync_time_us(tmp_path) >= 0
     assert [] == list(tmp_path.iterdir())

@@ -1,7 +1,7 @@
-"""Real nodes whose disks fill up: who is served, who leads, and how all goes on without a restart.
+"""Real nodes with full disks keep serving reads and electing leaders, and resume without a restart.
 
-On file systems of their own where this machine lets us mount some, else by a limit of the map,
-which counts as a disk of that size. Relies on LMDB, on sockets and on the index process.
+The tests mount small file systems if the machine allows it. Otherwise an LMDB map limit acts as a
+disk of that size.
 """
 
 import os
@@ -33,13 +33,13 @@ pytestmark = pytest.mark.asyncio
 MIB = 1 << 20
 RESERVE_BYTES = MIB
 DISK_BYTES = RESUME_BYTES + 16 * MIB
-"""What must be free where there was no room, and what the tests store."""
+"""The free space that is needed to resume, plus the data that the tests store."""
 PAYLOAD = "x" * 60_000
 DEADLINE_S = 20.0
 
 
 def transactions(count, *, payload=PAYLOAD):
-    """Large ones, each with an id of its own."""
+    """Return large transactions with distinct ids."""
     return [
         encode_transaction(
             transaction_id=new_transaction_id(), user_id="ada", kind="note", payload=payload
@@ -49,12 +49,12 @@ def transactions(count, *, payload=PAYLOAD):
 
 
 async def submit(node, count):
-    """Large transactions in one call."""
+    """Submit large transactions in one call."""
     return await node.submit(transactions(count), timeout_s=DEADLINE_S)
 
 
 async def fill(node):
-    """Record until the node says that disks are full; what was acknowledged."""
+    """Record until the node reports full disks, and return the acknowledged receipts."""
     receipts = []
     while True:
         for outcome in await submit(node, 16):
@@ -67,31 +67,31 @@ async def fill(node):
 
 
 def leading(nodes):
-    """The node that leads, as far as it knows."""
+    """Return the node that considers itself the leader."""
     return next((node for node in nodes if node.metrics["is_leader"]), None)
 
 
 def is_short(node):
-    """Whether a node says that it has no room."""
+    """Return whether a node reports a lack of free space."""
     return any(alarm.startswith("NOSPACE: ") for alarm in node.alarms)
 
 
 async def assert_recorded(node, receipts):
-    """A node answers for all that was acknowledged by any."""
+    """Check that a node has every transaction that any node acknowledged."""
     await node.read_barrier(timeout_s=DEADLINE_S)
     for receipt in receipts:
         assert receipt == (await node.receipt_status(receipt.id)).receipt
 
 
 def limited(config, *, max_map_bytes):
-    """The node of a folder, with room for so much."""
+    """Return a node's configuration with a size limit."""
     return msgspec.structs.replace(
         config, reserve_bytes=RESERVE_BYTES, map_bytes=MIB, max_map_bytes=max_map_bytes
     )
 
 
-async def test_full_everywhere_reads_votes_and_heartbeats_go_on(tmp_path):
-    """Nothing acknowledged is lost, a new leader is elected and read from, room ends it all."""
+async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_path):
+    """No acknowledged transaction is lost, and free space restores normal operation."""
     folders = cluster_folders(tmp_path, 3)
     small = AHEAD_BYTES + 8 * RESERVE_BYTES
     async with AsyncExitStack() as stack:
@@ -104,7 +104,7 @@ async def test_full_everywhere_reads_votes_and_heartbeats_go_on(tmp_path):
         assert first is not None
         (refusal,) = await submit(first, 1)
         assert RefusalReason.NO_SPACE is refusal.reason
-        # With a majority full nothing is taken: the last one may have a page of room left.
+        # A full majority refuses all writes, although the last node may have a free page.
         assert sum(node.metrics["disk_full"] for node in nodes) >= 2
         assert first.metrics["disk_free_bytes"] < RESUME_BYTES
         for node in nodes:
@@ -123,8 +123,8 @@ async def test_full_everywhere_reads_votes_and_heartbeats_go_on(tmp_path):
             await assert_recorded(node, receipts)
 
 
-async def test_a_larger_limit_is_taken_up_by_a_full_node(tmp_path):
-    """It is written into `node.toml` while the node runs, which then takes transactions."""
+async def test_full_node_reloads_a_larger_limit(tmp_path):
+    """The limit is written to `node.toml` while the node runs."""
     config = limited(cluster_folders(tmp_path, 1)[0], max_map_bytes=2 * RESERVE_BYTES)
     async with Node(config) as node:
         await until(lambda: is_short(node))
@@ -166,26 +166,25 @@ def disks(tmp_path):
 
 
 class Ballast:
-    """What somebody else puts on a disk: all that is free but for a rest."""
+    """A file that fills a disk up to a given remainder."""
 
     def __init__(self, disk):
-        """Nothing yet."""
         self._disk = disk
         self._file = disk / "ballast"
 
     def fill(self, *, but_bytes):
-        """Take room."""
+        """Occupy the free space."""
         free = os.statvfs(self._disk)
         with self._file.open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - but_bytes)
 
     def remove(self):
-        """Give it back."""
+        """Free the space again."""
         self._file.unlink()
 
 
 def onto(disk, config):
-    """A node whose folder is a disk of its own."""
+    """Move a node's directory onto its own disk."""
     shutil.copytree(config.data_dir, disk, dirs_exist_ok=True)
     return NodeConfig(
         data_dir=disk, name=config.name, http_port=0, map_bytes=MIB, reserve_bytes=RESERVE_BYTES
@@ -193,7 +192,7 @@ def onto(disk, config):
 
 
 async def fill_and_recover(nodes, victim):
-    """While one disk is full the others go on; then that node does, with all they recorded."""
+    """Check that the others continue while one disk is full, and that its node then catches up."""
     ballast = Ballast(victim.config.data_dir)
     others = [node for node in nodes if node is not victim]
     ballast.fill(but_bytes=RESERVE_BYTES // 2)
@@ -211,8 +210,8 @@ async def fill_and_recover(nodes, victim):
     return receipts
 
 
-async def test_a_full_disk_of_one_holds_nobody_up(tmp_path, disks):
-    """A follower falls behind and catches up; a leader hands over. Neither is started again."""
+async def test_one_full_disk_does_not_block_the_cluster(tmp_path, disks):
+    """A follower lags and catches up, and a leader transfers leadership, both without a restart."""
     configs = [onto(*pair) for pair in zip(disks, cluster_folders(tmp_path, 3), strict=True)]
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, configs)
@@ -227,8 +226,8 @@ async def test_a_full_disk_of_one_holds_nobody_up(tmp_path, disks):
             await assert_recorded(node, receipts)
 
 
-async def test_a_full_index_is_read_behind_and_catches_up(tmp_path, disks):
-    """What is applied and not indexed is answered from memory, also after a start."""
+async def test_reads_work_while_the_index_disk_is_full_and_the_index_catches_up(tmp_path, disks):
+    """Applied but unindexed transactions are served from memory, even after a restart."""
     config = onto(disks[0], cluster_folders(tmp_path, 1)[0])
     async with Node(config) as node:
         receipts = [one for one in await submit(node, 4) if isinstance(one, Receipt)]
@@ -249,14 +248,14 @@ async def test_a_full_index_is_read_behind_and_catches_up(tmp_path, disks):
         await assert_recorded(node, receipts)
 
 
-async def test_memory_answers_for_so_many_that_are_not_indexed(tmp_path, monkeypatch):
-    """A node that has lost its index, and has no room for another, says how much it needs."""
+async def test_unindexed_transactions_in_memory_are_bounded(tmp_path, monkeypatch):
+    """A node without space to rebuild its lost index reports how much space it needs."""
     config = cluster_folders(tmp_path, 1)[0]
     async with Node(config) as node:
         receipts = [*await submit(node, 4), *await submit(node, 4)]
     remove_index(config.index_dir)
     full = msgspec.structs.replace(config, reserve_bytes=1 << 60)
-    known = 1 + 4  # genesis, and what was known to be committed when the last block was saved
+    known = 1 + 4  # genesis, and the commit index at the time of the last save
     monkeypatch.setattr("bitnexus.node.startup_repair.at_start.HELD_TRANSACTIONS", known - 1)
     needed_bytes = full.index_reserve_bytes + known * INDEXED_BYTES
     with pytest.raises(NoSpaceError, match=f"{needed_bytes} are needed to index {known} ") as e:
@@ -267,8 +266,10 @@ async def test_memory_answers_for_so_many_that_are_not_indexed(tmp_path, monkeyp
         await assert_recorded(node, [one for one in receipts if isinstance(one, Receipt)])
 
 
-async def test_an_index_that_waits_for_no_disk_stops_no_start(tmp_path, monkeypatch):
-    """Such as that of a chain which has an id twice: reads go on."""
+async def test_index_that_is_stuck_despite_free_space_does_not_prevent_a_start(
+    tmp_path, monkeypatch
+):
+    """An example is the index of a chain with a duplicate id, where reads must continue."""
 
     async def wait_for_nothing(_indexer, _index):
         pass
@@ -279,8 +280,8 @@ async def test_an_index_that_waits_for_no_disk_stops_no_start(tmp_path, monkeypa
         await until(lambda: node.applied_index >= 0)
 
 
-async def test_without_room_for_an_empty_index_a_node_says_so(tmp_path, disks):
-    """LMDB would end the index process by a signal, which says nothing of disks."""
+async def test_node_reports_lack_of_space_for_an_empty_index(tmp_path, disks):
+    """Otherwise LMDB would kill the index process with a signal that does not reveal the cause."""
     config = onto(disks[0], cluster_folders(tmp_path, 1)[0])
     async with Node(config) as node:
         await submit(node, 1)
@@ -295,7 +296,7 @@ async def test_without_room_for_an_empty_index_a_node_says_so(tmp_path, disks):
 
 
 async def test_a_write_of_the_index_that_fails_ends_the_node(tmp_path):
-    """As one of the chain does: path and cause are named, and the exit code is that of disks."""
+    """As for the chain, the error names the path and cause, and the exit code is DISK_FAILED."""
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         index_dir = node.config.index_dir
         process_id = node._indexer.process_id

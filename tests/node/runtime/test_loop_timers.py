@@ -1,4 +1,4 @@
-"""The loop of a member: it keeps the time of what gathers, and lets go of who waits no longer."""
+"""A member's loop: its sealing timers, when it pumps, and the cleanup of cancelled waiters."""
 
 import asyncio
 import socket
@@ -43,7 +43,7 @@ def fake_raft(has_timed_out):
 
 
 class Gathering:
-    """A replica that has something to seal a while after each seal."""
+    """A fake replica whose next seal is due a fixed time after each seal."""
 
     def __init__(self):
         self.applied_index = 0
@@ -57,21 +57,21 @@ class Gathering:
         self._now_us = 0
 
     def set_disk_status(self, shortage):
-        """There is room."""
+        """Ignore the disk status."""
 
     def wake_us(self):
-        """Nothing but seals is ever due."""
+        """Report that only seals are ever due."""
         return self.seal_us
 
     def advance(self, now_us, _wall_us):
-        """The clock moves."""
+        """Ignore the clock."""
 
     def tick(self, now_us, _wall_us):
-        """Time passes."""
+        """Ignore the tick."""
         self._now_us = now_us
 
     def pump(self):
-        """Seals what is due, and gathers again; applies what is committed."""
+        """Seal if a seal is due, schedule the next seal, and apply committed blocks."""
         self.pumps += 1
         self.applied_index += self.committed
         self.committed = 0
@@ -82,7 +82,7 @@ class Gathering:
 
 
 def member_loop(replica, admission=None):
-    """A loop that drives such a replica."""
+    """Return a loop that drives a fake replica."""
     return MemberLoop(
         replica=replica,
         chain=None,
@@ -98,10 +98,10 @@ def member_loop(replica, admission=None):
 
 @asynccontextmanager
 async def running(replica):
-    """A loop that drives such a replica, from its first news to the end of the test."""
+    """Run a loop that drives a fake replica until the end of the test."""
     loop = member_loop(replica)
     loop.start(lambda _member, _lane, _message: True)
-    await loop._disk_space.close()  # what it finds is news, too
+    await loop._disk_space.close()  # its results would wake the loop too
     for _ in range(TURNS):
         await asyncio.sleep(0)
     yield loop
@@ -110,20 +110,20 @@ async def running(replica):
 
 
 class Clocked(Gathering):
-    """A replica that notes when time passes."""
+    """A fake replica that records its ticks."""
 
     def __init__(self, order):
         super().__init__()
         self._order = order
 
     def tick(self, _now_us, _wall_us):
-        """Time passes."""
+        """Record the tick."""
         self._order.append("time passes")
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
 def test_messages_from_a_stall_are_read_before_time_passes(run):
-    """Else a follower would take its own pause for the silence of its leader."""
+    """Otherwise a follower would mistake its own stall for a silent leader."""
     order = []
 
     async def stall():
@@ -156,17 +156,16 @@ def test_messages_from_a_stall_are_read_before_time_passes(run):
 
 
 class Sleeping(Gathering):
-    """A replica with one thing to do, in its time."""
+    """A fake replica with one scheduled event."""
 
     def pump(self):
-        """Nothing happens."""
         self.pumps += 1
         return NOTHING
 
 
 @pytest.mark.asyncio
 async def test_an_idle_loop_sleeps_until_something_is_due():
-    """It looks now and then whether it is held up, and pumps nothing for that."""
+    """It wakes periodically to detect stalls, but does not pump for that."""
     replica = Sleeping()
     async with running(replica) as loop:
         for due_us, more in ((NEVER_US, 0), (0, 1)):
@@ -177,8 +176,8 @@ async def test_an_idle_loop_sleeps_until_something_is_due():
             assert pumps + more == replica.pumps
 
 
-def test_a_loop_that_is_always_late_is_pumped_all_the_same():
-    """Every turn is full of work that needs no pump, as reads of blocks in memory do."""
+def test_loop_that_is_always_late_is_still_pumped():
+    """Every iteration is filled with work that needs no pump, such as reads from memory."""
     replica = Gathering()
     replica.has_timed_out = True
 
@@ -206,17 +205,17 @@ def test_a_loop_that_is_always_late_is_pumped_all_the_same():
 
 
 async def gather():
-    """As many seals as it takes."""
+    """Run the loop until it has sealed `WAITS` times."""
     replica = Gathering()
     async with running(replica):
         ends = time.monotonic() + 10
-        while replica.seals < WAITS and time.monotonic() < ends:  # noqa: ASYNC110 - it has no event
+        while replica.seals < WAITS and time.monotonic() < ends:  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.01)
     return replica
 
 
 def test_a_wait_takes_no_more_than_a_pump_or_two():
-    """Its timers are of whole milliseconds, and what is left of a wait is less."""
+    """Timers have millisecond resolution, and the remainder of a wait can be shorter."""
     replica = uvloop.run(gather())
     assert replica.seals >= WAITS
     assert replica.pumps <= 3 * WAITS
@@ -224,7 +223,7 @@ def test_a_wait_takes_no_more_than_a_pump_or_two():
 
 @pytest.mark.asyncio
 async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
-    """Both happen in one turn of the event loop, before the waiting task hears of either."""
+    """Both events happen in one event-loop iteration, before the waiting task resumes."""
     replica = Gathering()
     async with running(replica) as loop:
         task = asyncio.create_task(loop.wait_applied(0))
@@ -239,7 +238,7 @@ async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
 
 @pytest.mark.asyncio
 async def test_cancelled_waiter_leaves_nothing_behind():
-    """Nothing may be applied for hours, and one leader may lead for months."""
+    """Waiters would accumulate, because a ledger may be idle for hours and a leader last months."""
     loop = member_loop(Gathering())
     tasks = [
         asyncio.create_task(wait) for wait in (loop.wait_applied(0), loop.wait_leader_change())
@@ -253,25 +252,25 @@ async def test_cancelled_waiter_leaves_nothing_behind():
 
 
 class Leading(Sleeping):
-    """A leader that hears of saves, and may have something to do after each."""
+    """A fake leader that may have work after each save."""
 
     awaits_others = True
     only_follows = False
 
     def receive(self, _source, _message):
-        """Takes it."""
+        """Ignore the message."""
 
     def saved(self, _save):
-        """Takes it."""
+        """Ignore the save."""
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("awaits_others", [True, False])
-async def test_an_answer_that_changes_nothing_waits_for_the_timer(awaits_others):
-    """Of a majority's three answers to a lone submit one lets its client hear."""
+async def test_reply_that_changes_nothing_waits_for_the_timer(awaits_others):
+    """Only one of the three acknowledgements of a single submit completes the majority."""
     replica = Leading()
     async with running(replica) as loop:
-        loop._driver.timer._call()  # nothing was applied of late
+        loop._driver.timer._call()  # no block was applied recently
         pumps, replica.awaits_others = replica.pumps, awaits_others
         loop.receive(bytes(32), encode_message(AppendReply(1, 1)))
         loop._on_saved(Save(HardState(), None, ()))
@@ -281,7 +280,7 @@ async def test_an_answer_that_changes_nothing_waits_for_the_timer(awaits_others)
         assert not awaits_others or loop._driver.timer._due_us <= soon_us, (
             "slow followers wait for a heartbeat"
         )
-        loop._driver.timer._call()  # as the timer does
+        loop._driver.timer._call()  # simulates the timer
         await asyncio.sleep(0)
         assert pumps + 1 == replica.pumps
 
@@ -307,7 +306,7 @@ SAVE = Save(HardState(), None, ())
 
 
 class Following(Leading):
-    """A follower without clients, whose core has an answer and a save whenever it is asked."""
+    """A fake follower without clients, whose core always has a reply and a save ready."""
 
     awaits_others = False
     only_follows = True
@@ -321,7 +320,7 @@ class Following(Leading):
 
 @asynccontextmanager
 async def following():
-    """The loop of such a follower, and what it has sent and begun to save."""
+    """Run such a follower's loop, and record its sent messages and started saves."""
     replica, done = Following(), []
     async with running(replica) as loop:
         loop._send = lambda target, _channel, _raw: done.append(target)
@@ -333,7 +332,7 @@ async def following():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("raw", [APPEND, None, HEARTBEAT], ids=["append", "saved", "heartbeat"])
 async def test_a_follower_without_clients_answers_before_any_pump(raw):
-    """Blocks are applied when the timer calls, soon; a heartbeat leaves nothing to do."""
+    """The timer applies the blocks soon afterwards, and a heartbeat leaves no work."""
     async with following() as (loop, replica, done):
         loop._on_saved(SAVE) if raw is None else loop.receive(LEADER, raw)
         assert ([LEADER, SAVE], 0, False) == (done, replica.pumps, loop._driver._pump_scheduled)
@@ -344,8 +343,8 @@ async def test_a_follower_without_clients_answers_before_any_pump(raw):
 
 
 @pytest.mark.asyncio
-async def test_a_heartbeat_puts_the_timer_off_and_shows_a_stall():
-    """The loop would else wake up, and pump, when the former timeout ends."""
+async def test_heartbeat_postpones_the_timer_and_reveals_a_stall():
+    """Otherwise the loop would wake and pump when the previous timeout ends."""
     async with following() as (loop, replica, _):
         replica.seal_us = 0
         loop._driver._pump_once()
@@ -362,8 +361,8 @@ async def test_a_heartbeat_puts_the_timer_off_and_shows_a_stall():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("raw", [APPEND, None], ids=["append", "saved"])
 @pytest.mark.parametrize("why", ["a client", "a stream of blocks", "many blocks"])
-async def test_a_follower_for_whom_somebody_waits_pumps_at_once(why, raw):
-    """So does one that would soon be too far behind to count as ready."""
+async def test_follower_with_a_waiter_pumps_immediately(why, raw):
+    """So does a follower that would soon lag too far to be ready."""
     async with following() as (loop, replica, done):
         replica.only_follows = why != "a client"
         replica.raft.log.commit_index += why == "many blocks"
@@ -375,8 +374,8 @@ async def test_a_follower_for_whom_somebody_waits_pumps_at_once(why, raw):
 
 
 @pytest.mark.asyncio
-async def test_the_heartbeat_that_tells_of_a_commit_is_pumped_for():
-    """It may be the last news for a while."""
+async def test_heartbeat_with_a_new_commit_index_causes_a_pump():
+    """It may be the last message for a while."""
     async with following() as (loop, replica, done):
         replica.raft.has_committed = True
         loop.receive(LEADER, HEARTBEAT)
@@ -385,7 +384,7 @@ async def test_the_heartbeat_that_tells_of_a_commit_is_pumped_for():
 
 @pytest.mark.asyncio
 async def test_a_client_that_begins_to_wait_ends_the_delay():
-    """Its block may be committed and saved here; the timer never calls."""
+    """Its block may already be committed and saved, and in this test the timer never fires."""
     async with following() as (loop, replica, _):
         loop.receive(LEADER, APPEND)
         loop._driver.timer.cancel()
@@ -397,8 +396,8 @@ async def test_a_client_that_begins_to_wait_ends_the_delay():
 
 
 @pytest.mark.asyncio
-async def test_the_loop_watches_closely_after_a_block_and_then_rests(monkeypatch):
-    """Stalls are seen while it is busy, and an idle node does not wake up for that."""
+async def test_loop_checks_for_stalls_frequently_after_a_block_and_then_rests(monkeypatch):
+    """Stalls are detected while the node is busy, without waking an idle node."""
     stopped = SimpleNamespace(monotonic_ns=lambda: 0)
     monkeypatch.setattr("bitnexus.node.runtime.loop.time", stopped)
     replica = Gathering()
@@ -413,7 +412,7 @@ async def test_the_loop_watches_closely_after_a_block_and_then_rests(monkeypatch
 
 @pytest.mark.asyncio
 async def test_the_timer_lets_no_timeout_run_out_before_sockets_are_read():
-    """It is the timer that calls first after a pause."""
+    """The timer is the first callback to run after a stall."""
     async with following() as (loop, replica, _):
         loop._driver.timer._work_us, replica.has_timed_out = 0, True
         loop._driver.timer._call()
@@ -421,8 +420,8 @@ async def test_the_timer_lets_no_timeout_run_out_before_sockets_are_read():
 
 
 @pytest.mark.asyncio
-async def test_a_follower_that_asks_for_a_read_hears_of_commits_at_once():
-    """It has a client who waits."""
+async def test_follower_that_requests_a_read_is_notified_of_commits_immediately():
+    """It has a waiting client."""
     async with running(Leading()) as loop:
         assert not loop._driver._news.is_awaited(loop.now_us())
         loop.receive(bytes(32), encode_message(ReadRequest(1, 1)))
@@ -430,8 +429,8 @@ async def test_a_follower_that_asks_for_a_read_hears_of_commits_at_once():
 
 
 @pytest.mark.asyncio
-async def test_what_is_saved_counts_towards_the_next_look_at_the_disk():
-    """A second may be too long to wait for that."""
+async def test_saved_bytes_bring_the_next_disk_check_forward():
+    """The regular one-second interval may be too long."""
     async with following() as (loop, _, _):
         loop._on_saved(Save(HardState(), None, (SimpleNamespace(size_bytes=300),) * 2))
         assert 600 == loop._disk_space._saved_bytes

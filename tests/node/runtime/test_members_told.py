@@ -1,4 +1,4 @@
-"""Real nodes tell each other how they are, and each says what is wrong, a follower too."""
+"""Real nodes exchange health reports, so that followers can report problems too."""
 
 from contextlib import AsyncExitStack
 
@@ -11,14 +11,14 @@ from tests.node.transport_members import until
 
 
 def words_of(node):
-    """The verdict of a node."""
+    """Return a node's verdict."""
     verdict = node.status().verdict
     return verdict.text
 
 
 @pytest.mark.asyncio
-async def test_each_node_says_how_all_are(tmp_path):
-    """All in step; then one is gone; then the majority is."""
+async def test_each_node_reports_the_health_of_the_cluster(tmp_path):
+    """The cluster is healthy, then loses one node, then loses its majority."""
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
         await until(lambda: {"All 3 nodes in sync"} == {words_of(node) for node in nodes})

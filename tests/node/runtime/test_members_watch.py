@@ -1,4 +1,4 @@
-"""What a member says of all: who is heard, who is behind, and the verdict. Time is given."""
+"""A member's view of the cluster in virtual time: silent and lagging members, and the verdict."""
 
 from types import SimpleNamespace
 
@@ -19,7 +19,7 @@ A, B, C = IDS
 
 
 class Stage:
-    """Member a with two others, as its core and its connections say."""
+    """Member a with two peers, a fake core and fake connections."""
 
     def __init__(self):
         members = tuple(Member(f"node{n}", key, "h:1", "h:2") for n, key in enumerate(IDS, 1))
@@ -44,7 +44,7 @@ class Stage:
         self.watch.check(self.now_s)
 
     def pass_time(self, seconds, **reports):
-        """Looks each second; those members report after each."""
+        """Run a check every second, each followed by reports from the given members."""
         for _ in range(seconds):
             self.now_s += 1
             self.watch.check(self.now_s)
@@ -57,7 +57,7 @@ class Stage:
         return f"{verdict.state}: {verdict.text}"
 
 
-def test_all_are_in_step_who_report():
+def test_members_that_report_are_in_sync():
     stage = Stage()
     assert stage.words.startswith("degraded: node2 has not reported its state")
     stage.pass_time(1, b=REPORT, c=REPORT)
@@ -105,7 +105,7 @@ def test_different_access_file_raises_an_alarm_until_it_is_copied():
     assert stage.watch.access_alarm is None
 
 
-def test_own_standstill_is_nobodys_silence():
+def test_own_stall_does_not_make_other_members_silent():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.now_s += 3_600
@@ -113,7 +113,7 @@ def test_own_standstill_is_nobodys_silence():
     assert "healthy: All 3 nodes in sync" == stage.words
 
 
-def test_without_a_leader_it_says_whether_a_majority_is_there():
+def test_verdict_without_a_leader_reports_whether_a_majority_is_reachable():
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.raft.leader = None
@@ -124,7 +124,7 @@ def test_without_a_leader_it_says_whether_a_majority_is_there():
     assert stage.watch.alarms[-1].startswith("LEADERLESS: there has been no leader for 10 s")
 
 
-def test_member_without_blocks_a_second_old_is_behind():
+def test_member_that_lacks_blocks_older_than_a_second_is_behind():
     stage = Stage()
     report = msgspec.structs.replace(REPORT, commit_index=200, applied_index=200)
     slow = msgspec.structs.replace(report, applied_index=80)
@@ -137,14 +137,14 @@ def test_member_without_blocks_a_second_old_is_behind():
     assert 120 == stage.watch.health()[C].behind_blocks
 
 
-def test_a_follower_knows_from_others_that_it_is_behind_itself():
+def test_follower_detects_its_own_lag_from_the_reports_of_others():
     stage = Stage()
     ahead = msgspec.structs.replace(REPORT, commit_index=1, applied_index=1)
     stage.pass_time(3, b=ahead, c=ahead)
     assert "degraded: node1 is 1 block behind" == stage.words
 
 
-def test_alarms_and_full_disks_of_others_are_told():
+def test_alarms_and_full_disks_of_other_members_are_reported():
     stage = Stage()
     ill = msgspec.structs.replace(REPORT, alarms=("CLOCK: off", "DAMAGED: block 7"))
     stage.pass_time(1, b=ill, c=REPORT)
@@ -155,7 +155,7 @@ def test_alarms_and_full_disks_of_others_are_told():
 
 
 def test_an_older_version_is_unknown_and_not_silent():
-    """Also where one takes the place of a newer that has reported."""
+    """This also holds if the member was downgraded after it had sent reports."""
     stage = Stage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.watch.connected_again(B)
@@ -176,7 +176,7 @@ def test_rates_are_means_of_ten_seconds():
 
 
 def test_the_core_and_older_members_drop_a_report():
-    """`decode_message` is what a member of 0.2 has for everything that comes in."""
+    """A 0.2 member passes every incoming message to `decode_message`."""
     with pytest.raises(InvalidMessageError):
         decode_message(encode_report(REPORT))
 

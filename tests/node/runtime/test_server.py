@@ -1,4 +1,4 @@
-"""The embedded node with real parts: sockets, LMDB, the index process; one and three members."""
+"""The embedded node with real sockets, LMDB and index process, with one and three members."""
 
 import asyncio
 import math
@@ -37,8 +37,7 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.asyncio
-async def test_direct_call_records_and_answers_the_history(node):
-    """The seed's direct `record_transaction` call, in one process, on a cluster of one."""
+async def test_direct_call_records_and_returns_the_history(node):
     receipt = await node.record_transaction(user_id="ada", kind="note", payload={"n": 1})
     rows = await node.history("ada", after=None, limit=10, newest_first=True)
     block = await node.block(receipt.index)
@@ -49,8 +48,7 @@ async def test_direct_call_records_and_answers_the_history(node):
 
 
 @pytest.mark.asyncio
-async def test_every_member_takes_transactions_and_answers_for_all(tmp_path):
-    """Any of three nodes takes a transaction; after a barrier each knows all of them."""
+async def test_every_member_accepts_transactions_and_serves_all_after_a_barrier(tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
         receipts = await asyncio.gather(
@@ -72,7 +70,7 @@ async def test_every_member_takes_transactions_and_answers_for_all(tmp_path):
 
 @pytest.mark.asyncio
 async def test_restart_resumes_the_chain_and_remembers_ids(tmp_path):
-    """After a stop and a start a retry gets the first receipt, and the history is whole."""
+    """After a restart, a retry gets the original receipt and the history is complete."""
     config = cluster_folders(tmp_path, 1)[0]
     one = uuid.uuid4()
     async with Node(config) as node:
@@ -91,8 +89,8 @@ async def test_restart_resumes_the_chain_and_remembers_ids(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_lone_member_of_three_answers_unknown(tmp_path):
-    """Without a majority nothing is acknowledged, no read is linearizable, and it says so."""
+async def test_member_without_a_majority_reports_an_unknown_outcome(tmp_path):
+    """It acknowledges no write and serves no linearizable read."""
     async with Node(cluster_folders(tmp_path, 3)[0]) as node:
         with pytest.raises(RefusedError) as refused:
             await node.record_transaction(user_id="ada", kind="n", payload=1, timeout_s=0.2)
@@ -112,7 +110,7 @@ async def test_the_replica_knows_how_much_is_being_decoded(node):
 
 @pytest.mark.asyncio
 async def test_a_direct_call_is_refused_under_overload(node, monkeypatch):
-    """As calls over the ports are, which ask before they read what is sent."""
+    """Calls over the ports get the same check before their bodies are read."""
     monkeypatch.setattr(MemberLoop, "is_overloaded", property(lambda _loop: True))
     with pytest.raises(RefusedError) as refused:
         await node.record_transaction(user_id="ada", kind="note", payload=1)
@@ -121,7 +119,7 @@ async def test_a_direct_call_is_refused_under_overload(node, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_peer_that_cannot_be_connected_to_is_an_alarm(tmp_path, monkeypatch):
-    """A member of the chain whose name nobody knows stops neither a start nor the others' work."""
+    """An unresolvable member name neither prevents the start nor affects the other members."""
     known = socket.getaddrinfo
 
     def resolve(host, *args, **kinds):
@@ -145,8 +143,7 @@ async def test_a_peer_that_cannot_be_connected_to_is_an_alarm(tmp_path, monkeypa
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_takes_no_part_says_so_once(tmp_path):
-    """In its own log, where whoever wonders looks first; it is not ready from then on."""
+async def test_halted_node_logs_the_reason_once_and_is_not_ready(tmp_path):
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         await node.read_barrier(timeout_s=5)
         assert (None, True) == (node.obstacle, node.ready)
@@ -161,8 +158,7 @@ async def test_a_node_that_takes_no_part_says_so_once(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_stop_answers_whoever_waits(tmp_path):
-    """A node that stops answers "unknown" to its waiting clients instead of hanging."""
+async def test_stop_gives_waiting_clients_an_unknown_outcome(tmp_path):
     node = Node(cluster_folders(tmp_path, 3)[0])
     await node.start()
     call = asyncio.create_task(node.record_transaction(user_id="ada", kind="n", payload=1))
@@ -176,7 +172,7 @@ async def test_stop_answers_whoever_waits(tmp_path):
 
 @pytest.mark.asyncio
 async def test_failed_save_stops_the_node_and_acknowledges_nothing(tmp_path, monkeypatch):
-    """A disk that fails is never tried again: the caller hears "unknown", the owner the cause."""
+    """A failed save is never retried. The caller gets "unknown", and the owner gets the cause."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     await node.start()
     await node.record_transaction(user_id="ada", kind="n", payload=1)
@@ -195,7 +191,7 @@ async def test_failed_save_stops_the_node_and_acknowledges_nothing(tmp_path, mon
 
 @pytest.mark.asyncio
 async def test_broken_invariant_stops_the_node(tmp_path, monkeypatch):
-    """An exception in our own code is never logged and passed over."""
+    """An internal exception must never be just logged and ignored."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     await node.start()
 
@@ -210,7 +206,7 @@ async def test_broken_invariant_stops_the_node(tmp_path, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_death_of_the_index_process_stops_the_node(tmp_path):
-    """Without its index a node must not go on answering."""
+    """A node must not serve requests without its index."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     await node.start()
     process = node._indexer._process
@@ -221,8 +217,8 @@ async def test_death_of_the_index_process_stops_the_node(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_invalid_and_reserved_transactions_are_refused_before_anything(node):
-    """The direct call checks what the HTTP API checks; nothing is recorded."""
+async def test_invalid_and_reserved_transactions_are_refused_and_not_recorded(node):
+    """The direct call validates as the HTTP API does."""
     for kind, payload in (("membership", {}), ("genesis", {}), ("note", float("nan"))):
         with pytest.raises(InvalidTransactionError):
             await node.record_transaction(user_id="ada", kind=kind, payload=payload)
@@ -233,15 +229,15 @@ async def test_invalid_and_reserved_transactions_are_refused_before_anything(nod
 @pytest.mark.parametrize("identifier", ["", b"", 0])
 @pytest.mark.asyncio
 async def test_an_id_is_a_uuid_or_none(tmp_path, identifier):
-    """One that is empty would be replaced by another in each retry."""
+    """An empty id would be replaced with a new id on each retry."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     with pytest.raises(InvalidTransactionError, match="must be a UUID"):
         await node.record_transaction(user_id="ada", kind="n", payload=1, transaction_id=identifier)
 
 
 @pytest.mark.asyncio
-async def test_a_caller_s_list_is_its_own(node):
-    """It may be emptied for the next batch while this one is under way, or given up."""
+async def test_caller_may_modify_its_list_during_a_call(node):
+    """The caller may clear the list for the next batch while this batch is in flight."""
     for number in range(3):
         batch = [
             encode_transaction(
@@ -261,7 +257,6 @@ async def test_a_caller_s_list_is_its_own(node):
 
 @pytest.mark.asyncio
 async def test_accepted_commits_later_without_a_waiter(node):
-    """`accepted` is answered before the commit, which follows."""
     await node.read_barrier(timeout_s=5)
     raw = encode_transaction(transaction_id=bytes(15) + b"\x01", user_id="ada", kind="n", payload=1)
     before = node.applied_index
@@ -273,8 +268,8 @@ async def test_accepted_commits_later_without_a_waiter(node):
 
 
 @pytest.mark.asyncio
-async def test_alerts_are_about_numbers_that_there_are(tmp_path):
-    """An alert on a number that nobody tells would never come."""
+async def test_alert_rules_use_existing_metrics(tmp_path):
+    """An alert on a missing metric would never fire."""
     rules = (ROOT / "docs" / "alerts.yml").read_text(encoding="utf-8")
     wanted = set(re.findall(r"\bbitnexus_\w+", rules))
     config = msgspec.structs.replace(
@@ -290,7 +285,6 @@ async def test_alerts_are_about_numbers_that_there_are(tmp_path):
 
 @pytest.mark.asyncio
 async def test_blocks_beyond_the_chain_are_not_found(node):
-    """Genesis is there; what is not applied is not."""
     assert node.cluster_id == (await node.block(0)).hash
     for index in (-1, node.applied_index + 10):
         with pytest.raises(BlockNotFoundError):
@@ -298,8 +292,8 @@ async def test_blocks_beyond_the_chain_are_not_found(node):
 
 
 @pytest.mark.asyncio
-async def test_one_process_on_a_data_folder(tmp_path):
-    """A second node on the same folder is refused, and the first goes on."""
+async def test_second_node_on_a_data_directory_is_refused(tmp_path):
+    """The first node keeps running."""
     config = cluster_folders(tmp_path, 1)[0]
     async with Node(config) as node:
         with pytest.raises(DataFolderInUseError):
@@ -309,7 +303,7 @@ async def test_one_process_on_a_data_folder(tmp_path):
 
 @pytest.mark.asyncio
 async def test_identity_that_is_no_member_is_refused(tmp_path):
-    """A node whose key the genesis does not name says so in one line."""
+    """A node whose key is not in genesis fails with a one-line error."""
     config = cluster_folders(tmp_path, 2)[0]
     (config.data_dir / "identity.key").unlink()
     create_identity(config.data_dir / "identity.key")
@@ -319,7 +313,7 @@ async def test_identity_that_is_no_member_is_refused(tmp_path):
 
 @pytest.mark.asyncio
 async def test_stop_during_start_ends_the_start(tmp_path):
-    """A stop that comes while the node starts is not lost: the start fails and lets go of all."""
+    """The start fails and releases all resources."""
     config = cluster_folders(tmp_path, 1)[0]
     node = Node(config)
     starting = asyncio.create_task(node.start())
@@ -333,7 +327,6 @@ async def test_stop_during_start_ends_the_start(tmp_path):
 
 @pytest.mark.asyncio
 async def test_failure_during_start_ends_the_start(tmp_path, monkeypatch):
-    """A node that fails while it starts never takes part."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     join = node._join
 
@@ -349,7 +342,7 @@ async def test_failure_during_start_ends_the_start(tmp_path, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_retries_of_old_transactions_are_answered_from_disk(node):
-    """A receipt of a block that left the memory is read in a thread, with the first content."""
+    """The receipt of an evicted block is read in a thread, and has the original content."""
     one = uuid.uuid4()
     first = await node.record_transaction(user_id="ada", kind="note", payload=1, transaction_id=one)
     node._raft.log._recent.clear()
@@ -360,7 +353,7 @@ async def test_retries_of_old_transactions_are_answered_from_disk(node):
 
 @pytest.mark.asyncio
 async def test_blocks_are_not_read_for_callers_who_gave_up(node, monkeypatch):
-    """Retries of old transactions that time out do not keep the reader busy."""
+    """Timed-out retries of old transactions must not keep the reader busy."""
     receipt = await node.record_transaction(user_id="ada", kind="note", payload=1)
     raw = (await node.block(receipt.index)).transactions[receipt.position]
     node._raft.log._recent.clear()
@@ -376,7 +369,7 @@ async def test_blocks_are_not_read_for_callers_who_gave_up(node, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_timed_out_reads_leave_nothing_behind(tmp_path):
-    """A member without a leader forgets the reads whose callers gave up."""
+    """A member without a leader releases the reads whose callers timed out."""
     async with Node(cluster_folders(tmp_path, 3)[0]) as node:
         for _ in range(20):
             with pytest.raises(NoLeaderError):
@@ -385,8 +378,8 @@ async def test_timed_out_reads_leave_nothing_behind(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_stall_of_the_loop_shows_once(node):
-    """A timer that comes half a second late is the worst stall, until somebody has read it."""
+async def test_loop_stall_is_reported_once(node):
+    """A timer that is half a second late remains the longest stall until it has been read."""
     await node.read_barrier(timeout_s=10.0)
     node._loop._driver.timer._due_us -= 500_000 + IDLE_US  # it was not due yet
     node._loop._driver.timer._call()

@@ -1,4 +1,4 @@
-"""What waits for a pump: submissions, with their slices and their load, and coroutines."""
+"""The submissions and coroutines that wait for a pump, and the load that they represent."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ SIZE_BYTES = 10
 
 
 class Holding:
-    """A replica that holds what it is given until it is told to answer."""
+    """A fake replica that keeps its submissions until the test settles them."""
 
     def __init__(self):
         self.given = []
@@ -25,23 +25,22 @@ class Holding:
 
     @property
     def load(self):
-        """What is not answered."""
         return Load(0, self.held, self.held * SIZE_BYTES)
 
     def submit(self, *submissions):
-        """Notes how many transactions each has."""
+        """Record the number of transactions in each submission."""
         counts = [len(one.transactions) for one in submissions]
         self.given.append(counts)
         self.held += sum(counts)
 
     def answer(self, count):
-        """So many are settled."""
+        """Settle the given number of transactions."""
         self.held -= count
         self.transactions_answered += count
 
 
 class Observing:
-    """An admission control that notes what it is told."""
+    """A fake admission control that records its inputs."""
 
     def __init__(self):
         self.observed = []
@@ -49,21 +48,21 @@ class Observing:
         self.judged = None
 
     def arriving(self):
-        """What the servers have not read."""
+        """Return the load that the servers have not decoded yet."""
         return self.unread
 
     def observe(self, now_us, load, answered):
-        """Notes a measurement."""
+        """Record a measurement."""
         self.observed.append((now_us, load.waiting, answered))
 
     def refuses(self, load):
-        """Notes the load, and refuses nothing."""
+        """Record the load and admit it."""
         self.judged = load
         return False
 
 
 def queue_of(*counts):
-    """A queue with submissions of so many transactions, its replica and its admission control."""
+    """Return a queue with submissions of these sizes, its replica and its admission control."""
     replica, admission = Holding(), Observing()
     queue = SubmitQueue(replica, admission)
     for count in counts:
@@ -81,7 +80,7 @@ def queue_of(*counts):
     ],
 )
 def test_a_slice_ends_with_the_submission_that_fills_it(counts, slices):
-    """None is split or overtaken, and the caller hears whether some stay."""
+    """No submission is split or reordered, and the caller learns whether any remain."""
     queue, replica, _ = queue_of(*counts)
 
     stay = [queue.hand_over(4) for _ in slices]
@@ -91,7 +90,7 @@ def test_a_slice_ends_with_the_submission_that_fills_it(counts, slices):
 
 
 def test_a_transaction_counts_once_from_its_arrival_until_its_answer():
-    """Bytes that stayed counted would make an idle node look as if a full block waited."""
+    """Leaked byte counts would make an idle node appear to have a full block waiting."""
     queue, replica, admission = queue_of(2, 2, 1)
 
     for now_us in range(3):
@@ -115,7 +114,7 @@ def test_what_the_servers_have_not_read_counts_as_waiting():
 
 
 def test_the_load_is_measured_until_all_is_answered():
-    """Each answer counts once, and a pump of an idle node measures nothing."""
+    """Each outcome counts once, and a pump of an idle node measures nothing."""
     queue, replica, admission = queue_of(5)
 
     for now_us, answered in enumerate((0, 2, 3, 0)):
@@ -127,14 +126,14 @@ def test_the_load_is_measured_until_all_is_answered():
 
 
 async def some_turns():
-    """Lets all run that needs no timer."""
+    """Run all callbacks that need no timer."""
     for _ in range(TURNS):
         await asyncio.sleep(0)
 
 
 @pytest.mark.asyncio
-async def test_the_loop_pumps_again_for_submissions_that_stay():
-    """Nothing else may come, and the timer does not call for them."""
+async def test_loop_pumps_again_for_remaining_submissions():
+    """No other event may arrive, and the timer does not fire for them."""
     replica, holding = Gathering(), Holding()
     replica.submit, replica.wake_us = holding.submit, lambda: NEVER_US
     async with running(replica) as loop:
@@ -146,7 +145,7 @@ async def test_the_loop_pumps_again_for_submissions_that_stay():
 
 
 @pytest.mark.asyncio
-async def test_a_pump_tells_of_a_new_leader_once():
+async def test_pump_reports_a_new_leader_once():
     replica = Gathering()
     async with running(replica) as loop:
         for leader, is_news in ((b"a", True), (b"a", False), (None, True)):
@@ -161,8 +160,8 @@ async def test_a_pump_tells_of_a_new_leader_once():
 
 
 @pytest.mark.asyncio
-async def test_waiters_wake_in_their_order_past_one_that_has_just_given_up():
-    """Its future is cancelled, but its task has not run since; an error would stop the node."""
+async def test_waiters_wake_in_order_and_a_just_cancelled_waiter_is_skipped():
+    """Its future is cancelled but its task has not resumed, and an error would stop the node."""
     waiters, woken = Waiters(), []
 
     async def wait(number):
