@@ -5,8 +5,8 @@
 SET LOCAL lock_timeout = '1s';
 
 -- `source` is the decision that supplies the reference: the transfer itself, its original, or the
--- hold of a reversed capture. The first join condition determines it. The second condition follows
--- from the first, and lets a search by reference start at `source` and use the indexes.
+-- hold of a reversed capture. Exactly one alternative of the join holds. Each alternative can use an
+-- index from either side, which is the only purpose of the last comparison.
 CREATE OR REPLACE VIEW bitnexus.transfers AS
 SELECT own.id, own.block_index, own.position, own.operation,
     coalesce((
@@ -28,16 +28,16 @@ SELECT own.id, own.block_index, own.position, own.operation,
     (timestamp '1970-01-01' + own.deadline_us * interval '1 microsecond') AT TIME ZONE 'UTC' AS deadline,
     own.reason, own.signers
 FROM bitnexus.decisions AS own JOIN bitnexus.decisions AS source
-    ON source.id = CASE
-        WHEN own.reference IS NOT NULL OR own.original IS NULL OR own.reason IS NOT NULL THEN own.id
-        WHEN own.operation <> 'reverse' THEN own.original
-        ELSE (
-            SELECT CASE WHEN reference IS NULL THEN coalesce(original, id) ELSE id END
-            FROM bitnexus.decisions WHERE id = own.original
-        ) END
-    AND (own.id = source.id OR own.original = source.id OR own.original = (
-        SELECT id FROM bitnexus.decisions WHERE original = source.id AND reason IS NULL
-    ))
+    ON (source.id = own.id
+        AND (own.reference IS NOT NULL OR own.original IS NULL OR own.reason IS NOT NULL))
+    OR (source.id = own.original AND own.reference IS NULL AND own.reason IS NULL
+        AND (source.reference IS NOT NULL OR source.original IS NULL))
+    OR (source.id = CASE WHEN own.operation = 'reverse' AND own.reference IS NULL AND own.reason IS NULL
+            THEN (SELECT original FROM bitnexus.decisions WHERE id = own.original AND reference IS NULL)
+        END
+        AND own.original = (
+            SELECT id FROM bitnexus.decisions WHERE original = source.id AND reason IS NULL
+        ))
 WHERE own.status IS NOT NULL;
 COMMENT ON COLUMN bitnexus.transfers.memo IS
     'The memo. An accepted follow-up without a memo has the memo of its original';

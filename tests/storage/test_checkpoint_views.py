@@ -73,7 +73,8 @@ async def test_a_search_finds_the_follow_ups_through_the_indexes(database):
         await store.connection.execute("ANALYZE")
         search = QUERY.format("WHERE reference = 'order-0'")
         assert ["transfer", "capture", "reverse"] == [row[0] for row in await fetch(store, search)]
-        for query in (search, QUERY.format("WHERE block_index = 4 AND position = 1")):
+        first = QUERY.format("") + " LIMIT 5"
+        for query in (search, first, QUERY.format("WHERE block_index = 4 AND position = 1")):
             assert "Seq Scan" not in str(await fetch(store, f"EXPLAIN {query}"))
 
 
