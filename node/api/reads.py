@@ -9,7 +9,6 @@ not applied yet, the node waits, because the client may have learned the size fr
 
 from __future__ import annotations
 
-import asyncio
 import re
 import time
 from contextlib import asynccontextmanager
@@ -568,7 +567,7 @@ async def read_totals(api: ApiContext, request: ApiRequest) -> Reply:
         wanted = await _selection(api, request, history)
         end = Place(read_index + 1, 0)
         wanted = replace(wanted, until=min(wanted.until or end, end))
-        totals, following = await _add_up(api, request.source, wanted, limit or MAX_ADDED)
+        totals, following = await _add_up(api, request, wanted, limit or MAX_ADDED)
     if following is not None and limit is None:
         advice = "Narrow `from` and `to`, or set `limit` and follow `next`."
         detail = f"{_describe_exceeded_limit(totals)} {advice}"
@@ -596,16 +595,16 @@ def _describe_exceeded_limit(totals: Totals) -> str:
 
 
 async def _add_up(
-    api: ApiContext, source: str, wanted: Selection, limit: int
+    api: ApiContext, request: ApiRequest, wanted: Selection, limit: int
 ) -> tuple[Totals, Place | None]:
     """Sum up to `limit` transactions. Also return the position to resume at, or None if done."""
     totals = Totals()
     left = limit
     for _ in range(MAX_ADDED // PIECE_ROWS):
-        await api.fair.take(source)
+        await api.fair.take(request.source)
         part = await api.node.select(wanted, limit=min(PIECE_ROWS, left))
-        # Use a thread, because large payloads would delay heartbeats on the event loop.
-        await asyncio.to_thread(_add_rows, totals, part.rows)
+        raws = [row.transaction for row in part.rows]
+        await make_each(api, request, partial(_add_record, totals), raws, raws)
         if part.after is None:
             return totals, None
         wanted = replace(wanted, after=part.after)
@@ -616,10 +615,9 @@ async def _add_up(
     return totals, wanted.after if rest.rows or rest.after is not None else None
 
 
-def _add_rows(totals: Totals, rows: Sequence[HistoryRow]) -> None:
-    for row in rows:
-        transaction = decode_transaction(row.transaction)
-        totals.add(transaction.kind, _PAYLOAD_DECODER.decode(transaction.payload))
+def _add_record(totals: Totals, raw: bytes) -> None:
+    transaction = decode_transaction(raw)
+    totals.add(transaction.kind, _PAYLOAD_DECODER.decode(transaction.payload))
 
 
 async def read_head(api: ApiContext, request: ApiRequest) -> Reply:

@@ -143,7 +143,8 @@ def test_hledger_confirms_the_journal(served, command, payer, tmp_path):
             ledger.open_account(name, currency="AUTO", decimals=2, floor=None)
         ledger.transfer("auto1", "auto2", "1.50", "AUTO")
         ledger.reverse(ledger.transfer(ada, shop, "3", "EUR").id, date="2001-01-01")
-        ledger.capture(ledger.transfer(ada, shop, "9", "EUR", hold_s=600).id, amount="4")
+        hold = ledger.transfer(ada, shop, "9", "EUR", hold_s=600, memo="Cake", reference="order-4")
+        ledger.capture(hold.id, amount="4")
         ledger.transfer(ada, bank, "7", "EUR", hold_s=600)
         accounts = ledger.trial_balance().accounts
     file = tmp_path / "books.journal"
@@ -154,6 +155,7 @@ def test_hledger_confirms_the_journal(served, command, payer, tmp_path):
     assert {one.account: one.balance for one in accounts if one.balance} == {
         unquote(row["account"]): Decimal(row["balance"].split()[0]) for row in rows
     }
+    assert ") Cake  ; reference: order-4, kind: capture" in hledger(file, "print").stdout
     paid = json.loads(hledger(file, "print", f"^{payer}$", "date:2020-03", "-O", "json").stdout)
     assert [(text, text) for text in reversed(TEXTS)] == [
         (unquote(one["tdescription"]), unquote(dict(one["ttags"])["reference"])) for one in paid
