@@ -4,7 +4,7 @@ import pytest
 
 from bitnexus.node.runtime.checkpointer import ALARM_RETRY_S
 from tests.node.runtime.test_checkpointer import (
-    Pace,
+    FakeSleep,
     all_of,
     compared,
     copy_all,
@@ -38,7 +38,7 @@ async def test_blocks_that_were_lost_raise_the_alarm_at_once(database, own):
 @pytest.mark.asyncio
 async def test_a_node_that_is_behind_the_others_raises_no_alarm(database):
     """Other nodes have copied blocks that it has not committed yet, and it resumes after them."""
-    others, chain, pace = Chain(), Chain(), Pace()
+    others, chain, pace = Chain(), Chain(), FakeSleep()
     others.grow(blocks=3)
     await copy_all(make_checkpointer(database, others))
     checkpointer = make_checkpointer(database, chain, pace)
