@@ -1,6 +1,6 @@
 """The benchmark of many clients at one moment, small, against real nodes: no submit is lost.
 
-How long the loop stood still is for quiet machines to tell; `tests/node/http/test_http_loads.py`
+How long the loop stood still is for quiet machines to tell; `tests/node/http/test_http_bursts.py`
 has the rules that hold on any.
 """
 

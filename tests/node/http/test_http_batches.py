@@ -12,7 +12,7 @@ from bitnexus.node.api.submit import single_replies
 from bitnexus.node.http import jobs
 from bitnexus.node.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
 from tests.node.api_fixture import TRANSACTIONS, stage
-from tests.node.http.test_http_connections import Watch
+from tests.node.http.test_http_connections import FreedProbe
 from tests.node.http_line import HOST, ID, STATUS, Line, reset, submit, until
 
 __all__ = ["stage"]
@@ -240,7 +240,7 @@ async def test_batch_releases_disconnected_clients(stage, monkeypatch, request_b
         line.end.data_received(request_bytes)
     for _ in range(5):
         await asyncio.sleep(0)
-    watch = Watch(leaves.end)
+    watch = FreedProbe(leaves.end)
     reset(leaves.writer)
     del line, leaves
     await watch.expect_freed()

@@ -618,7 +618,7 @@ async def test_nagle_algorithm_is_disabled(stage):
     await line.close()
 
 
-class Watch:
+class FreedProbe:
     """Detects whether a connection has been freed."""
 
     def __init__(self, connection):
@@ -654,7 +654,7 @@ async def test_closed_connection_is_freed_without_the_garbage_collector(
         writer.write(request_bytes)
         assert await reader.read(100)
         # This is the new server's only connection. A variable would keep it alive.
-        (watch,) = (Watch(each) for each in stage.server.connections)
+        (watch,) = (FreedProbe(each) for each in stage.server.connections)
         if is_reset:
             linger = struct.pack("ii", 1, 0)
             writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
@@ -680,7 +680,7 @@ async def test_client_that_disconnects_during_a_read_is_freed(stage, monkeypatch
     monkeypatch.setattr(stage.node, "read_barrier", wait)
     with no_collection():
         line = await Line(stage).open()
-        watch = Watch(line.end)
+        watch = FreedProbe(line.end)
         writer = line.writer
         del line
         writer.write(request_bytes)

@@ -31,13 +31,13 @@ class Client:
         self.reader, self.writer = await asyncio.open_connection(server.host, server.port)
         return self
 
-    def first_words(self):
+    def first_flight(self):
         """Return the first flight of the handshake."""
         with pytest.raises(ssl.SSLWantReadError):
             self._tls.do_handshake()
         return self._said.read()
 
-    async def last_words(self):
+    async def last_flight(self):
         """Return the last flight of the handshake, once the server has responded to the first."""
         while True:
             await self._listen()
@@ -68,17 +68,17 @@ class Client:
         self._heard.write(heard)
 
 
-async def newcomers(server):
+async def stalled_clients(server):
     """Return clients that have stalled at different points of the handshake."""
     clients = []
     for place in (0, 1, 100, None):
         client = await Client().open(server)
-        client.writer.write(client.first_words()[:place])
+        client.writer.write(client.first_flight()[:place])
         clients.append(client)
     for place in (0, 1, -1, None):
         client = await Client().open(server)
-        client.writer.write(client.first_words())
-        client.writer.write((await client.last_words())[:place])
+        client.writer.write(client.first_flight())
+        client.writer.write((await client.last_flight())[:place])
         clients.append(client)
     return clients
 
@@ -91,8 +91,8 @@ def test_requests_may_arrive_with_the_last_handshake_flight(run, tmp_path):
     async def ask():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
             client = await Client().open(server)
-            client.writer.write(client.first_words())
-            said = await client.last_words()
+            client.writer.write(client.first_flight())
+            said = await client.last_flight()
             client.writer.write(said + client.encrypted(large * count + LAST))
             assert count + 1 == (await client.read()).count(b"HTTP/1.1 200 ")
             client.writer.close()
@@ -108,7 +108,7 @@ def test_disconnect_during_a_handshake_leaks_nothing(run, last, tmp_path, caplog
 
     async def go():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
-            for client in await newcomers(server):
+            for client in await stalled_clients(server):
                 client.writer.write(last)
                 client.writer.close()
             arriving, there = server._acceptor._arriving, server.connections
@@ -124,7 +124,7 @@ def test_shutdown_aborts_pending_handshakes(run, tmp_path):
 
     async def stop():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
-            clients = await newcomers(server)
+            clients = await stalled_clients(server)
         for client in clients:
             try:
                 while await client.reader.read(65_536):
@@ -150,13 +150,13 @@ async def test_each_handshake_runs_in_its_own_iteration(tmp_path):
     counting = [asyncio.get_running_loop().call_soon(count)]
     async with guarded(tmp_path, CERTIFICATE) as (server, credentials):
         credentials.tls.sni_callback = lambda *_: seen.append(turn)
-        said = Client().first_words()
+        said = Client().first_flight()
         clients = [await Client().open(server) for _ in range(20)]
         for client in clients:
             client.writer.write(said[:1])
         connect = server._acceptor and server._acceptor._connect
-        newcomers = connect.__self__._admitted._sources
-        await until(lambda: 20 == sum(not one.is_idle for one in newcomers))
+        stalled_clients = connect.__self__._admitted._sources
+        await until(lambda: 20 == sum(not one.is_idle for one in stalled_clients))
         for client in clients:
             client.writer.write(said[1:])
         for client in clients:

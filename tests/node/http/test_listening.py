@@ -32,7 +32,7 @@ class Arrivals:
             client = socket.create_connection(self._listener.getsockname())
             self._stack.callback(client.close)
 
-    async def turns_until(self, count):
+    async def iterations_until(self, count):
         """Return the number of event-loop iterations until that many clients are accepted."""
         turns = 0
         while self.count < count:
@@ -41,23 +41,23 @@ class Arrivals:
         return turns
 
 
-async def turns_of_a_burst():
+async def iterations_for_a_burst():
     """Return the number of event-loop iterations that it takes to accept a burst of clients."""
     with ExitStack() as stack:
         arrivals = Arrivals(stack)
         arrivals.connect(BURST)
-        return await arrivals.turns_until(BURST)
+        return await arrivals.iterations_until(BURST)
 
 
 def test_whole_backlog_is_accepted_at_once():
     """A uvloop server accepts one client per iteration, and busy iterations take tens of ms."""
-    assert uvloop.run(turns_of_a_burst()) < BURST / 10
+    assert uvloop.run(iterations_for_a_burst()) < BURST / 10
 
 
 def test_flood_of_connections_is_accepted_in_batches(monkeypatch):
     """Thousands of simultaneous connections must not delay heartbeats."""
     monkeypatch.setattr("bitnexus.node.http.listener._AT_ONCE", 5)
-    assert uvloop.run(turns_of_a_burst()) >= BURST / 5
+    assert uvloop.run(iterations_for_a_burst()) >= BURST / 5
 
 
 def test_connection_accepted_at_close_reaches_its_protocol():
@@ -100,6 +100,6 @@ def test_accept_is_retried_when_descriptors_run_out():
             finally:
                 resource.setrlimit(resource.RLIMIT_NOFILE, limits)
             assert (0, []) == (arrivals.count, faults)
-            await arrivals.turns_until(1)
+            await arrivals.iterations_until(1)
 
     uvloop.run(shortage())

@@ -24,7 +24,7 @@ from bitnexus.storage.index.row_offsets import row_offsets_of
 from bitnexus.storage.index.store import IndexSecretMissingError, IndexStore, remove_index
 from bitnexus.storage.sorted_runs.runs import chunk_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.startup_repair.test_rot import quiet
+from tests.node.startup_repair.test_block_corruption import quiet
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, drop, edit, key_of, open_store, rows_of
 

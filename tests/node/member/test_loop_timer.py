@@ -8,7 +8,7 @@ from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.loop_timer import IDLE_US, WATCH_US, LoopTimer
 
 
-class Sleeper:
+class ManualTimer:
     """A timer with its clock and a manually driven event loop."""
 
     def __init__(self):
@@ -43,7 +43,7 @@ class Sleeper:
 
 @pytest.fixture
 def sleeper():
-    return Sleeper()
+    return ManualTimer()
 
 
 @pytest.mark.parametrize(

@@ -178,7 +178,7 @@ def test_deposed_leader_offers_its_clients_transactions_to_the_next(network):
     assert ids(1) == network.committed_ids(network.leader)
 
 
-def test_new_leader_does_not_seal_what_its_tail_holds(network, leader):
+def test_new_leader_does_not_reseal_an_id_in_its_tail(network, leader):
     """An id in an uncommitted block of an earlier term must not be recorded twice."""
     network.held = lambda message: isinstance(message, AppendReply)
     network.submit(leader, transaction(1))
@@ -274,7 +274,7 @@ def test_forward_to_a_leader_whose_disk_just_filled_is_committed_by_the_next(net
     assert network.leader is not leader
 
 
-def test_follower_refuses_when_it_holds_too_much_itself():
+def test_follower_refuses_when_its_own_queue_is_full():
     """Without a leader, a member's own waiting transactions are bounded too."""
     network = ReplicaNetwork(limits=QueueLimits(transactions=2))
     replica = network.running[0]

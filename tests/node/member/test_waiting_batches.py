@@ -155,8 +155,8 @@ def test_each_run_of_a_batch_is_reported_in_one_callback():
     assert (0, 0) == (len(waiting), waiting.size_bytes)
 
 
-def test_one_caller_of_many_may_give_up():
-    """Its transactions are no longer offered, unless another slot waits for the same id."""
+def test_slots_of_a_batch_expire_independently():
+    """An expired transaction is no longer offered, unless another slot waits for its id."""
     waiting, heard = PendingSubmissions(), {}
 
     def hear(slot, outcomes):

@@ -235,8 +235,8 @@ def test_bytes_that_are_no_transaction_are_found(ledger):
 
 
 @pytest.mark.parametrize("place", [0, SLICE_TRANSACTIONS - 1, SLICE_TRANSACTIONS, 300])
-def test_a_fault_is_found_in_whichever_slice_it_is(ledger, place):
-    """The finding gives the position in the block, after valid transactions of special kinds."""
+def test_invalid_transaction_is_found_in_any_slice(ledger, place):
+    """The finding gives the position in the block, even after a valid deeply nested payload."""
     news = [make_transaction(ledger.author.random) for _ in range(301)]
     deep = encode_transaction(
         transaction_id=bytes(16), user_id="x", kind="k", payload=[[[[[[1]]]]]]
@@ -419,7 +419,7 @@ PAYLOADS = [
 ]
 
 
-def told(ledger, index):
+def as_served(ledger, index):
     """Return a block as a client decodes it from a response."""
     raw = msgspec.json.encode(block_detail(ledger.chain.block(index)))
     return msgspec.json.decode(raw, type=BlockDetail)
@@ -435,7 +435,7 @@ def test_chain_served_as_json_is_the_same_chain(ledger):
     ]
     ledger.save(ledger.author.seal(raws, term=3))
     auditor = ChainAuditor()
-    findings = [check_served_block(auditor, told(ledger, index)) for index in range(8)]
+    findings = [check_served_block(auditor, as_served(ledger, index)) for index in range(8)]
     assert findings == [None] * 8
     assert auditor.tip == tip_after(ledger.chain.tip(6), ledger.chain.block(7))
 
@@ -457,8 +457,8 @@ def test_node_that_serves_a_changed_block_is_found(ledger, field, value, what):
     """The re-encoded fields must match the hash and pass the rules."""
     auditor = ChainAuditor()
     for index in range(3):
-        assert check_served_block(auditor, told(ledger, index)) is None
-    spoilt = msgspec.structs.replace(told(ledger, 3), **{field: value})
+        assert check_served_block(auditor, as_served(ledger, index)) is None
+    spoilt = msgspec.structs.replace(as_served(ledger, 3), **{field: value})
     finding = check_served_block(auditor, spoilt)
     assert finding.index == 3
     assert finding.what.startswith(what)
@@ -477,8 +477,8 @@ def test_node_that_serves_a_changed_transaction_is_found(ledger, field, value, w
     """The transactions root is recomputed, and JSON that cannot be encoded is a finding too."""
     auditor = ChainAuditor()
     for index in range(3):
-        check_served_block(auditor, told(ledger, index))
-    detail = told(ledger, 3)
+        check_served_block(auditor, as_served(ledger, index))
+    detail = as_served(ledger, 3)
     first, *rest = detail.transactions
     changed = msgspec.structs.replace(first, **{field: value})
     finding = check_served_block(

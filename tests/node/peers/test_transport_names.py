@@ -137,7 +137,7 @@ async def test_hanging_lookups_do_not_block_other_peers(members, names):
 
 
 @pytest.mark.asyncio
-async def test_look_ups_that_hang_are_bounded(members, names):
+async def test_hanging_lookups_are_bounded(members, names):
     """Abandoned lookups keep their threads, so too many of them postpone new lookups."""
     first = await members.open(look_up=names)
     second = await members.open()
@@ -289,7 +289,7 @@ async def test_a_resolver_that_is_down_breaks_nothing(members, names, hangs):
 
 
 @pytest.mark.asyncio
-async def test_look_ups_back_off(members, names):
+async def test_lookups_back_off(members, names):
     """Both channels share one lookup, and its retry interval grows."""
     first = await members.open(look_up=names)
     first.transport.set_peers({somebody(): "absent.test:7001"})
@@ -352,7 +352,7 @@ async def test_lookup_result_for_a_removed_peer_is_ignored(members, names):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("waits", ["for the resolver", "to ask again", "to connect again"])
-async def test_closing_leaves_no_look_up(members, names, waits):
+async def test_closing_leaves_no_lookup(members, names, waits):
     """Closing does not wait for a lookup or a retry, and no work continues afterwards."""
     before = open_descriptors()
     first = await members.open(look_up=names)

@@ -44,7 +44,7 @@ def applied_blocks(through):
     return AppliedBlocks(AppliedThrough(through), chain), blocks
 
 
-async def test_only_what_is_applied_is_read():
+async def test_only_applied_blocks_are_read():
     """Later saved blocks may still be truncated."""
     applied, blocks = applied_blocks(SAVED - 1)
 

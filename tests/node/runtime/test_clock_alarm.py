@@ -10,7 +10,7 @@ from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import Network
 
 
-def test_a_wrong_clock_is_an_alarm_and_one_line_of_the_log():
+def test_wrong_clock_raises_an_alarm_and_is_logged_once():
     """The alarm names the member, and lasts while the clock is wrong."""
     network = Network(3)
     network.clock_errors_us = {"b": 3_600 * SECOND_US, "c": -2 * SECOND_US}

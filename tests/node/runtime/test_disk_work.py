@@ -150,7 +150,7 @@ async def test_save_that_ends_after_the_close_requests_no_disk_check():
     assert ([], [1]) == (faults, looks)
 
 
-def test_a_disk_that_no_longer_writes_is_an_alarm(tmp_path, monkeypatch):
+def test_disk_that_fails_writes_raises_an_alarm(tmp_path, monkeypatch):
     """This works while the ledger is idle, and a full disk has a separate alarm."""
     chain, room = small_chain(tmp_path)
     now_s, error = 100.0, 0

@@ -71,7 +71,7 @@ def leading(nodes):
     return next((node for node in nodes if node.metrics["is_leader"]), None)
 
 
-def is_short(node):
+def is_out_of_space(node):
     """Return whether a node reports a lack of free space."""
     return any(alarm.startswith("NOSPACE: ") for alarm in node.alarms)
 
@@ -98,7 +98,7 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
         nodes = await start_all(stack, [limited(one, max_map_bytes=small) for one in folders])
         receipts = await fill(nodes[0])
         assert receipts
-        await until(lambda: all(map(is_short, nodes)))
+        await until(lambda: all(map(is_out_of_space, nodes)))
         await until(lambda: leading(nodes) is not None)
         first = leading(nodes)
         assert first is not None
@@ -118,7 +118,7 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, [limited(one, max_map_bytes=0) for one in folders])
         receipts += [one for one in await submit(nodes[0], 3) if isinstance(one, Receipt)]
-        assert [False] * 3 == list(map(is_short, nodes))
+        assert [False] * 3 == list(map(is_out_of_space, nodes))
         for node in nodes:
             await assert_recorded(node, receipts)
 
@@ -127,7 +127,7 @@ async def test_full_node_reloads_a_larger_limit(tmp_path):
     """The limit is written to `node.toml` while the node runs."""
     config = limited(cluster_folders(tmp_path, 1)[0], max_map_bytes=2 * RESERVE_BYTES)
     async with Node(config) as node:
-        await until(lambda: is_short(node))
+        await until(lambda: is_out_of_space(node))
         (refusal,) = await submit(node, 1)
         assert RefusalReason.NO_SPACE is refusal.reason
         settings = {
@@ -198,12 +198,12 @@ async def fill_and_recover(nodes, victim):
     ballast.fill(but_bytes=RESERVE_BYTES // 2)
     receipts = [one for one in await submit(others[0], 16) if isinstance(one, Receipt)]
     assert 16 == len(receipts)
-    await until(lambda: is_short(victim) and leading(others) is not None)
+    await until(lambda: is_out_of_space(victim) and leading(others) is not None)
     (refusal,) = await submit(victim, 1)
     assert RefusalReason.NO_SPACE is refusal.reason
     await until(lambda: victim.status().leader is not None)
     ballast.remove()
-    await until(lambda: not is_short(victim))
+    await until(lambda: not is_out_of_space(victim))
     receipts += [one for one in await submit(victim, 1) if isinstance(one, Receipt)]
     assert 17 == len(receipts)
     assert [None] * 3 == [node.failed for node in nodes]
@@ -233,7 +233,7 @@ async def test_reads_work_while_the_index_disk_is_full_and_the_index_catches_up(
         receipts = [one for one in await submit(node, 4) if isinstance(one, Receipt)]
         ballast = Ballast(disks[0])
         ballast.fill(but_bytes=400 << 10)
-        await until(lambda: is_short(node))
+        await until(lambda: is_out_of_space(node))
     (disks[0] / "index" / "data.mdb").unlink()
     (disks[0] / "index" / "lock.mdb").unlink()
     (disks[0] / "index").rmdir()

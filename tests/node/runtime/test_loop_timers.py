@@ -42,7 +42,7 @@ def fake_raft(has_timed_out):
     )
 
 
-class Gathering:
+class SealingReplica:
     """A fake replica whose next seal is due a fixed time after each seal."""
 
     def __init__(self):
@@ -109,7 +109,7 @@ async def running(replica):
     await loop.close()
 
 
-class Clocked(Gathering):
+class TickingReplica(SealingReplica):
     """A fake replica that records its ticks."""
 
     def __init__(self, order):
@@ -128,7 +128,7 @@ def test_messages_from_a_stall_are_read_before_time_passes(run):
 
     async def stall():
         loop = asyncio.get_running_loop()
-        replica = Clocked(order)
+        replica = TickingReplica(order)
         near, far = socket.socketpair()
         is_read = asyncio.Event()
 
@@ -155,7 +155,7 @@ def test_messages_from_a_stall_are_read_before_time_passes(run):
     assert ["a heartbeat", "time passes"] == order[:2]
 
 
-class Sleeping(Gathering):
+class IdleReplica(SealingReplica):
     """A fake replica with one scheduled event."""
 
     def pump(self):
@@ -166,7 +166,7 @@ class Sleeping(Gathering):
 @pytest.mark.asyncio
 async def test_an_idle_loop_sleeps_until_something_is_due():
     """It wakes periodically to detect stalls, but does not pump for that."""
-    replica = Sleeping()
+    replica = IdleReplica()
     async with running(replica) as loop:
         for due_us, more in ((NEVER_US, 0), (0, 1)):
             replica.seal_us = due_us
@@ -178,7 +178,7 @@ async def test_an_idle_loop_sleeps_until_something_is_due():
 
 def test_loop_that_is_always_late_is_still_pumped():
     """Every iteration is filled with work that needs no pump, such as reads from memory."""
-    replica = Gathering()
+    replica = SealingReplica()
     replica.has_timed_out = True
 
     async def burst():
@@ -206,7 +206,7 @@ def test_loop_that_is_always_late_is_still_pumped():
 
 async def gather():
     """Run the loop until it has sealed `WAITS` times."""
-    replica = Gathering()
+    replica = SealingReplica()
     async with running(replica):
         ends = time.monotonic() + 10
         while replica.seals < WAITS and time.monotonic() < ends:  # noqa: ASYNC110 - no event to await
@@ -224,7 +224,7 @@ def test_a_wait_takes_no_more_than_a_pump_or_two():
 @pytest.mark.asyncio
 async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
     """Both events happen in one event-loop iteration, before the waiting task resumes."""
-    replica = Gathering()
+    replica = SealingReplica()
     async with running(replica) as loop:
         task = asyncio.create_task(loop.wait_applied(0))
         await asyncio.sleep(0)
@@ -239,7 +239,7 @@ async def test_waiter_that_gives_up_as_a_block_is_applied_is_cancelled():
 @pytest.mark.asyncio
 async def test_cancelled_waiter_leaves_nothing_behind():
     """Waiters would accumulate, because a ledger may be idle for hours and a leader last months."""
-    loop = member_loop(Gathering())
+    loop = member_loop(SealingReplica())
     tasks = [
         asyncio.create_task(wait) for wait in (loop.wait_applied(0), loop.wait_leader_change())
     ]
@@ -251,7 +251,7 @@ async def test_cancelled_waiter_leaves_nothing_behind():
     assert (0, 0) == (len(loop._applied_waiters), len(loop._leader_waiters))
 
 
-class Leading(Sleeping):
+class FakeLeader(IdleReplica):
     """A fake leader that may have work after each save."""
 
     awaits_others = True
@@ -268,7 +268,7 @@ class Leading(Sleeping):
 @pytest.mark.parametrize("awaits_others", [True, False])
 async def test_reply_that_changes_nothing_waits_for_the_timer(awaits_others):
     """Only one of the three acknowledgements of a single submit completes the majority."""
-    replica = Leading()
+    replica = FakeLeader()
     async with running(replica) as loop:
         loop._driver.timer._call()  # no block was applied recently
         pumps, replica.awaits_others = replica.pumps, awaits_others
@@ -288,7 +288,7 @@ async def test_reply_that_changes_nothing_waits_for_the_timer(awaits_others):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_in_flight", [True, False])
 async def test_a_read_causes_a_pump_only_if_a_request_can_start(is_in_flight):
-    replica = Leading()
+    replica = FakeLeader()
     replica.has_read_in_flight = is_in_flight
     replica.read, replica.forget_read = lambda _on_applied: 7, lambda _number: is_in_flight
     async with running(replica) as loop:
@@ -305,7 +305,7 @@ HEARTBEAT = encode_message(Heartbeat(1, 0, 1, 0))
 SAVE = Save(HardState(), None, ())
 
 
-class Following(Leading):
+class FakeFollower(FakeLeader):
     """A fake follower without clients, whose core always has a reply and a save ready."""
 
     awaits_others = False
@@ -321,7 +321,7 @@ class Following(Leading):
 @asynccontextmanager
 async def following():
     """Run such a follower's loop, and record its sent messages and started saves."""
-    replica, done = Following(), []
+    replica, done = FakeFollower(), []
     async with running(replica) as loop:
         loop._send = lambda target, _channel, _raw: done.append(target)
         loop._saver.save = done.append
@@ -400,7 +400,7 @@ async def test_loop_checks_for_stalls_frequently_after_a_block_and_then_rests(mo
     """Stalls are detected while the node is busy, without waking an idle node."""
     stopped = SimpleNamespace(monotonic_ns=lambda: 0)
     monkeypatch.setattr("bitnexus.node.runtime.loop.time", stopped)
-    replica = Gathering()
+    replica = SealingReplica()
     async with running(replica) as loop:
         replica.wake_us = lambda: NEVER_US
         replica.committed, loop._driver.timer._due_us = 1, NEVER_US
@@ -422,7 +422,7 @@ async def test_the_timer_lets_no_timeout_run_out_before_sockets_are_read():
 @pytest.mark.asyncio
 async def test_follower_that_requests_a_read_is_notified_of_commits_immediately():
     """It has a waiting client."""
-    async with running(Leading()) as loop:
+    async with running(FakeLeader()) as loop:
         assert not loop._driver._news.is_awaited(loop.now_us())
         loop.receive(bytes(32), encode_message(ReadRequest(1, 1)))
         assert loop._driver._news.is_awaited(loop.now_us())

@@ -11,12 +11,12 @@ from bitnexus.node.member.effects import Load
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.submit_queue import SubmitQueue
 from bitnexus.node.outcomes import Wait
-from tests.node.runtime.test_loop_timers import TURNS, Gathering, running
+from tests.node.runtime.test_loop_timers import TURNS, SealingReplica, running
 
 SIZE_BYTES = 10
 
 
-class Holding:
+class HoldingReplica:
     """A fake replica that keeps its submissions until the test settles them."""
 
     def __init__(self):
@@ -39,7 +39,7 @@ class Holding:
         self.transactions_answered += count
 
 
-class Observing:
+class RecordingAdmission:
     """A fake admission control that records its inputs."""
 
     def __init__(self):
@@ -63,7 +63,7 @@ class Observing:
 
 def queue_of(*counts):
     """Return a queue with submissions of these sizes, its replica and its admission control."""
-    replica, admission = Holding(), Observing()
+    replica, admission = HoldingReplica(), RecordingAdmission()
     queue = SubmitQueue(replica, admission)
     for count in counts:
         queue.add(Submission([bytes(SIZE_BYTES)] * count, wait=Wait.COMMITTED))
@@ -105,7 +105,7 @@ def test_a_transaction_counts_once_from_its_arrival_until_its_answer():
     assert Load(0, 0, 0) == admission.judged
 
 
-def test_what_the_servers_have_not_read_counts_as_waiting():
+def test_undecoded_requests_count_as_waiting():
     queue, _, admission = queue_of(2)
     admission.unread = 7
 
@@ -125,7 +125,7 @@ def test_the_load_is_measured_until_all_is_answered():
     assert [(0, 5, 0), (1, 3, 2), (2, 0, 3)] == admission.observed
 
 
-async def some_turns():
+async def run_ready_callbacks():
     """Run all callbacks that need no timer."""
     for _ in range(TURNS):
         await asyncio.sleep(0)
@@ -134,26 +134,26 @@ async def some_turns():
 @pytest.mark.asyncio
 async def test_loop_pumps_again_for_remaining_submissions():
     """No other event may arrive, and the timer does not fire for them."""
-    replica, holding = Gathering(), Holding()
+    replica, holding = SealingReplica(), HoldingReplica()
     replica.submit, replica.wake_us = holding.submit, lambda: NEVER_US
     async with running(replica) as loop:
         for count in (SUBMITTED_PER_PUMP, 1):
             loop.submit(Submission([bytes(SIZE_BYTES)] * count, wait=Wait.COMMITTED))
-        await some_turns()
+        await run_ready_callbacks()
 
         assert [[SUBMITTED_PER_PUMP], [1]] == holding.given
 
 
 @pytest.mark.asyncio
 async def test_pump_reports_a_new_leader_once():
-    replica = Gathering()
+    replica = SealingReplica()
     async with running(replica) as loop:
         for leader, is_news in ((b"a", True), (b"a", False), (None, True)):
             news = asyncio.create_task(loop.wait_leader_change())
-            await some_turns()
+            await run_ready_callbacks()
             replica.raft.leader = leader
             loop._driver._pump_once()
-            await some_turns()
+            await run_ready_callbacks()
 
             assert is_news == news.done()
             news.cancel()
@@ -169,7 +169,7 @@ async def test_waiters_wake_in_order_and_a_just_cancelled_waiter_is_skipped():
         woken.append(number)
 
     tasks = [asyncio.create_task(wait(number)) for number in range(3)]
-    await some_turns()
+    await run_ready_callbacks()
     tasks[1].cancel()
 
     waiters.release()

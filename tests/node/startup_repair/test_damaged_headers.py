@@ -49,7 +49,7 @@ def salvaged(tmp_path, blocks, lost):
     return DamagedHeaders(Salvage(path, blocks[0]), blocks[0])
 
 
-def tell(headers, theirs):
+def reply_to_all(headers, theirs):
     """Reply to every request as a member in term 4 that has committed these blocks."""
     asked = {}
     while (wanted := headers.wanted()) != asked:
@@ -73,7 +73,7 @@ def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
     made.record(by=2, term=3)
     made.change(ChangeKind.ADD, 5, by=2, term=3)
     headers = salvaged(tmp_path, ours, range(first_lost, 7))
-    tell(headers, made.blocks)
+    reply_to_all(headers, made.blocks)
     assert {} == headers.wanted()
     assert 0 == headers.salvage.rebuild(map_bytes=MIB, reserve_bytes=RESERVE_BYTES)
     with closing(open_store(tmp_path / "chain")) as chain:
@@ -113,7 +113,7 @@ def test_possibly_committed_tail_is_kept(tmp_path, ours, theirs, first_lost):
     """The block is still requested by its hash."""
     headers = salvaged(tmp_path, ours, range(first_lost, 7))
     before = headers.salvage
-    tell(headers, theirs)
+    reply_to_all(headers, theirs)
     assert {6: ours[6].hash} == headers.wanted()
     assert before is headers.salvage
 

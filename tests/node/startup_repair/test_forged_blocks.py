@@ -14,7 +14,13 @@ from bitnexus.node.offline.export import StoredSource, What, export
 from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from tests.node.real_nodes import start_all
-from tests.node.startup_repair.test_rot import DEADLINE_S, quick, rows_of, until, written
+from tests.node.startup_repair.test_block_corruption import (
+    DEADLINE_S,
+    quick,
+    rows_of,
+    until,
+    written,
+)
 from tests.storage.builders import Author
 from tests.storage.chain_folder import MIB, open_store
 from tests.storage.forger import FORGED_AMOUNT, forge_last_write, forge_signature, put_forged
@@ -139,12 +145,12 @@ async def test_adjacent_forged_blocks_are_repaired_automatically(tmp_path, *, wi
         nodes = await start_late([quick(config) for config in configs], stack)
         for index in run:
             right = await nodes[1].block(index)
-            while (found := await told(nodes[0], index)) is None:
+            while (found := await served_block(nodes[0], index)) is None:
                 await until(lambda: nodes[0].metrics["blocks_damaged"] == 0)
             assert right == found
 
 
-async def told(node, index):
+async def served_block(node, index):
     """Return a block as the node serves it, or None while the node reports it as unavailable."""
     try:
         return await node.block(index)

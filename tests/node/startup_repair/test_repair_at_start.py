@@ -34,7 +34,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.node.startup_repair import at_start
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.startup_repair.test_rot import DEADLINE_S, damage, record, written
+from tests.node.startup_repair.test_block_corruption import DEADLINE_S, damage, record, written
 from tests.storage.builders import make_transaction, start_python
 from tests.storage.chain_folder import damage_headers
 
@@ -201,7 +201,7 @@ async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, 
     assert own.peer == asked.value.args[0]
 
 
-async def lonely(tmp_path):
+async def damaged_single_node(tmp_path):
     """Return the only member of a cluster, which cannot start because its last block is damaged."""
     (config,), _ = written(tmp_path, 1, 3)
     with closing(ChainStore.open(config.chain_dir)) as chain:
@@ -234,7 +234,7 @@ async def test_a_node_that_waits_for_blocks_can_be_stopped(tmp_path, monkeypatch
 
     monkeypatch.setattr(at_start, "_log", structlog.wrap_logger(None, processors=[note]))
     monkeypatch.setattr(at_start, "LOG_INTERVAL_S", 0.0)
-    await expect_end_of_start(await lonely(tmp_path), waits)
+    await expect_end_of_start(await damaged_single_node(tmp_path), waits)
 
 
 @pytest.mark.asyncio
@@ -270,7 +270,7 @@ async def test_a_chain_of_which_no_page_is_left_is_lost(tmp_path, *, is_there):
 @pytest.mark.asyncio
 async def test_one_signal_ends_a_process_that_waits_for_blocks(tmp_path):
     """The process shuts down cleanly with exit code 0, as a running node does."""
-    config = await lonely(tmp_path)
+    config = await damaged_single_node(tmp_path)
     (config.data_dir / "node.toml").write_text(f'name = "{config.name}"\nhttp_port = 0\n')
     with start_python(_RUN, str(config.data_dir)) as process:
         try:

@@ -42,7 +42,7 @@ async def lines(stage):
     await asyncio.sleep(0)
 
 
-async def most_in_a_turn(method, work, monkeypatch):
+async def max_calls_per_iteration(method, work, monkeypatch):
     """Return the maximum number of calls to a connection method in one iteration."""
     turn, calls = 0, Counter[int]()
     called = getattr(HttpConnection, method)
@@ -66,7 +66,9 @@ async def test_simultaneous_requests_are_read_over_several_iterations(lines, mon
     for line in lines:
         line.writer.write(LIVE)
     answers = asyncio.gather(*(line.answer() for line in lines))
-    assert AT_WILL + IN_TURN + 1 >= await most_in_a_turn("data_received", answers, monkeypatch)
+    assert AT_WILL + IN_TURN + 1 >= await max_calls_per_iteration(
+        "data_received", answers, monkeypatch
+    )
 
 
 @pytest.mark.asyncio
@@ -81,7 +83,9 @@ async def test_simultaneous_disconnects_are_handled_over_several_iterations(
     for line in lines:
         reset(line.writer)
     gone = asyncio.gather(*(line.end.gone for line in lines))
-    assert AT_WILL + IN_TURN + 1 >= await most_in_a_turn("connection_lost", gone, monkeypatch)
+    assert AT_WILL + IN_TURN + 1 >= await max_calls_per_iteration(
+        "connection_lost", gone, monkeypatch
+    )
     known = stage.server.service.reading
     assert ([], {}, {}) == (list(known._active), known._watched, known._descriptors)
 
@@ -107,8 +111,8 @@ def test_tls_connections_are_throttled_on_uvloop(tmp_path):
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
             clients = [await Client().open(server) for _ in range(count)]
             for client in clients:
-                client.writer.write(client.first_words())
-                client.writer.write(await client.last_words())
+                client.writer.write(client.first_flight())
+                client.writer.write(await client.last_flight())
             await until(lambda: count == len(server.connections))
             known = server.service.reading
             assert AT_WILL == len(known._active) == len(known._watched)
@@ -127,8 +131,8 @@ def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
     async def ask():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
             client = await Client().open(server)
-            client.writer.write(client.first_words())
-            client.writer.write(await client.last_words())
+            client.writer.write(client.first_flight())
+            client.writer.write(await client.last_flight())
             await until(lambda: server.connections)
             (connection,) = server.connections
             server.service.reading._watch(connection)

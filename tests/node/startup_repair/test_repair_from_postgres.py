@@ -13,7 +13,7 @@ from bitnexus.node.startup_repair import from_postgres as archive
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres.read import stored_block
 from tests.node.real_nodes import cluster_folders
-from tests.node.startup_repair.test_rot import damage, quiet, record, rows_of, until
+from tests.node.startup_repair.test_block_corruption import damage, quiet, record, rows_of, until
 
 pytestmark = pytest.mark.postgres
 

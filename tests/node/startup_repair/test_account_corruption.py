@@ -9,7 +9,7 @@ import pytest
 from bitnexus.consensus.decisions import decode_stored
 from bitnexus.node.cli.verify import verify_directory
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.startup_repair.test_rot import DEADLINE_S, quiet, until
+from tests.node.startup_repair.test_block_corruption import DEADLINE_S, quiet, until
 from tests.storage.chain_folder import edit, flip, key_of, open_store
 
 BALANCES = {"ada": ("80.01", "7.00"), "bank": ("-100.00", "0.00"), "shop": ("19.99", "0.00")}

@@ -35,7 +35,7 @@ from bitnexus.storage.errors import (
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore, remove_index, user_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.startup_repair.test_rot import quick, quiet, until, write
+from tests.node.startup_repair.test_block_corruption import quick, quiet, until, write
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store, rows_of
 from tests.storage.index_rows import move_row

@@ -57,7 +57,7 @@ class Meter:
             self.turn += 1
 
     @property
-    def most_in_a_turn(self):
+    def max_per_iteration(self):
         return max(self.work.values())
 
 
@@ -113,7 +113,8 @@ async def test_pages_for_many_clients_are_built_in_short_iterations(stage, meter
     async with clients(stage, meter, PAGE) as readers:
         for reader in readers:
             assert b"HTTP/1.1 200 OK\r\n" == await reader.readline()
-    assert PER_TURN + 4 >= meter.most_in_a_turn  # the first piece of each page has a slot instead
+    # The first piece of each page has a slot instead.
+    assert PER_TURN + 4 >= meter.max_per_iteration
 
 
 @pytest.mark.parametrize("is_read", [True, False])
@@ -144,7 +145,7 @@ async def test_pipelined_requests_are_handled_in_short_iterations(stage, meter):
             for _ in range(5):
                 await reader.readuntil(b'"alarms"')
     assert CLIENTS * 5 == meter.work.total()
-    assert PER_TURN + 1 >= meter.most_in_a_turn
+    assert PER_TURN + 1 >= meter.max_per_iteration
 
 
 async def test_page_that_is_not_scheduled_in_time_is_refused_and_counted(stage, meter):

@@ -5,7 +5,7 @@ import pytest
 from bitnexus.consensus.leadership import NO_REPLY
 from bitnexus.consensus.messages import Append, Forward, Heartbeat, ReadRequest
 from bitnexus.node.member.commit_news import EAGER_US, CommitNews
-from tests.node.member.test_loop_timer import Sleeper
+from tests.node.member.test_loop_timer import ManualTimer
 
 ANNE, BERT = b"a" * 32, b"b" * 32
 APPEND = Append(1, 6, 1, bytes(32), 7, ())
@@ -21,7 +21,7 @@ class Notifier:
 
     def __init__(self):
         self.told = []
-        self.loop = Sleeper()
+        self.loop = ManualTimer()
         self.news = CommitNews(lambda *sent: self.told.append(sent), self.loop)
 
     def wait(self):

@@ -79,14 +79,14 @@ async def test_source_that_exceeds_its_share_gets_retry_after(stage):
         for _ in range(BUDGET_SHARE_BYTES // LARGE - 1):
             await senders.begin(HEAD)
         await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
-        await _find_no_room(stage, senders)
+        await _expect_full_buffer(stage, senders)
         senders.writers[0].transport.abort()
         await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES - LARGE)
         await senders.begin(HEAD)
         await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
 
 
-async def _find_no_room(stage, senders):
+async def _expect_full_buffer(stage, senders):
     """Check that a large body is refused and a small body is accepted."""
     answer = await (await senders.begin(HEAD)).read()
     assert [b"429"] == STATUS.findall(answer)

@@ -157,7 +157,7 @@ class Admission:
     def __init__(self, limit):
         self.admitted = ConnectionLimit(limit)
 
-    def let_in(self, source, count, *, is_idle=True):
+    def connect(self, source, count, *, is_idle=True):
         """Connect clients sequentially, and return the admitted clients."""
         clients = [Client(source, is_idle) for _ in range(count)]
         return [one for one in clients if self.admitted.take(one, source)]
@@ -166,48 +166,48 @@ class Admission:
 def test_one_source_may_use_all_slots_but_no_more():
     """A new connection never evicts a connection of the same source."""
     stage = Admission(10)
-    first, *_ = clients = stage.let_in("proxy", 12)
+    first, *_ = clients = stage.connect("proxy", 12)
     assert 10 == len(clients)
     assert [] == stage.admitted.evict_excess()
     for _ in range(2):
         stage.admitted.leave(first)
-    assert 1 == len(stage.let_in("proxy", 2))
+    assert 1 == len(stage.connect("proxy", 2))
 
 
 def test_largest_source_is_evicted_down_to_an_equal_share():
     """Each new connection evicts one connection, and a source above its share is refused."""
     stage = Admission(10)
-    stage.let_in("few", 2)
-    stage.let_in("many", 8)
-    assert 3 == len(stage.let_in("new", 10))
+    stage.connect("few", 2)
+    stage.connect("many", 8)
+    assert 3 == len(stage.connect("new", 10))
     assert ["many"] * 3 == [one.source for one in stage.admitted.evict_excess()]
-    assert [] == stage.let_in("many", 1)
-    assert [] == stage.let_in("new", 1)
-    assert 1 == len(stage.let_in("few", 9))
+    assert [] == stage.connect("many", 1)
+    assert [] == stage.connect("new", 1)
+    assert 1 == len(stage.connect("few", 9))
     assert ["many"] == [one.source for one in stage.admitted.evict_excess()]
 
 
 def test_idle_connection_is_evicted_first():
     """Only a source above its share loses a connection, even if another source has an idle one."""
     stage = Admission(6)
-    stage.let_in("many", 4, is_idle=False)
-    (resting,) = stage.let_in("many", 1)
-    stage.let_in("few", 1)
-    assert 1 == len(stage.let_in("new", 1, is_idle=False))
+    stage.connect("many", 4, is_idle=False)
+    (resting,) = stage.connect("many", 1)
+    stage.connect("few", 1)
+    assert 1 == len(stage.connect("new", 1, is_idle=False))
     assert [resting] == stage.admitted.evict_excess()
-    assert 1 == len(stage.let_in("new", 1, is_idle=False))
+    assert 1 == len(stage.connect("new", 1, is_idle=False))
     assert ["many"] == [one.source for one in stage.admitted.evict_excess()]
 
 
 def test_burst_of_connections_leaves_each_source_its_share():
     stage = Admission(12)
     for source in ("one", "two"):
-        stage.let_in(source, 6, is_idle=False)
-    assert 4 == len(stage.let_in("new", 9, is_idle=False))
+        stage.connect(source, 6, is_idle=False)
+    assert 4 == len(stage.connect("new", 9, is_idle=False))
     assert ["one", "one", "two", "two"] == [one.source for one in stage.admitted.evict_excess()]
 
 
 def test_sources_beyond_the_number_of_slots_are_refused():
     """No connected source is above its share, so nothing can be evicted."""
     stage = Admission(3)
-    assert [1, 1, 1, 0] == [len(stage.let_in(source, 1)) for source in "abcd"]
+    assert [1, 1, 1, 0] == [len(stage.connect(source, 1)) for source in "abcd"]
