@@ -1,7 +1,7 @@
-"""What every test shares: `--thorough`, how hypothesis searches, signals, and one last check.
+"""Shared test setup: `--thorough`, hypothesis profiles, signals, and a final check.
 
-Relies on hypothesis, structlog and typer alone. The house profile tries the same examples in every
-run, so that a red build stays red; `pytest --hypothesis-profile=explore` looks for new ones.
+The default hypothesis profile tries the same examples in every run, so that failures are
+reproducible. `pytest --hypothesis-profile=explore` searches for new examples.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ settings.register_profile("house", derandomize=True, deadline=None, print_blob=T
 settings.register_profile("explore", deadline=None, print_blob=True, max_examples=5_000)
 settings.load_profile("house")
 
-# Typer's runner makes all commands anew for each call, which takes longer than most of them run.
+# Typer's runner rebuilds all commands on each call, which takes longer than most commands.
 typer.testing._get_command = cache(typer.testing._get_command)
 
-# With all local variables, as rich shows them, a logged traceback takes seconds. Nodes do without.
+# rich takes seconds to log a traceback with local variables. Nodes do not use it either.
 structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
-# A shell without job control has what it starts in the background ignore SIGINT, and `nohup` has it
-# ignore SIGHUP, as will whatever that starts: programs under test would not end by them.
+# A shell without job control makes background jobs ignore SIGINT, and `nohup` ignores SIGHUP.
+# Children inherit this, so programs under test would not stop on these signals.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add `--thorough`, without which long searches run some of their cases."""
+    """Add `--thorough`, without which long searches run only some of their cases."""
     parser.addoption(
         "--thorough", action="store_true", help="run the tests marked `thorough` as well"
     )
@@ -52,21 +52,21 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def is_thorough(item: pytest.Item) -> bool:
-    """Whether a test shows more cases of what another one shows by some."""
+    """Return whether a test is marked `thorough`."""
     return item.get_closest_marker("thorough") is not None
 
 
 def pytest_collection_finish() -> None:
-    """Look for garbage as a node does: seldom, and never among what stays until the end.
+    """Collect garbage as a node does: rarely, and never among long-lived objects.
 
-    Tests that take all of a processor take a tenth less of it.
+    This makes CPU-bound tests a tenth faster.
     """
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)
 
 
 def pytest_sessionfinish() -> None:
-    """No file of the project is loaded under two names, or `except` would miss its errors."""
+    """Fail if a project file was imported under two names, which would break `except` clauses."""
     loaded: dict[Path, dict[int, str]] = defaultdict(dict)
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__file__", None)

@@ -1,8 +1,7 @@
-"""The house rules as functions: each takes source files and gives what breaks the rule, by line.
+"""The house rules as functions that take source files and return violations by line.
 
-They read syntax trees, so nothing is imported to be judged, and a file that does not run yet is
-judged as well. Relies on the standard library alone; `test_house.py` applies them to the tree, and
-plants a breach of each to show that it is seen.
+The rules read syntax trees and import nothing, so they also check files that do not run yet.
+`test_house.py` applies them to the repository, and plants a violation of each.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 ROOT: Final = Path(__file__).resolve().parents[1]
 
 LAYERS: Final = ("consensus", "storage", "node", "cluster", "tools")
-"""Each may import itself and what stands before it."""
+"""Each layer may import only itself and the layers before it."""
 
 NODE_ORDER: Final = (
     "printable allocator amounts rights errors outcomes json_types account_types "
@@ -34,11 +33,13 @@ NODE_ORDER: Final = (
 """The directories and modules of node/. Each may import only itself and those before it."""
 
 PACKAGE: Final = "bitnexus"
-"""What the layers are imported from; only `tools` is not installed."""
+"""The package that contains all layers except `tools`, which is not installed."""
 
 TYPE_CIRCLE: Final = ("bitnexus.node.zmq_port.connection", "bitnexus.node.zmq_port.server")
-"""The first may import the second for the type checker. A connection uses nearly all of its port,
-and the port nearly all of a connection: a Protocol would be a copy of either class."""
+"""The first module may import the second for the type checker.
+
+A connection uses nearly all of its port and the reverse, so a Protocol would duplicate a class.
+"""
 
 MAX_FUNCTION_LINES: Final = 60
 
@@ -47,16 +48,16 @@ IMPURE_MODULES: Final = frozenset(
     "select selectors shutil signal socket socketserver ssl subprocess tempfile threading time "
     "urllib httpx lmdb psycopg structlog uvloop zmq".split()
 )
-"""Clock, disk, network, threads, logging: what the rules of consensus may not reach."""
+"""Modules for clocks, disks, networks, threads and logging, which consensus/ may not import."""
 
 COMPILED: Final = "consensus/compiled.py"
-"""It calls compiled code by ctypes, of which a twin in Python says what it must answer."""
+"""The module that calls C through ctypes. A Python counterpart specifies each result."""
 
 IMPURE_CALLS: Final = frozenset(
     "breakpoint hash id input open print datetime.now datetime.today datetime.utcnow date.today "
     "uuid.uuid1 uuid.uuid4 uuid.uuid6 uuid.uuid7".split()
 )
-"""Calls whose answer depends on the moment, the process or the machine."""
+"""Calls whose result depends on the time, the process or the machine."""
 
 UNFINISHED: Final = re.compile(r"\b(" + "|".join(["TO" + "DO", "FIX" + "ME", "X" + "XX"]) + r")\b")
 SUPPRESSION: Final = re.compile(
@@ -68,7 +69,7 @@ MIN_REASON_LETTERS: Final = 5
 
 @dataclass(frozen=True)
 class Source:
-    """One Python file: where it stands, what it says, and what that means."""
+    """One Python file, with its path, text and syntax tree."""
 
     path: str
     """Relative to the root, with `/`."""
@@ -76,22 +77,21 @@ class Source:
 
     @cached_property
     def tree(self) -> ast.Module:
-        """Its syntax tree."""
         return ast.parse(self.text, self.path)
 
     @cached_property
     def nodes(self) -> tuple[ast.AST, ...]:
-        """All that is in the tree: every rule goes through them."""
+        """All nodes of the tree, cached because every rule visits them."""
         return tuple(ast.walk(self.tree))
 
     @property
     def layer(self) -> str:
-        """The top folder it is in."""
+        """The file's top-level directory."""
         return self.path.split("/", 1)[0]
 
     @property
     def module(self) -> str:
-        """The name it is imported by."""
+        """The file's import name."""
         name = self.path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
         return f"{PACKAGE}.{name}" if self.layer in LAYERS[:-1] else name
 
@@ -103,13 +103,13 @@ class Source:
         return self.module.rpartition(".")[0]
 
     def at(self, line: int, words: str) -> str:
-        """A breach, in the form that editors jump to."""
+        """Format a violation as `path:line: message`."""
         return f"{self.path}:{line}: {words}"
 
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """One imported thing: `import module`, or `from module import name`."""
+    """One imported name: `import module`, or `from module import name`."""
 
     line: int
     module: str
@@ -117,13 +117,13 @@ class Import:
 
     @property
     def layer(self) -> str | None:
-        """The first name within the package, or the first of all."""
+        """The first name within the package, or the top-level module for other imports."""
         first, _, rest = self.module.partition(".")
         return (rest.split(".")[0] or self.name) if first == PACKAGE else first
 
 
 def imports_of(source: Source, nodes: Iterable[ast.AST]) -> Iterator[Import]:
-    """The imports among some nodes of a file, relative ones resolved."""
+    """Yield the imports among these nodes, with relative imports resolved."""
     for node in nodes:
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -139,7 +139,7 @@ def imports_of(source: Source, nodes: Iterable[ast.AST]) -> Iterator[Import]:
 
 
 def import_direction(source: Source) -> list[str]:
-    """From tools over cluster, node and storage to consensus, never back, and never to tests."""
+    """Imports go from tools through cluster, node and storage to consensus, and never to tests."""
     if source.layer not in LAYERS:
         return []
     forbidden = {*LAYERS[LAYERS.index(source.layer) + 1 :], "tests"}
@@ -167,7 +167,7 @@ def node_import_order(source: Source) -> list[str]:
 
 
 def old_names(source: Source) -> list[str]:
-    """What is installed is imported from the package, or a file would be loaded twice."""
+    """Installed layers are imported through the package, or a file would be loaded twice."""
     return [
         source.at(each.line, f"{each.module} is {PACKAGE}.{each.module}")
         for each in imports_of(source, source.nodes)
@@ -176,7 +176,7 @@ def old_names(source: Source) -> list[str]:
 
 
 def import_circles(sources: Iterable[Source]) -> list[str]:
-    """No module imports itself round a corner, not even for the type checker alone."""
+    """There is no import cycle, even among imports for the type checker."""
     by_module = {source.module: source for source in sources if source.layer in LAYERS}
     graph = {
         module: {
@@ -197,7 +197,7 @@ def import_circles(sources: Iterable[Source]) -> list[str]:
 
 
 def imported_module(each: Import, known: dict[str, Source]) -> str | None:
-    """The module of ours that an import runs: `from a import b` may mean a.b or a name of a."""
+    """Return our module that an import loads. In `from a import b`, b may be a module or a name."""
     if each.name is not None and f"{each.module}.{each.name}" in known:
         return f"{each.module}.{each.name}"
     return each.module if each.module in known else None
@@ -219,7 +219,7 @@ def nodes_at_import(node: ast.AST, *, with_types: bool = False) -> Iterator[ast.
 
 
 def pure_core(source: Source) -> list[str]:
-    """consensus/ has no clock, disk, network, thread, logger, async or randomness of its own."""
+    """consensus/ uses no clock, disk, network, thread, logger, async or unseeded randomness."""
     if source.layer != "consensus":
         return []
     breaches = []
@@ -244,7 +244,7 @@ def pure_core(source: Source) -> list[str]:
 
 
 def impure_call(source: Source, call: ast.Call) -> list[str]:
-    """A call whose answer follows neither from the rules nor from its arguments."""
+    """Report a call whose result is not determined by its arguments."""
     called = ast.unparse(call.func)
     if ".".join(called.split(".")[-2:]) in IMPURE_CALLS:
         return [source.at(call.lineno, f"consensus/ may not call {called}()")]
@@ -254,14 +254,14 @@ def impure_call(source: Source, call: ast.Call) -> list[str]:
 
 
 def opening_docstring(source: Source) -> list[str]:
-    """A file says in its first lines what it is for."""
+    """Every file begins with a docstring that states its purpose."""
     if ast.get_docstring(source.tree):
         return []
     return [source.at(1, "no docstring: say what the file is for and what it relies on")]
 
 
 def lengths(source: Source) -> list[str]:
-    """A function can be seen at once; a test may be a long script."""
+    """A function fits on one screen. Tests are exempt."""
     breaches = []
     if source.layer in LAYERS:
         for node in source.nodes:
@@ -274,7 +274,7 @@ def lengths(source: Source) -> list[str]:
 
 
 def broad_catches(source: Source) -> list[str]:
-    """An error is caught by its name; whoever tidies up after any error raises it again."""
+    """Handlers catch specific exceptions, and a handler that catches all must re-raise."""
     breaches = []
     for node in source.nodes:
         if isinstance(node, ast.ExceptHandler):
@@ -292,15 +292,15 @@ def broad_catches(source: Source) -> list[str]:
 
 
 def called_name(call: ast.Call) -> str:
-    """The last name of what is called; nothing where it has none."""
+    """Return the last name of the called expression, or an empty string if it has none."""
     return getattr(call.func, "attr", getattr(call.func, "id", ""))
 
 
 def bare_suppressions(source: Source) -> list[str]:
-    """A check that is switched off names itself, with a reason beside it."""
+    """A suppressed check specifies its rule and a reason."""
     breaches: list[str] = []
     if SUPPRESSION.search(source.text) is None:
-        return breaches  # to tell comments from strings takes long
+        return breaches  # tokenizing is slow
     for token in tokenize.generate_tokens(io.StringIO(source.text).readline):
         found = SUPPRESSION.search(token.string) if token.type == tokenize.COMMENT else None
         if found is None:
@@ -312,7 +312,7 @@ def bare_suppressions(source: Source) -> list[str]:
 
 
 def unfinished_work(path: str, text: str) -> list[str]:
-    """What is left to do stands in the tracker, not in the tree."""
+    """Unfinished work belongs in the issue tracker, not in files."""
     return [
         f"{path}:{number}: left unfinished: {line.strip()}"
         for number, line in enumerate(text.splitlines(), start=1)
@@ -321,7 +321,7 @@ def unfinished_work(path: str, text: str) -> list[str]:
 
 
 def lock_breaches(path: str, text: str) -> list[str]:
-    """A lock holds pinned versions with their hashes, and no address to fetch them from."""
+    """A lock file has pinned versions with hashes, and no URLs."""
     breaches = [
         f"{path}:{number}: an address or an index in a lock: {line.strip()}"
         for number, line in enumerate(text.splitlines(), start=1)

@@ -1,7 +1,7 @@
 """A real PostgreSQL for tests, and a small chain to copy into it.
 
-The conftests of the folders that need them take the fixtures from here. One server serves a whole
-folder of tests; each test that asks for `database` finds it without checkpoints.
+Conftests import these fixtures. One server serves a whole directory of tests, and `database` gives
+each test a database without checkpoints.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 
 class Chain:
-    """A growing chain of one member, as the source of a checkpointer and of a comparison.
+    """A growing chain of one member, as the source for a checkpointer or a comparison.
 
-    Only what is committed is handed out. Two chains of one name share their genesis.
+    It serves only committed blocks. Chains with the same name share their genesis block.
     """
 
     def __init__(self, name: str = "test", *, seed: int = 7) -> None:
@@ -42,7 +42,7 @@ class Chain:
         self._grown = asyncio.Condition()
 
     def transaction(self, payload: object, *, user_id: str = "alice") -> bytes:
-        """Encode a transaction with an id of its own."""
+        """Encode a transaction with a unique id."""
         return encode_transaction(
             transaction_id=self._author.random.randbytes(16),
             user_id=user_id,
@@ -64,19 +64,19 @@ class Chain:
             )
 
     async def commit(self, *, blocks: int, transactions: int = 3) -> None:
-        """Grow, and wake whoever waits for it."""
+        """Add blocks, and wake the waiting tasks."""
         async with self._grown:
             self.grow(blocks=blocks, transactions=transactions)
             self._grown.notify_all()
 
     async def wait_committed(self, beyond: int) -> int:
-        """As a node does."""
+        """Wait until the commit index exceeds `beyond`, and return it."""
         async with self._grown:
             await self._grown.wait_for(lambda: self.commit_index > beyond)
         return self.commit_index
 
     async def committed_blocks(self, first: int, max_bytes: int) -> list[Block]:
-        """As a node does."""
+        """Return committed blocks from `first` on, within `max_bytes` but at least one."""
         if not 0 <= first <= self.commit_index:
             raise LookupError(first)
         found: list[Block] = []
@@ -91,9 +91,9 @@ class Chain:
 
 @pytest.fixture(scope="session")
 def postgres() -> Iterator[str]:
-    """Run a PostgreSQL for all tests that ask for it; its DSN."""
+    """Run one PostgreSQL for all tests that request it, and yield its DSN."""
     with TemporaryDirectory(prefix="bitnexus-test-") as folder, asyncio.Runner() as runner:
-        # Nobody needs the data afterwards: no time for a shutdown that keeps them.
+        # The data is discarded afterwards, so there is no need for a clean shutdown.
         server = EmbeddedPostgres(Path(folder) / "postgres", stop_timeout_s=0)
         yield runner.run(server.start())
         runner.run(server.stop())
@@ -101,7 +101,7 @@ def postgres() -> Iterator[str]:
 
 @pytest.fixture
 def database(postgres: str) -> str:
-    """Empty the database of checkpoints; its DSN."""
+    """Drop the checkpoint schema, and return the DSN."""
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute("DROP SCHEMA IF EXISTS bitnexus CASCADE")
     return postgres
@@ -109,13 +109,12 @@ def database(postgres: str) -> str:
 
 @pytest.fixture
 def chain() -> Chain:
-    """A chain that holds its genesis block alone."""
     return Chain()
 
 
 @pytest_asyncio.fixture
 async def store(database: str, chain: Chain) -> AsyncIterator[CheckpointStore]:
-    """A store of the chain's cluster with its tables made."""
+    """A store for the chain's cluster, with its tables created."""
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         await store.ensure_schema()
         yield store

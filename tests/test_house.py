@@ -1,7 +1,7 @@
-"""The rules of the house, on every file of the tree: structure, purity, size, what is locked.
+"""Applies the house rules to every file: structure, purity, size and lock files.
 
-Each rule is also shown a planted breach, so that it is known to see. Relies on `house_rules.py`
-beside it, and on the environment `./tools/dev test` makes for what is installed.
+Each rule is also tested with a planted violation. The dependency checks need the environment that
+`./tools/dev test` creates.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ TOP_LEVEL = frozenset(
     "requirements-postgres.lock requirements-test.lock requirements.lock storage tests "
     "tools".split()
 )
-"""A new entry is a decision: it goes here, or into .gitignore."""
+"""The allowed entries of the root. Add a new entry here or to .gitignore."""
 
 LOCKS = {
     "requirements.lock": ("dependencies", "build"),
@@ -40,7 +40,7 @@ LOCKS = {
     "requirements-test.lock": ("test",),
     "requirements-control.lock": ("control",),
 }
-"""Each lock, and the lists of pyproject.toml that it answers."""
+"""Each lock file, and the requirement lists of pyproject.toml that it covers."""
 
 CLIENT = "tools/client/pyproject.toml"
 
@@ -60,14 +60,13 @@ RULES: list[Callable[[Source], list[str]]] = [
 
 
 def expect_none(breaches: list[str]) -> None:
-    """Fail with nothing but the breaches, one on each line."""
+    """Fail with the violations, one per line."""
     if breaches:
         pytest.fail("\n".join([f"{len(breaches)} in all", *breaches]), pytrace=False)
 
 
 @cache
 def ignored_patterns() -> tuple[str, ...]:
-    """What .gitignore names."""
     lines = (ROOT / ".gitignore").read_text().splitlines()
     return tuple(line.strip("/") for line in lines if line and not line.startswith("#"))
 
@@ -78,7 +77,7 @@ def ignored(name: str) -> bool:
 
 
 def files_under(folder: Path) -> Iterator[Path]:
-    """The files of the project, without what is generated or other people's."""
+    """Yield the project's files, without generated and vendored files."""
     for entry in sorted(folder.iterdir()):
         if ignored(entry.name) or entry.name in {".git", "vendor"} or entry.is_symlink():
             continue
@@ -115,12 +114,10 @@ def requirements(group: str) -> tuple[Requirement, ...]:
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
 def test_every_file_keeps_the_rule(rule: Callable[[Source], list[str]]) -> None:
-    """No file of the tree breaks a rule that can be seen in it alone."""
     expect_none([breach for source in sources() for breach in rule(source)])
 
 
 def test_no_circle_of_imports() -> None:
-    """The modules can be put in an order in which each imports only what stands before it."""
     expect_none(house_rules.import_circles(sources()))
 
 
@@ -143,7 +140,7 @@ def test_an_import_against_the_order_of_node_is_found(path, text, expected):
 
 
 def test_nothing_is_left_unfinished() -> None:
-    """No text of the project holds a mark for work that somebody meant to do later."""
+    """No file contains a marker for unfinished work."""
     texts = [path for path in files_under(ROOT) if path.suffix in TEXT_SUFFIXES]
     expect_none(
         [
@@ -157,20 +154,20 @@ def test_nothing_is_left_unfinished() -> None:
 
 
 def test_the_top_level_holds_what_it_should() -> None:
-    """Nothing lies about in the root that is neither part of the project nor ignored."""
+    """Every entry in the root is part of the project or is ignored."""
     unexpected = {entry.name for entry in ROOT.iterdir() if not ignored(entry.name)} - TOP_LEVEL
     expect_none([f"{name}: neither in TOP_LEVEL nor in .gitignore" for name in sorted(unexpected)])
 
 
 @pytest.mark.parametrize("lock", LOCKS)
 def test_a_lock_holds_versions_and_hashes_alone(lock: str) -> None:
-    """Who installs brings their own index: none is recorded, and no hash is missing."""
+    """Users choose their own index, so none is recorded. Every entry has a hash."""
     expect_none(house_rules.lock_breaches(lock, (ROOT / lock).read_text()))
 
 
 @pytest.mark.parametrize("lock", LOCKS)
-def test_a_lock_answers_pyproject(lock: str) -> None:
-    """Every requirement is locked, at a version it allows: `./tools/dev lock` was not forgotten."""
+def test_lock_satisfies_pyproject(lock: str) -> None:
+    """Every requirement is locked at an allowed version. If not, run `./tools/dev lock`."""
     pinned = dict(re.findall(r"(?m)^([A-Za-z0-9._-]+)==([^ ;]+)", (ROOT / lock).read_text()))
     expect_none(
         [
@@ -191,7 +188,7 @@ def test_the_version_is_the_same_everywhere() -> None:
 
 
 def test_every_imported_library_is_a_requirement() -> None:
-    """No file leans on a library that is there only because another library brought it."""
+    """No file imports a library that is installed only as a transitive dependency."""
     known = importlib.metadata.packages_distributions()
     declared = {canonicalize_name(each.name) for each in requirements("dependencies")}
     for_tests = declared | {
@@ -202,7 +199,7 @@ def test_every_imported_library_is_a_requirement() -> None:
     breaches = []
     for source in sources():
         allowed = for_tests if source.layer in {"tests", "tools"} else declared
-        if source.path == PLUGIN:  # pytest loads it, so pytest is there
+        if source.path == PLUGIN:  # only pytest loads this file
             allowed = declared | {canonicalize_name(each.name) for each in requirements("pytest")}
         for each in house_rules.imports_of(source, source.nodes):
             top = each.module.split(".")[0]
@@ -264,7 +261,7 @@ PLANTED = [
 
 @pytest.mark.parametrize(("path", "code", "expected"), PLANTED)
 def test_a_planted_breach_is_seen(path: str, code: str, expected: str | None) -> None:
-    """Each rule sees what it forbids, and only that."""
+    """Each rule reports what it forbids, and nothing else."""
     source = Source(path, f'"""About."""\n{code}\n')
     breaches = [breach for rule in RULES for breach in rule(source)]
 
@@ -275,13 +272,13 @@ def test_a_planted_breach_is_seen(path: str, code: str, expected: str | None) ->
 
 
 def test_a_missing_docstring_is_seen() -> None:
-    """An empty file is no exception: it says at least what its package is for."""
+    """An empty `__init__.py` also needs a docstring."""
     assert house_rules.opening_docstring(Source("node/__init__.py", "")) != []
 
 
 @pytest.mark.parametrize("guard", ["", "if TYPE_CHECKING:\n    "], ids=["run time", "type only"])
 def test_a_planted_circle_is_seen(guard: str) -> None:
-    """A circle is named in full, also where an import for the type checker closes it."""
+    """The whole cycle is reported, even if an import for the type checker closes it."""
     first = Source("node/a.py", "from bitnexus.node import b")
     assert [] == house_rules.import_circles([first, Source("node/b.py", "import bitnexus.node")])
 
@@ -299,7 +296,6 @@ def test_the_allowed_circle_is_for_the_type_checker_alone() -> None:
 
 
 def test_a_planted_mark_is_seen() -> None:
-    """The mark is seen in any text, with its line."""
     mark = "TO" + "DO"
 
     assert [f"a.md:2: left unfinished: {mark}: more"] == house_rules.unfinished_work(

@@ -1,4 +1,4 @@
-"""Programs written for 0.1 run unchanged: old names lead to the same modules, and say so."""
+"""Programs written for 0.1 run unchanged: old import names give the same modules, and warn."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ assert (Node, load_config) == (bitnexus.Node, bitnexus.load_config)
 
 
 def run(folder: Path, *arguments: str) -> tuple[int, str]:
-    """Run Python in a folder; returns its status and what it said."""
+    """Run Python in a directory, and return its status and output."""
     ended = subprocess.run(
         [sys.executable, *arguments],
         cwd=folder,

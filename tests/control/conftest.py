@@ -1,4 +1,4 @@
-"""The library under control, for every test of this folder."""
+"""The raftos fixture for the tests in this directory."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.control import raftos_adapter
 
 @pytest.fixture
 def raftos(tmp_path):
-    """The patched library, with its logs in the test's own folder."""
+    """The patched library, with its logs in the test's temporary directory."""
     try:
         library = raftos_adapter.patched_raftos()
     except raftos_adapter.ControlNotInstalledError as error:

@@ -1,12 +1,12 @@
-"""raftos 0.2.6 on today's Python: the known-bad control that the ledger is compared with.
+"""raftos 0.2.6 on current Python: the known-bad control that the ledger is compared with.
 
-`patched_raftos()` gives the library with the patches below, each with its reason. They touch how it
-calls asyncio and msgpack, never what its leader, candidate and follower do. As a program, `python
--m tests.control.raftos_adapter NODE --cluster NODE NODE NODE --log-path FOLDER`, it is one node of
-a cluster on UDP: it takes commands as JSON lines on stdin, answers on stdout, and ends with stdin.
+`patched_raftos()` returns the library with the patches below. They change how it calls asyncio and
+msgpack, never the behaviour of its leader, candidate or follower.
 
-Relies on the `control` requirements, which `./tools/dev test` installs. Its datagrams travel in the
-clear: raftos encrypts them only where an optional library is installed.
+As a program, this module is one node of a UDP cluster: `python -m tests.control.raftos_adapter NODE
+--cluster NODE NODE NODE --log-path DIRECTORY`. It reads commands as JSON lines on stdin, responds
+on stdout, and exits at EOF. It needs the `control` requirements, which `./tools/dev test` installs.
+Datagrams are not encrypted, because raftos needs an optional library for that.
 """
 
 import argparse
@@ -19,7 +19,7 @@ import sys
 from types import ModuleType, SimpleNamespace
 
 HEARTBEAT_S = 0.15
-"""Twice as fast as its default, so that an election takes a second or two and not three."""
+"""Half of the default, so that an election takes one or two seconds instead of three."""
 POLL_S = 0.01
 
 
@@ -28,8 +28,8 @@ class ControlNotInstalledError(Exception):
 
 
 def patched_raftos():
-    """The library, patched; raises ControlNotInstalledError where it is not installed."""
-    # It warns at import that it will not encrypt, which is what is wanted here.
+    """Return the patched library. Raises ControlNotInstalledError if it is missing."""
+    # Silence the warning at import that datagrams will not be encrypted.
     logging.getLogger("raftos").setLevel(logging.ERROR)
     try:
         raftos = importlib.import_module("raftos")
@@ -49,22 +49,22 @@ def patched_raftos():
 
 
 class AsyncioWithLoopArgument(ModuleType):
-    """asyncio as `raftos.server` expects it: Python 3.10 took away the `loop` of a queue."""
+    """asyncio as `raftos.server` expects it: Python 3.10 removed the `loop` argument of Queue."""
 
     def __getattr__(self, name):
         return getattr(asyncio, name)
 
     @staticmethod
-    def Queue(*, loop):  # noqa: N802 - its name
-        """A queue of the running loop, which is the only one there is."""
+    def Queue(*, loop):  # noqa: N802 - asyncio's name
+        """Return a queue for the running loop, which must be `loop`."""
         assert loop is asyncio.get_running_loop(), "a node lives in one loop"
         return asyncio.Queue()
 
 
 class AsyncioWithErrorInFutures(ModuleType):
-    """asyncio as `raftos.state` expects it: Python 3.8 moved the error that it catches.
+    """asyncio as `raftos.state` expects it: Python 3.8 moved the exception that it catches.
 
-    Without this a follower breaks off at every entry that it applies, in the middle of a message.
+    Without this patch, a follower aborts the current message whenever it applies an entry.
     """
 
     futures = SimpleNamespace(InvalidStateError=asyncio.InvalidStateError)
@@ -74,7 +74,7 @@ class AsyncioWithErrorInFutures(ModuleType):
 
 
 def patch_serializer(raftos, msgpack):
-    """Decode text as before: msgpack 1.0 took away `encoding`, and asks before other keys."""
+    """Restore the old decoding: msgpack 1.0 removed `encoding` and restricts map keys."""
 
     def unpack(data):
         return msgpack.unpackb(data, use_list=True, raw=False, strict_map_key=False)
@@ -83,7 +83,7 @@ def patch_serializer(raftos, msgpack):
 
 
 def patch_locks(raftos):
-    """Lock with `async with`: Python 3.9 took away `with await lock`."""
+    """Lock with `async with`, because Python 3.9 removed `with await lock`."""
 
     def locking(method):
         @functools.wraps(method)
@@ -103,15 +103,15 @@ def patch_locks(raftos):
 
 
 def patch_log(raftos):
-    """Read a log's lines without their line ends.
+    """Read a log's lines without their trailing newlines.
 
-    As published it hands them over with the entry, and msgpack refuses them as extra data, also
-    the msgpack of its time: no log is read back, and every fifth write of a running node fails.
-    That a line may end in the middle of an entry is left as it is.
+    The published code passes the newline to msgpack, which rejects it as extra data, as the msgpack
+    of that time did. No log can be read back, and every fifth write of a running node fails. The
+    patch does not fix newline bytes within an entry.
     """
 
     def read(self):
-        with open(self.filename, "rb") as file:  # noqa: PTH123 - the name is a string of its own
+        with open(self.filename, "rb") as file:  # noqa: PTH123 - raftos stores a string
             return [self.serializer.unpack(line.removesuffix(b"\n")) for line in file]
 
     log = raftos.state.Log
@@ -120,7 +120,7 @@ def patch_log(raftos):
 
 
 def configure(raftos, *, log_path):
-    """Set the library up, for the whole process: its configuration is global."""
+    """Configure the library. Its configuration is global to the process."""
     raftos.configure(
         {
             "log_path": log_path,
@@ -131,7 +131,7 @@ def configure(raftos, *, log_path):
 
 
 async def answer(raftos, command):
-    """Do one command: `leader`, `update` (of a replicated dict, at the leader) or `applied`."""
+    """Run one command: `leader`, `update` (of a replicated dict, on the leader) or `applied`."""
     match command["do"]:
         case "leader":
             await raftos.state.State.wait_for_election_success()
@@ -151,7 +151,7 @@ async def applied(raftos, name, values):
     """Wait until this node's own state machine holds these values under that name."""
     (node,) = raftos.server.Node.nodes
     machine = node.state.state_machine
-    while not machine.exists(name) or machine[name] != values:  # noqa: ASYNC110 - it tells nobody
+    while not machine.exists(name) or machine[name] != values:  # noqa: ASYNC110 - there is no event to wait for
         await asyncio.sleep(POLL_S)
     return values
 
@@ -165,12 +165,11 @@ async def serve(address, *, cluster, log_path):
     protocol = asyncio.StreamReaderProtocol(reader)
     await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
     while line := await reader.readline():
-        print(json.dumps(await answer(raftos, json.loads(line))), flush=True)  # noqa: T201 - to the test
+        print(json.dumps(await answer(raftos, json.loads(line))), flush=True)  # noqa: T201 - the test reads stdout
     raftos.stop()
 
 
 def main():
-    """The command line of one node."""
     parser = argparse.ArgumentParser()
     parser.add_argument("address")
     parser.add_argument("--cluster", nargs="+", required=True)

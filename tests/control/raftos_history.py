@@ -1,28 +1,25 @@
-"""What clients asked of raftos and heard, in the form that `cluster.checker.check` judges.
-
-Relies on the checker's own types; `History` is the same in virtual and in real time.
-"""
+"""The clients' writes to raftos, in the form that `cluster.checker.check` verifies."""
 
 import asyncio
 
 from bitnexus.cluster.checker.check import Write, WriteOutcome
 
 DEADLINE_S = 3.0
-"""After this a client gives up and does not know."""
+"""After this time a client gives up, and the outcome is unknown."""
 
 
 class History:
-    """Everything that was written, in the order in which it was offered."""
+    """All writes, in the order in which they were sent."""
 
     def __init__(self, now_us):
         self.writes = []
         self._now_us = now_us
 
     async def write(self, node, view, *, client=0):
-        """Offer something new to a node that leads, once, and keep what became of it.
+        """Send one new write to a leader, and record its outcome.
 
-        raftos tells no place, so it is looked up where raftos acknowledges. No text holds the byte
-        of a newline, which its log would not survive.
+        raftos returns no log index, so the index is looked up after the acknowledgement. No text
+        contains a newline byte, which would corrupt the raftos log.
         """
         name, value = f"entry {len(self.writes)}", f"by client {client}"
         write = Write(
@@ -36,7 +33,7 @@ class History:
         try:
             async with asyncio.timeout(DEADLINE_S):
                 await node.write(name, value)
-        except (TimeoutError, ValueError):  # ValueError: it cannot read its own log, of term 10
+        except (TimeoutError, ValueError):  # ValueError: its log of term 10 is unreadable
             return write
         write.outcome = WriteOutcome.ACKNOWLEDGED
         write.complete_us = self._now_us()

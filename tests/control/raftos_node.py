@@ -1,8 +1,7 @@
-"""One raftos node whose datagrams and disk are in our hands; all the rest is raftos' own.
+"""One raftos node whose datagram transport and disk the test controls.
 
-Its `Node`, `State`, roles, log, storage and `UDPProtocol` run as they are. What is replaced is the
-datagram transport below the protocol, so that messages travel over whatever the test likes: the
-simulator's network, or ZeroMQ. Relies on the adapter beside it for a raftos that runs at all.
+Its `Node`, `State`, roles, log, storage and `UDPProtocol` run unchanged. Only the transport below
+the protocol is replaced, so that messages can travel over the simulator's network or ZeroMQ.
 """
 
 from __future__ import annotations
@@ -24,35 +23,33 @@ class Wire:
         self._closed = False
 
     def sendto(self, data, destination):
-        """Hand a datagram over; a closed wire carries nothing."""
+        """Send a datagram, unless the transport is closed."""
         if not self._closed:
             self._carry(destination, data)
 
     def is_closing(self):
-        """Whether it is closed."""
         return self._closed
 
     def close(self):
-        """Carry nothing more."""
         self._closed = True
 
 
 class RaftosNode:
-    """One process of raftos, from its start to its end, in the loop that runs now."""
+    """One raftos process, running in the current event loop."""
 
     def __init__(self, raftos, *, address, others, folder, carry):
-        """Read what is on the disk; `carry` takes datagrams along, each with whom it is for.
+        """Load the node from disk. `carry` receives each datagram with its destination.
 
-        Raises ValueError where raftos cannot read its own log.
+        Raises ValueError if raftos cannot read its own log.
         """
         loop = asyncio.get_running_loop()
         raftos.config.log_path = str(folder)
-        # raftos keeps who leads in the class: it expects one node in a process.
+        # raftos stores the leader in a class attribute, because it expects one node per process.
         own_state = type("State", (raftos.State,), {})
         with mock.patch.object(raftos.server, "State", own_state):
             self._node = raftos.server.Node(address=address, loop=loop)
         self._nodes = raftos.server.Node.nodes
-        self._node.cluster = others  # it would keep a set, whose order changes with the process
+        self._node.cluster = others  # raftos would use a set, whose order varies
         self._protocol = raftos.network.UDPProtocol(
             queue=self._node.requests, request_handler=self._node.request_handler, loop=loop
         )
@@ -60,49 +57,49 @@ class RaftosNode:
 
     @property
     def state(self):
-        """Its `State`, with storage, log, state machine and the role of the moment."""
+        """The node's `State`, with its storage, log, state machine and current role."""
         return self._node.state
 
     def start(self):
-        """What `Node.start` does, but for the socket."""
+        """Start the node like `Node.start`, but without a socket."""
         self._protocol.connection_made(self._node.transport)
         self.state.start()
 
     def receive(self, source, raw):
-        """A datagram arrived; one for a process that is gone is lost."""
+        """Deliver a datagram, or drop it if the process has stopped."""
         if not self._node.transport.is_closing():
             self._protocol.datagram_received(raw, source)
 
     async def write(self, name, value):
-        """Set a value, as `Replicated.set` does; returns when raftos says that it is committed."""
+        """Set a value like `Replicated.set`, and return when raftos reports it as committed."""
         await type(self.state).set_value(name, value)
 
     def stop(self):
-        """End the process: its timers stop, nothing leaves and nothing arrives any more."""
+        """Stop the process, including its timers and its datagrams."""
         self._node.stop()
         self._nodes.remove(self._node)
 
 
 @dataclass(slots=True)
 class Disk:
-    """A node's folder, of which a power cut leaves what the kernel had written back.
+    """A node's directory, of which a power cut keeps only what the kernel has written back.
 
-    raftos never calls fsync, so nothing else makes its files durable.
+    raftos never calls fsync, so only write-back makes its files durable.
     """
 
     folder: Path
     _durable: dict[str, bytes] = field(default_factory=dict)
 
     def write_back(self):
-        """The kernel writes every dirty page: what is in the files now is durable."""
+        """Make the current content of the files durable, as the kernel's write-back does."""
         if self.folder.exists():
             self._durable = {file.name: file.read_bytes() for file in self.folder.iterdir()}
 
     def heal(self):
-        """Nothing is ever wrong with it."""
+        """Do nothing, because this disk has no faults."""
 
     def cut_power(self):
-        """What was written since the last write-back is gone."""
+        """Discard everything that was written since the last write-back."""
         for file in self.folder.iterdir():
             file.unlink()
         for name, content in self._durable.items():
@@ -110,5 +107,5 @@ class Disk:
 
 
 def id_of(address):
-    """What raftos calls a node."""
+    """Return the id that raftos uses for an address."""
     return f"{address[0]}:{address[1]}"

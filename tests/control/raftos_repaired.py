@@ -1,7 +1,7 @@
-"""raftos with one defect repaired at a time: what the checkers then no longer report, it caused.
+"""Repairs of single raftos defects, which show the defect that causes each violation.
 
-Each repair is a context manager over the patched library, for one run or several. None of them is
-meant for users of raftos: what else is wrong with it stays as it is.
+Each repair is a context manager for the patched library. The repairs are not meant for users of
+raftos, because its other defects remain.
 """
 
 from contextlib import contextmanager
@@ -12,20 +12,20 @@ from tests.control.raftos_node import Disk
 
 @contextmanager
 def nothing(_raftos):
-    """Leave it as it is."""
+    """Repair nothing."""
     yield
 
 
 @contextmanager
 def writes_are_durable(_raftos):
-    """As though it called fsync after every write: a power cut takes nothing away."""
+    """Make a power cut lose nothing, as if raftos called fsync after every write."""
     with mock.patch.object(Disk, "cut_power", return_value=None):
         yield
 
 
 @contextmanager
 def votes_are_kept(raftos):
-    """Keep a vote as long as its term lasts, also as a follower and after a restart."""
+    """Keep a vote for its whole term, also as a follower and after a restart."""
     storage = raftos.state.FileStorage
     write = storage.__setitem__
 
@@ -47,6 +47,6 @@ def votes_are_kept(raftos):
 
 @contextmanager
 def both(raftos):
-    """Durable writes, and votes that are kept."""
+    """Make writes durable and keep votes."""
     with writes_are_durable(raftos), votes_are_kept(raftos):
         yield

@@ -1,9 +1,9 @@
-"""Shows raftos to the project's own checkers, and writes down what they say.
+"""Adapts raftos to the project's checkers, and records their findings.
 
-`RaftosView` has the interface of our `Raft`, so that `consensus.invariants` examines raftos by
-the very code that examines ours; `Watch` adds, as `cluster.simulation.watch` does, that nobody
-votes for two candidates of one term. Nothing is stopped by a breach: raftos goes on, and the first
-breach of each rule is kept. What clients saw goes through `cluster.checker.check`.
+`RaftosView` has the interface of our `Raft`, so `consensus.invariants` checks both with the same
+code. Like `cluster.simulation.watch`, `Watch` also checks that no node votes for two candidates in
+one term. A violation does not stop the run, and the first violation of each rule is kept. The
+clients' history goes through `cluster.checker.check`.
 """
 
 from dataclasses import dataclass
@@ -21,7 +21,7 @@ GONE = b"no such entry"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A rule that was broken, as the checker words it, and when for the first time."""
+    """A violated rule, with the checker's message and the time of its first violation."""
 
     rule: str
     detail: str
@@ -29,7 +29,7 @@ class Finding:
 
 
 class LogView:
-    """raftos' log as ours: each entry has a hash over itself and everything before it."""
+    """The raftos log with our interface. Each entry's hash also covers all earlier entries."""
 
     def __init__(self, log):
         self._log = log
@@ -38,44 +38,38 @@ class LogView:
 
     @property
     def commit_index(self):
-        """Through where raftos calls it committed."""
         return self._log.commit_index
 
     @property
     def applied_index(self):
-        """Through where it is in the state machine."""
         return self._log.last_applied
 
     @property
     def last_index(self):
-        """Where the log ends."""
         return self._log.last_log_index
 
     saved_index = last_index
-    """raftos takes everything for saved that it has written."""
+    """raftos treats every written entry as saved."""
 
     @property
     def last_term(self):
-        """The term of the last entry."""
         return self._log.last_log_term
 
     @property
     def last_tip(self):
-        """The end of the log."""
         return SimpleNamespace(hash=self.hash_at(self.last_index))
 
     def term_at(self, index):
-        """The term of an entry that is there."""
         assert 0 < index <= self.last_index, "there is such an entry"
         return self._log[index]["term"]
 
     def hash_at(self, index):
-        """The hash of an entry; raftos may have committed one that it no longer has."""
+        """Return an entry's hash, or GONE if raftos no longer has the entry."""
         self._follow()
         return self._hashes[index] if index < len(self._hashes) else GONE
 
     def _follow(self):
-        """Bring the hashes up to date: what is as before keeps its hash."""
+        """Recompute the hashes of the entries that changed."""
         now = self._log.cache
         if now == self._entries:
             return
@@ -92,7 +86,7 @@ class LogView:
 
 
 class RaftosView:
-    """One life of a raftos node as our checkers see it."""
+    """One raftos process, with the interface that our checkers expect."""
 
     def __init__(self, state):
         self._state = state
@@ -101,31 +95,27 @@ class RaftosView:
 
     @property
     def term(self):
-        """The current term."""
         return self._state.storage.term
 
     @property
     def vote(self):
-        """Whom it voted for, as far as it remembers."""
         return self._state.storage.voted_for
 
     @property
     def role(self):
-        """Its role of the moment."""
         return ROLES[type(self._state.state).__name__]
 
     @property
     def leader(self):
-        """Who leads, as it thinks."""
         return self._state.get_leader()
 
     @property
     def leadership(self):
-        """Something while it leads. How it counts its followers is its own affair."""
+        """A placeholder while the node leads. Its follower state is not checked."""
         return SimpleNamespace(followers={}) if self.role is Role.LEADER else None
 
     def entries(self):
-        """The log: place, name and value of each entry."""
+        """Return the index, name and value of each log entry."""
         return [
             (index, name, value)
             for index, entry in enumerate(self._state.log.cache, start=1)
@@ -134,7 +124,7 @@ class RaftosView:
 
 
 class Watch:
-    """All checks of one run; `findings` has the first breach of each rule."""
+    """All checks of one run. `findings` has the first violation of each rule."""
 
     def __init__(self, now_us):
         self.findings = {}
@@ -145,7 +135,7 @@ class Watch:
         self._before = {}
 
     def look(self, running):
-        """Check each node that runs, its step since the last look, and all against each other."""
+        """Check each running node, its step since the last check, and all pairs of nodes."""
         views = list(running)
         for view in views:
             after = Snapshot.of(view)
@@ -163,20 +153,20 @@ class Watch:
                     self._demand(check_cluster, (view, other), self._leaders)
 
     def leaves(self, name, target, message):
-        """A message leaves: whom does it vote for?"""
+        """Record the vote in an outgoing message, if it has one."""
         if message["type"] == "request_vote":
             self._vote(name, name, message["term"])
         elif message.get("vote_granted"):
             self._vote(name, target, message["term"])
 
     def check_history(self, operations, kept):
-        """What clients were told, against the log that is left; None where none can be read."""
+        """Check the clients' history against the final log, which is None if none is readable."""
         chain = [] if kept is None else [entry_of(*each) for each in kept.entries()]
         for breach in check_history(operations, chain):
             self.note(breach.rule, breach.detail)
 
     def note(self, rule, detail):
-        """Keep a breach, if it is the first of its rule."""
+        """Record a violation if it is the first of its rule."""
         self.findings.setdefault(rule, Finding(rule, detail, self._now_us()))
 
     def _vote(self, voter, candidate, term):
@@ -188,11 +178,11 @@ class Watch:
         try:
             check(*args)
         except AssertionError as breach:
-            # Only the first line: pytest adds what was compared.
+            # Use only the first line, because pytest appends the compared values.
             rule, _, detail = str(breach).partition("\n")[0].partition(": ")
             self.note(rule, detail)
 
 
 def entry_of(index, name, value):
-    """A log entry as the history's checker knows it."""
+    """Return a log entry in the form of the history checker."""
     return Entry("everybody", Row((index, 0), name.encode(), value.encode()))

@@ -1,9 +1,8 @@
-"""raftos in the simulator: its nodes behind our network and our nemesis, in virtual time, by seed.
+"""raftos in the simulator, behind our network and nemesis, in seeded virtual time.
 
-The network, the nemesis, the profiles of faults and the trace are those of `cluster.simulation`, as
-they are. Left out are only the faults that strike what raftos does not have or cannot be made to
-feel here: a save it would wait for, a clock of its own, blocks to forge, a leader's first moment.
-A crash is a power cut.
+The network, nemesis, fault profiles and trace are those of `cluster.simulation`. Faults that do not
+apply to raftos are omitted: those of saves, clocks, forged blocks and the start of a leadership. A
+crash is a power cut.
 """
 
 from __future__ import annotations
@@ -32,16 +31,19 @@ if TYPE_CHECKING:
     from tests.control.raftos_watch import Finding
 
 WRITE_BACK_US = 5 * MICROS_PER_SECOND
-"""How often the kernel makes the files durable: kinder than Linux, which waits up to 30 s."""
+"""The interval of the kernel's write-back. Linux may wait up to 30 s."""
 SETTLE_S = 6
-"""After the faults: some elections, of 0.75 to 2.25 s each."""
+"""Time after the faults for several elections, of 0.75 to 2.25 s each."""
 THINK_S = 0.3
 FIRST_PORT = 7001
 DATAGRAM_US = 2_000
-"""What taking one datagram in costs a machine, file accesses included."""
+"""The time that a machine needs to process one datagram, including file access."""
 INBOX = 64
-"""How many datagrams a socket holds; what comes beyond that is lost. raftos' answers and appends
-call forth each other: a follower that lags gets one more endless exchange with each heartbeat."""
+"""The number of datagrams that a socket buffers before it drops more.
+
+raftos' replies and appends trigger each other, so each heartbeat starts another endless exchange
+with a lagging follower.
+"""
 FOR_RAFTOS = frozenset(
     {
         SimulatedFault.LOSS,
@@ -65,7 +67,7 @@ NOT_FOR_RAFTOS = tuple(kind for kind in SimulatedFault if kind not in FOR_RAFTOS
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What a run came to: what the checkers said, by rule, and how much there was to see."""
+    """A run's findings by rule, and its statistics."""
 
     trace_hash: str
     findings: dict[str, Finding]
@@ -73,18 +75,18 @@ class Result:
     elections: int
     faults: Counter[str]
     errors: Counter[str]
-    """What raftos raised where nobody caught it, by type."""
+    """The exceptions that raftos raised and did not catch, by type."""
 
 
 def scenario(seed, profile, *, nodes=3, seconds=20.0):
-    """A scenario of the simulator's, as far as it can be played with raftos."""
+    """Return a simulator scenario without the faults that do not apply to raftos."""
     return Scenario(
         seed=seed, nodes=nodes, seconds=seconds, profile=profile, clients=1, without=NOT_FOR_RAFTOS
     )
 
 
 def simulate(raftos, scenario, folder):
-    """Let faults rage for the scenario's time, repair everything, and ask what is left."""
+    """Run the scenario's faults, heal them, and check the final state."""
     world = _World(raftos, scenario, folder)
     with (
         mock.patch.object(raftos.state, "random", scenario.stream("raftos")),
@@ -95,7 +97,7 @@ def simulate(raftos, scenario, folder):
 
 
 class RaftosMachine:
-    """A machine that runs raftos or is down; to the nemesis it is one like ours."""
+    """A machine that runs raftos or is down, with the interface that the nemesis expects."""
 
     def __init__(self, number, world, folder):
         self.number = number
@@ -115,17 +117,17 @@ class RaftosMachine:
 
     @property
     def running(self):
-        """The nemesis asks `machine.running.raft` for the leadership."""
+        """The nemesis finds the leader through `machine.running.raft`."""
         return self
 
     @property
     def raft(self):
-        """What the checkers see; the machine must be up."""
+        """The checkers' view of the node. The machine must be up."""
         assert self.view is not None, f"{self.name} is down"
         return self.view
 
     def start(self):
-        """Boot from the disk. It stays down where raftos cannot read its own log."""
+        """Boot from the disk, or stay down if raftos cannot read its own log."""
         assert self.replica is None, f"{self.name} runs already"
         self.life += 1
         world = self._world
@@ -145,7 +147,7 @@ class RaftosMachine:
         self.replica, self.view = node, RaftosView(node.state)
 
     def crash(self, why):
-        """The power is cut."""
+        """Cut the power."""
         assert self.replica is not None, f"{self.name} is down"
         self._world.trace.event(self._world.queue.now_us, self.name, why.encode())
         self.replica.stop()
@@ -155,12 +157,12 @@ class RaftosMachine:
         self.on_crash(self)
 
     def write_back(self):
-        """The kernel makes the files durable, again and again."""
+        """Make the files durable, and schedule the next write-back."""
         self.disk.write_back()
         self._world.queue.after(WRITE_BACK_US, self.write_back)
 
     def receive(self, source, raw):
-        """A datagram arrives at the socket of the process that runs now, and waits its turn."""
+        """Queue a datagram for the running process, or drop it if the buffer is full."""
         queue = self._world.queue
         start_us = max(queue.now_us, self._busy_until_us)
         if self.replica is None or start_us > queue.now_us + INBOX * DATAGRAM_US:
@@ -169,13 +171,13 @@ class RaftosMachine:
         queue.at(self._busy_until_us, partial(self._take_in, self.replica, source, raw))
 
     def wake_up(self):
-        """It is never paused."""
+        """Do nothing, because this machine is never paused."""
 
     def hint_reachable(self, peer):
-        """UDP tells nobody."""
+        """Do nothing, because UDP reports no connection state."""
 
     def hint_unreachable(self, peer):
-        """UDP tells nobody."""
+        """Do nothing, because UDP reports no connection state."""
 
     def _take_in(self, process, source, raw):
         self._world.trace.event(self._world.queue.now_us, self.name, raw)
@@ -190,7 +192,7 @@ class RaftosMachine:
 
 
 class _World:
-    """Everything there is, made from a scenario."""
+    """The machines, network, nemesis and checks of one scenario."""
 
     def __init__(self, raftos, scenario, folder):
         self.raftos = raftos
@@ -200,18 +202,16 @@ class _World:
         self.watch = Watch(lambda: self.queue.now_us)
         self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.machines = [RaftosMachine(number, self, folder) for number in range(scenario.nodes)]
-        self.nemesis = Nemesis(self, on_strike=lambda: None)  # it uses no more than is here
+        self.nemesis = Nemesis(self, on_strike=lambda: None)  # it needs only these attributes
         self.history = History(lambda: self.queue.now_us)
         self._errors = Counter()
 
     def make_loop(self):
-        """The loop of this world."""
         loop = VirtualLoop(self.queue, self._look)
         loop.set_exception_handler(self._on_error)
         return loop
 
     async def run(self):
-        """The whole course."""
         for machine in self.machines:
             machine.start()
             self.queue.after(WRITE_BACK_US, machine.write_back)
@@ -226,7 +226,6 @@ class _World:
         self.watch.check_history(self.history.writes, self._kept())
 
     def result(self):
-        """What there is to say."""
         return Result(
             trace_hash=self.trace.digest,
             findings=self.watch.findings,
@@ -246,13 +245,14 @@ class _World:
         self.machines[target].receive(self.machines[source], raw)
 
     def _on_error(self, _loop, context):
-        """As with any asyncio program, what a callback raises is told and forgotten."""
+        """Count a callback's exception and continue, as an asyncio program does."""
         self._errors[type(context.get("exception")).__name__] += 1
 
     def _kept(self):
-        """Whose log counts in the end: the leader's, and all of it, or the most up to date.
+        """Return the node with the final log: the leader, or else the most up-to-date node.
 
-        raftos often cannot commit again what it committed once. That is not called lost here.
+        The whole log counts, because raftos often cannot commit an entry a second time, which is
+        not treated as a loss here.
         """
         views = self._views()
         leaders = [view for view in views if view.role is Role.LEADER]
@@ -261,7 +261,7 @@ class _World:
         return max(views, key=lambda view: (view.log.last_term, view.log.last_index), default=None)
 
     async def _client(self, number):
-        """Write one thing after another wherever somebody says that he leads."""
+        """Write sequentially to any node that claims to be the leader."""
         random = self.scenario.stream(f"client {number}")
         while True:
             await asyncio.sleep(random.uniform(0.0, THINK_S))

@@ -1,7 +1,7 @@
-"""The known-bad control: raftos runs on today's Python, and its log breaks on a newline byte.
+"""The known-bad control: raftos runs on current Python, and a newline byte corrupts its log.
 
-Relies on the adapter beside it, which holds every patch, and on the `control` requirements. Where
-they are not installed these tests fail and say what to run: a missing control controls nothing.
+If the `control` requirements are missing, these tests fail with instructions instead of being
+skipped, because a skipped control proves nothing.
 """
 
 import asyncio
@@ -20,8 +20,11 @@ pytestmark = pytest.mark.control
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 15.0
 CLUSTERS = 4
-"""So many clusters may try. One whose leader falls with an entry not yet committed never commits
-again: raftos stops counting at the first entry of an older term, however far the log has come."""
+"""The number of attempts, each with a new cluster.
+
+A cluster whose leader fails with an uncommitted entry never commits again, because raftos stops
+counting at the first entry of an older term.
+"""
 
 NEWLINES = [
     pytest.param(1, {"memo": "two\nlines"}, id="newline in a text"),
@@ -34,7 +37,7 @@ NEWLINES = [
 
 
 class ControlNode:
-    """One raftos node in a process of its own, spoken to over its pipes."""
+    """One raftos node in a separate process, controlled through its pipes."""
 
     def __init__(self, address, process):
         self.address = address
@@ -42,7 +45,7 @@ class ControlNode:
 
     @classmethod
     async def start(cls, address, cluster, folder):
-        """Start the node; its log and state machine go into the folder."""
+        """Start the node, with its log and state machine in `folder`."""
         command = ["-m", raftos_adapter.__name__, address, "--log-path", str(folder)]
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, *command, "--cluster", *cluster),
@@ -54,26 +57,24 @@ class ControlNode:
         return cls(address, process)
 
     async def ask(self, do, **arguments):
-        """Send one command and wait for its answer."""
         self._process.stdin.write(json.dumps({"do": do, **arguments}).encode() + b"\n")
         line = await self._process.stdout.readline()
         assert line, f"{self.address} is gone: {await self.last_words()}"
         return json.loads(line)
 
     async def last_words(self):
-        """What the node left on stderr when it ended by itself."""
+        """Return the stderr of a node that has exited."""
         _, errors = await self._process.communicate()
         return errors.decode()
 
     async def stop(self):
-        """End the node, whatever state it is in."""
-        with contextlib.suppress(ProcessLookupError):  # it may have ended by itself
+        with contextlib.suppress(ProcessLookupError):  # it may have exited already
             self._process.kill()
         await self._process.communicate()
 
 
 def free_addresses(count):
-    """Addresses for that many nodes, free a moment ago: raftos must be told them beforehand."""
+    """Return addresses that were just free, because raftos needs them in advance."""
     with contextlib.ExitStack() as stack:
         sockets = [
             stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
@@ -86,7 +87,6 @@ def free_addresses(count):
 
 @contextlib.asynccontextmanager
 async def three_nodes(folder):
-    """A cluster of three, by address."""
     addresses = free_addresses(3)
     async with contextlib.AsyncExitStack() as stack:
         nodes = {}
@@ -97,7 +97,7 @@ async def three_nodes(folder):
 
 
 async def update_at_leader(nodes, values):
-    """Find the leader that all three agree on and update there; again where it fell meanwhile."""
+    """Update on the leader that all three nodes report, and retry if it is deposed."""
     while True:
         leader, *others = [(await node.ask("leader"))["leader"] for node in nodes.values()]
         if leader is None or {leader} != set(others):
@@ -108,7 +108,7 @@ async def update_at_leader(nodes, values):
 
 
 async def replicates(folder, *, updates):
-    """Whether a new cluster takes the updates and every node applies the last of them in time."""
+    """Return whether a new cluster accepts the updates and every node applies them in time."""
     expected = {}
     try:
         async with asyncio.timeout(TIMEOUT_S), three_nodes(folder) as nodes:
@@ -125,19 +125,18 @@ async def replicates(folder, *, updates):
 
 @pytest.mark.asyncio
 async def test_three_nodes_elect_a_leader_and_replicate(raftos, tmp_path):
-    """Three processes on UDP agree on a dict, over more writes than go between its re-readings.
+    """Three UDP processes agree on a dict, over enough writes that raftos rereads its log.
 
-    No more than that is asked: under load its logs end up with entries twice, or out of order.
+    The test expects no more, because under load raftos duplicates and reorders entries.
     """
     updates = raftos.state.Log.UPDATE_CACHE_EVERY + 2
-    for attempt in range(CLUSTERS):  # each in a folder of its own, which its log makes
+    for attempt in range(CLUSTERS):  # the log creates the directory
         if await replicates(tmp_path / str(attempt), updates=updates):
             return
     pytest.fail(f"none of {CLUSTERS} clusters replicated {updates} updates")
 
 
 def test_an_entry_without_a_newline_byte_reads_back(raftos):
-    """The control works where it can: a reopened log gives its entries back."""
     raftos.state.Log("node:1").write(1, {"memo": "one line", "amount": 11})
 
     reopened = raftos.state.Log("node:1")
@@ -146,7 +145,7 @@ def test_an_entry_without_a_newline_byte_reads_back(raftos):
 
 @pytest.mark.parametrize(("term", "command"), NEWLINES)
 def test_the_log_does_not_survive_a_newline_byte(raftos, term, command):
-    """A line ends at any byte 0x0a, and so in the middle of an entry: the log cannot be opened."""
+    """Any byte 0x0a ends a line, even within an entry, so the log cannot be opened."""
     raftos.state.Log("node:1").write(term, command)
 
     with pytest.raises(ValueError, match="Unpack failed: incomplete input"):
@@ -154,7 +153,7 @@ def test_the_log_does_not_survive_a_newline_byte(raftos, term, command):
 
 
 def test_as_published_no_log_reads_back(raftos):
-    """Why the adapter patches the reading: the line end itself is refused, after any entry."""
+    """The adapter patches `read` because msgpack rejects the newline after each entry."""
     log = raftos.state.Log("node:1")
     log.write(1, {"memo": "one line"})
 

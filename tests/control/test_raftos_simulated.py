@@ -1,14 +1,14 @@
-"""The harness sees what it claims to see: raftos in the simulator, judged by our own checkers.
+"""Validates the harness by running raftos in the simulator under our own checkers.
 
-The checkers name what raftos breaks. They say nothing of a calm raftos, nothing of one whose two
-worst defects are repaired, and nothing of our own core under the same faults. Of seeds 0 to 19,
-three nodes and 20 s each:
+The checkers report the violations of raftos. They report nothing for raftos without faults, for
+raftos with its two worst defects repaired, or for our own core under the same faults. Results of
+seeds 0 to 19, with three nodes and 20 s each:
 
-    profile   two leaders in one term   a second vote in one term   acknowledged, then gone
-    calm      none                      none                        none
-    chaos     8, 17                     9 seeds                     6 seeds
-    disk      11 seeds                  14 seeds                    12 seeds
-    network   none                      7 seeds                     6 seeds
+profile   two leaders in one term   a second vote in one term   acknowledged, then lost
+calm      none                      none                        none
+chaos     8, 17                     9 seeds                     6 seeds
+disk      11 seeds                  14 seeds                    12 seeds
+network   none                      7 seeds                     6 seeds
 """
 
 import json
@@ -34,12 +34,12 @@ LOST = "acknowledged means present"
 SEEDS = (1, 2, 3, 8)
 FORGETFUL_SEEDS = (2,)
 CRASH_SEEDS = (3, 5, 21)
-"""Power cuts after which two lead one term: twice since files lose it, once since raftos does."""
+"""Seeds with two leaders in one term: two because files lose data, one because of raftos."""
 CRASHES = {SimulatedFault.CRASH_ONE, SimulatedFault.CRASH_MAJORITY, SimulatedFault.CRASH_ALL}
 
 
 def campaign(raftos, profile, folder, seeds=SEEDS):
-    """Some seeds of a profile, each in a folder of its own."""
+    """Run several seeds of a profile, each in its own directory."""
     return {
         seed: simulate(raftos, scenario(seed, profile), folder / f"{profile} {seed}")
         for seed in seeds
@@ -47,13 +47,12 @@ def campaign(raftos, profile, folder, seeds=SEEDS):
 
 
 def seeds_that_break(rule, results):
-    """Where the checkers reported that rule."""
     return [seed for seed, result in results.items() if rule in result.findings]
 
 
 @pytest.mark.parametrize(("seed", "nodes"), [(0, 3), (1, 3), (2, 3), (0, 5)])
 def test_a_calm_raftos_breaks_nothing(raftos, tmp_path, seed, nodes):
-    """Without faults it elects once and replicates everything, and no checker cries wolf."""
+    """Without faults, raftos elects one leader and replicates everything."""
     result = simulate(raftos, scenario(seed, "calm", nodes=nodes), tmp_path)
 
     assert {} == result.findings
@@ -64,7 +63,7 @@ def test_a_calm_raftos_breaks_nothing(raftos, tmp_path, seed, nodes):
 
 
 def test_under_chaos_raftos_breaks_election_safety_and_durability(raftos, tmp_path):
-    """Two leaders in one term, two votes of one node, and acknowledged writes that are gone."""
+    """The findings are two leaders in one term, double votes, and lost acknowledged writes."""
     results = campaign(raftos, "chaos", tmp_path)
 
     assert [] != seeds_that_break(LOST, results)
@@ -76,7 +75,7 @@ def test_under_chaos_raftos_breaks_election_safety_and_durability(raftos, tmp_pa
 
 
 def test_raftos_needs_no_crash_to_forget_its_vote(raftos, tmp_path):
-    """A bad network is enough for a vote forgotten, and for committed entries taken back."""
+    """Network faults alone make raftos forget a vote and revert committed entries."""
     results = campaign(raftos, "network", tmp_path, FORGETFUL_SEEDS)
 
     assert all(CRASHES.isdisjoint(result.faults) for result in results.values())
@@ -93,7 +92,7 @@ def test_raftos_needs_no_crash_to_forget_its_vote(raftos, tmp_path):
     ],
 )
 def test_repaired_defect_is_no_longer_reported(raftos, tmp_path, repair, expected):
-    """With fsync nothing acknowledged is lost; with its votes kept as well, nothing is found."""
+    """With fsync no acknowledged write is lost, and with votes kept too, nothing is found."""
     with repair(raftos):
         results = campaign(raftos, "disk", tmp_path, CRASH_SEEDS)
 
@@ -106,7 +105,7 @@ def test_repaired_defect_is_no_longer_reported(raftos, tmp_path, repair, expecte
     "profile", ["chaos", *(pytest.param(each, marks=THOROUGH) for each in ("disk", "network"))]
 )
 def test_our_own_core_breaks_nothing_under_the_same_faults(profile):
-    """The same seeds, the same mixture of faults, the same checks: it is raftos that fails."""
+    """The seeds, faults and checks are the same, so the violations are caused by raftos."""
     ours = [simulate_ours(scenario(seed, profile)) for seed in SEEDS]
 
     assert [None] * len(SEEDS) == [result.violation for result in ours]
@@ -126,7 +125,7 @@ print(json.dumps([result.trace_hash, sorted(result.findings)]))
 
 
 def digest_in_a_process(folder, hash_seed):
-    """Run one scenario in a process whose sets and dicts of text have an order of their own."""
+    """Run one scenario in a process with this hash seed."""
     done = subprocess.run(
         [sys.executable, "-c", DIGEST, str(folder)],
         cwd=ROOT,
@@ -138,7 +137,6 @@ def digest_in_a_process(folder, hash_seed):
 
 
 def test_a_seed_gives_the_same_run_in_every_process(raftos, tmp_path):
-    """So that what a seed showed once can be shown again."""
     first, second = (digest_in_a_process(tmp_path / seed, seed) for seed in ("1", "2"))
 
     assert first == second
@@ -146,7 +144,6 @@ def test_a_seed_gives_the_same_run_in_every_process(raftos, tmp_path):
 
 
 def test_a_power_cut_leaves_what_was_written_back(tmp_path):
-    """The model of the disk: since the last write-back everything is lost, before it nothing."""
     (tmp_path / "kept").write_text("old")
     disk = Disk(tmp_path)
     disk.write_back()

@@ -1,9 +1,9 @@
-"""An asyncio loop in virtual time: whoever sleeps in it sleeps until the next event, not longer.
+"""An asyncio loop in virtual time, in which a sleep jumps to the next event.
 
-Its clock is the simulator's event queue, and what happens there (a message arrives, a machine
-crashes) happens while the loop waits, as in a real selector. So code written for asyncio runs
-behind the simulator's own network and nemesis, and a seed gives the same run every time. Relies on
-CPython's `BaseEventLoop`, which asks its selector to wait and its subclass for the time.
+Its clock is the simulator's event queue, whose events (message arrivals, crashes) run while the
+loop waits, as in a real selector. Code written for asyncio can thus run behind the simulator's
+network and nemesis, and a seed always gives the same run. This depends on CPython's
+`BaseEventLoop`, which waits through its selector and gets the time from its subclass.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ FOREVER_US = 1 << 62
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """A loop without sockets, whose time is the queue's; `look` is called once in every turn."""
+    """A loop without sockets on the queue's clock. `look` is called once per iteration."""
 
     def __init__(self, queue, look):
         super().__init__()
@@ -25,11 +25,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._selector = self  # `BaseEventLoop` waits by `self._selector.select`
 
     def time(self):
-        """Virtual seconds."""
         return self._queue.now_us / MICROS_PER_SECOND
 
     def select(self, timeout):
-        """Let the queue's events happen until one of them gives the loop something to do."""
+        """Run the queue's events until one of them gives the loop work."""
         self._look()
         if timeout == 0:
             return []
@@ -40,17 +39,17 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return []
 
     def call_soon(self, callback, *args, context=None):
-        """As in any loop; it also ends the wait."""
+        """Schedule a callback, and end the current wait."""
         self._woken = True
         return super().call_soon(callback, *args, context=context)
 
     def call_at(self, when, callback, *args, context=None):
-        """As in any loop; it also ends the wait, which may have to be shorter now."""
+        """Schedule a callback, and end the current wait so that its timeout is recomputed."""
         self._woken = True
         return super().call_at(when, callback, *args, context=context)
 
     def _process_events(self, event_list):
-        """There are no sockets."""
+        """Do nothing, because there are no sockets."""
 
     def _write_to_self(self):
-        """There are no other threads that would have to wake this one."""
+        """Do nothing, because no other thread wakes this loop."""

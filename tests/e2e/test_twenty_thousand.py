@@ -1,7 +1,7 @@
-"""The promise, end to end: 20,000 transactions, a killed leader, a restart of all; nothing lost.
+"""End to end: 20,000 transactions survive a killed leader and a restart of all nodes.
 
-Real processes, real sockets, real LMDB, a real PostgreSQL. What was acknowledged is compared with
-the three chains, the database and the histories, row by row.
+The processes, sockets, LMDB and PostgreSQL are real. The receipts are compared row by row with the
+three chains, the database and the users' histories.
 """
 
 import asyncio
@@ -29,10 +29,9 @@ DEADLINE_S = 60.0
 
 
 class Workload:
-    """What was sent, and what was acknowledged; an event at the half."""
+    """The sent transactions and their receipts, with an event that is set halfway."""
 
     def __init__(self):
-        """Nothing is acknowledged yet."""
         self.sent = {
             str(one["id"]): NewTransaction(
                 id=uuid.UUID(one["id"]),
@@ -52,7 +51,7 @@ class Workload:
         return singles + [every[n : n + BATCH] for n in range(500, len(every), BATCH)]
 
     async def send(self, urls):
-        """One of several senders: takes batches until none is left, and prefers `urls[0]`."""
+        """Sends batches until none is left, preferring `urls[0]`. Several senders run at once."""
         async with LedgerClient(urls, timeout_s=DEADLINE_S) as ledger:
             while self._batches:
                 batch = self._batches.pop()
@@ -63,7 +62,7 @@ class Workload:
 
 
 async def same_height(cluster):
-    """Waits until all nodes have applied the same index, and says which."""
+    """Waits until all nodes have applied the same index, and returns it."""
     async with asyncio.timeout(DEADLINE_S):
         while True:
             heights = set()
@@ -88,7 +87,7 @@ async def wait_for_checkpoint(dsn, cluster_id, index):
 
 
 def check_chains(data_dirs, receipts, last):
-    """Byte-identical chains, in which every receipt is true and no id is twice; the cluster id."""
+    """Asserts identical chains that match the receipts exactly. Returns the cluster id."""
     encoded = {}
     cluster_id = b""
     for name, data_dir in data_dirs.items():
@@ -111,9 +110,9 @@ def check_chains(data_dirs, receipts, last):
 
 
 async def check_histories(urls, workload):
-    """Each user's history, asked of one of the nodes, is what was acknowledged.
+    """Asserts that each user's history, read from one node, equals the receipts.
 
-    All have applied the same, so each answers by itself.
+    All nodes have applied the same blocks, so local reads are enough.
     """
     expected = defaultdict(list)
     for one in workload.receipts.values():
@@ -138,7 +137,7 @@ async def check_histories(urls, workload):
 
 
 async def check_retries(urls, workload):
-    """The same ids again, at every node: the first receipts; other content: a conflict."""
+    """Asserts on every node that a retry returns the first receipt, and other content conflicts."""
     some = list(workload.receipts.values())[:: COUNT // RETRIED]
     for url in urls:
         async with LedgerClient([url]) as ledger:
@@ -159,7 +158,7 @@ async def check_retries(urls, workload):
 @pytest.mark.asyncio
 @pytest.mark.timeout(300)
 async def test_nothing_acknowledged_is_lost_and_nothing_is_recorded_twice(tmp_path):
-    """Kill -9 of the leader in the middle, a restart of all at the end, then every comparison."""
+    """The leader is killed halfway, all nodes restart at the end, and everything is compared."""
     options = ClusterOptions(
         data_dir=tmp_path / "data", shape=Shape(nodes=3, http_port=0), postgres=EMBEDDED
     )
@@ -185,11 +184,11 @@ async def test_nothing_acknowledged_is_lost_and_nothing_is_recorded_twice(tmp_pa
 
         assert cluster.postgres_dsn is not None
         await wait_for_checkpoint(cluster.postgres_dsn, cluster_id, last)
-        # One of them: the others have the same chain, and have shown what their indexes hold.
+        # One node is enough: the others have the same chain, and their indexes were checked.
         folder = cluster.data_dirs["node1"]
         verdicts = await asyncio.to_thread(
             verify_directory, folder, postgres_dsn=cluster.postgres_dsn
         )
         assert [None] * 3 == [verdict.finding for verdict in verdicts]
-        # An election since then has added an empty block.
+        # An election may have added an empty block since.
         assert last <= min(verdict.through for verdict in verdicts)

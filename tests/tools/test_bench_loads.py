@@ -1,4 +1,4 @@
-"""What the load programs print is read right, and an answer that is an error ends a load."""
+"""The output of the load programs is parsed correctly, and an error response fails the load."""
 
 import sys
 
@@ -32,7 +32,7 @@ PGBENCH_LOG = """\
 
 
 def test_h2load_is_read_from_its_log():
-    """Answered requests alone count, and the percentiles are of their own times."""
+    """Only answered requests count, and the percentiles come from their latencies."""
     output = H2LOAD.format(succeeded=4, failed=0, errored=0)
 
     assert Timings(4, 2.0, 2.0, 4.0) == parse_h2load(output, H2LOAD_LOG, seconds=2)
@@ -40,7 +40,6 @@ def test_h2load_is_read_from_its_log():
 
 @pytest.mark.parametrize(("failed", "errored"), [(1, 0), (1, 1)])
 def test_a_failed_request_of_h2load_is_an_error(failed, errored):
-    """No rate is made of what was not answered."""
     output = H2LOAD.format(succeeded=3, failed=failed, errored=errored)
 
     with pytest.raises(BenchError, match=f"{failed} requests failed, {errored} of them"):
@@ -48,27 +47,25 @@ def test_a_failed_request_of_h2load_is_an_error(failed, errored):
 
 
 def test_pgbench_is_read_from_its_log():
-    """The rate is pgbench's own, without the time to connect."""
+    """The rate is pgbench's own, and excludes the time to connect."""
     assert Timings(3, 1500.0, 2.0, 3.0) == parse_pgbench(PGBENCH.format(failed=0), PGBENCH_LOG)
 
 
 def test_a_failed_transaction_of_pgbench_is_an_error():
-    """As is an output that says nothing of them, as when nobody connected in time."""
+    """Output without a count of failures, as when no client connected, is an error too."""
     with pytest.raises(BenchError, match="number of failed transactions: 2"):
         parse_pgbench(PGBENCH.format(failed=2), PGBENCH_LOG)
     with pytest.raises(BenchError, match="duration: 1 s"):
         parse_pgbench("duration: 1 s\n", "")
 
 
-def test_nothing_answered_is_an_error():
-    """There is no percentile of nothing."""
+def test_no_completed_request_is_an_error():
     with pytest.raises(BenchError, match="no request completed"):
         parse_h2load(H2LOAD.format(succeeded=0, failed=0, errored=0), "", seconds=1)
 
 
 @pytest.mark.asyncio
-async def test_a_program_that_fails_is_told_by_its_last_words():
-    """The name, and what it said."""
+async def test_failed_program_is_reported_with_its_stderr():
     script = "import sys; sys.exit('no such host')"
 
     with pytest.raises(BenchError, match=r"python.*: no such host"):

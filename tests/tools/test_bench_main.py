@@ -1,4 +1,4 @@
-"""The one command: which subjects it measures, what it keeps, and how it ends."""
+"""The `tools.bench` command: its subjects, its output files and its exit status."""
 
 import resource
 import sys
@@ -33,17 +33,15 @@ RESULT = Result(
 )
 
 
-class Measuring:
-    """Stands for a run, and remembers what it was asked for."""
+class FakeRun:
+    """A fake `run_all` that records its arguments."""
 
     def __init__(self, result):
-        """Give this result."""
         self._result = result
         self.plans = []
         self.names = []
 
     async def __call__(self, plan, peers, *, with_ledger, report, baseline):
-        """A run that takes no time."""
         report("measured")
         self.baseline = baseline
         self.plans.append(plan)
@@ -52,15 +50,15 @@ class Measuring:
 
 
 def run(monkeypatch, result, *arguments):
-    """The command with these arguments: its status, and what it asked for."""
-    measuring = Measuring(result)
+    """Run the command, and return its status and the fake that recorded its calls."""
+    measuring = FakeRun(result)
     monkeypatch.setattr(command, "run_all", measuring)
     monkeypatch.setattr(sys, "argv", ["tools.bench", *arguments])
     return command.main(), measuring
 
 
 def test_the_result_is_shown_kept_and_drawn(monkeypatch, capsys, tmp_path):
-    """Ratios on stdout, what is going on on stderr, the files where they were wanted."""
+    """Ratios go to stdout, progress to stderr, and the files to the given paths."""
     output, pictures = tmp_path / "result.json", tmp_path / "new"
     files = ("--output", str(output), "--pictures", str(pictures))
     status, measuring = run(monkeypatch, RESULT, "--quick", "--rounds", "2", *files)
@@ -87,8 +85,8 @@ def test_workloads_are_chosen_by_their_names(monkeypatch):
     assert {Workload.IDLE, Workload.BATCHED} == plan.workloads
 
 
-def test_everybody_may_open_enough_files(monkeypatch):
-    """Servers inherit the limit, and refuse connections where it is low."""
+def test_open_file_limit_is_raised(monkeypatch):
+    """The servers inherit the limit, and refuse connections if it is low."""
     limits = []
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 4_096))
     monkeypatch.setattr(resource, "setrlimit", lambda _, pair: limits.append(pair))
@@ -98,7 +96,7 @@ def test_everybody_may_open_enough_files(monkeypatch):
 
 
 def test_a_run_that_measured_nothing_fails(monkeypatch):
-    """As where all that was asked for is not installed."""
+    """This happens if none of the requested subjects is installed."""
     empty = Result(
         measured_at="", commit="", machine=RESULT.machine, versions={}, seconds=1.0, rounds=1
     )
@@ -106,8 +104,8 @@ def test_a_run_that_measured_nothing_fails(monkeypatch):
     assert 1 == run(monkeypatch, empty, "--only", "etcd")[0]
 
 
-def test_a_file_that_cannot_be_written_is_told_after_the_figures(monkeypatch, capsys, tmp_path):
-    """An hour of measuring is not lost to a slip in a path."""
+def test_unwritable_output_is_reported_after_the_figures(monkeypatch, capsys, tmp_path):
+    """A mistyped path must not lose an hour of measurements."""
     status, _ = run(monkeypatch, RESULT, "--output", str(tmp_path / "none" / "result.json"))
 
     shown = capsys.readouterr()
@@ -117,7 +115,7 @@ def test_a_file_that_cannot_be_written_is_told_after_the_figures(monkeypatch, ca
 
 
 def test_ctrl_c_is_one_line(monkeypatch, capsys):
-    """The servers are ended on the way out; nobody needs a traceback."""
+    """The servers are stopped, and no traceback is printed."""
 
     async def interrupted(*_, **__):
         raise KeyboardInterrupt
@@ -129,7 +127,7 @@ def test_ctrl_c_is_one_line(monkeypatch, capsys):
 
 
 def test_subjects_are_chosen_by_a_part_of_their_name():
-    """Whatever its case; a word that means nobody is told, with all names."""
+    """Matching ignores case, and the error for an unknown name lists all names."""
     assert (True, command.PEERS) == command.choose([])
     with_ledger, peers = command.choose(["postgres"])
     assert (False, 2) == (with_ledger, len(peers))

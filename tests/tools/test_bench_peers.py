@@ -1,6 +1,6 @@
-"""Each peer really starts and is really measured, for a second; what it is sent is what it takes.
+"""Each peer is started and measured for a second, and accepts the requests that it is sent.
 
-PostgreSQL runs wherever the project is installed, the others where their packages are.
+PostgreSQL always runs, and the other peers run if their packages are installed.
 """
 
 import asyncio
@@ -26,10 +26,10 @@ PLAN = replace(QUICK, failovers=1, transactions=1_000)
 
 
 async def measured(peer, directory, *workloads):
-    """What a fresh peer was measured by; each value is above nothing.
+    """Measure a new peer, assert that the values are positive, and return what was measured.
 
-    But for the processor's time: it is told in ticks, and a short load may take less than one.
-    And for PostgreSQL's latencies: pgbench tells 0 for an answer that is there when it looks.
+    CPU time may be 0, because it is counted in ticks. PostgreSQL's latencies may be 0, because
+    pgbench reports 0 for a response that has already arrived when it polls.
     """
     found = set()
     may_be_zero = {Measure.CPU_MS_PER_1000}
@@ -54,7 +54,7 @@ MEASURED = {
 @pytest.mark.postgres
 @pytest.mark.asyncio
 async def test_three_postgres_nodes_are_measured(tmp_path):
-    """A primary with two standbys: one insert after another, and the memory after batches."""
+    """A primary with two standbys is measured for sequential inserts and for memory."""
     assert postgres.Postgres.version() is not None
     found = await measured(postgres.WithStandbys, tmp_path, Workload.MEMORY, Workload.SEQUENTIAL)
     assert MEASURED == found
@@ -79,13 +79,13 @@ async def test_sql_double_entry_posts_balanced_transfers(tmp_path):
     [
         etcd.Etcd,
         Mnesia,
-        # On a busy machine its leader may be deposed in the middle of a load.
+        # On a busy machine, its leader may be deposed during a load.
         pytest.param(Raftos, marks=pytest.mark.thorough),
     ],
 )
 @pytest.mark.asyncio
 async def test_a_peer_is_measured(peer, tmp_path):
-    """One write after another, the memory, and a failover of those that measure it."""
+    """The workloads are sequential writes, memory, and a failover if the peer supports it."""
     if peer.version() is None:
         pytest.skip(peer.install)
     failovers = peer.failovers[:1]
@@ -95,8 +95,7 @@ async def test_a_peer_is_measured(peer, tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_ends_is_told_by_its_last_words(tmp_path):
-    """It answers line by line until then."""
+async def test_exited_node_is_reported_with_its_stderr(tmp_path):
     script = "import sys; print(input(), flush=True); sys.exit('no ' + input())"
     node = await Node.start([sys.executable, "-c", script], log=tmp_path / "node1.log")
 
@@ -109,7 +108,7 @@ async def test_a_node_that_ends_is_told_by_its_last_words(tmp_path):
 @pytest.mark.postgres
 @pytest.mark.asyncio
 async def test_postgres_waits_for_a_standby_and_keeps_whole_transactions(tmp_path):
-    """An insert hangs while no standby lives, so that an acknowledgement is what is said of it."""
+    """An insert blocks while no standby is running, so an acknowledgement implies replication."""
     async with postgres.WithStandbys.running(tmp_path) as store:
         connect = partial(psycopg.AsyncConnection.connect, store.dsn, autocommit=True)
         async with await connect() as connection:
@@ -136,7 +135,7 @@ async def test_postgres_waits_for_a_standby_and_keeps_whole_transactions(tmp_pat
 
 
 def test_store_with_weaker_durability_says_so():
-    """PostgreSQL alone, whose one disk is no majority of several, and raftos, which never syncs."""
+    """A single PostgreSQL has only one disk, and raftos never syncs."""
     assert [postgres.Postgres, Raftos] == [peer for peer in PEERS if not peer.is_durable]
     assert "lost with" in postgres.Postgres.acknowledgement
     assert "never fsynced" in Raftos.acknowledgement
@@ -145,13 +144,13 @@ def test_store_with_weaker_durability_says_so():
 
 @pytest.mark.asyncio
 async def test_attempts_that_hang_do_not_keep_later_ones_waiting(tmp_path):
-    """A failover begins fifty attempts a second: a client with few connections would add to it."""
+    """A failover starts 50 attempts a second, and a small connection pool would delay them."""
     attempts = 150
     arrived = asyncio.Barrier(attempts)
 
     async def serve(reader, writer):
         await reader.readuntil(b"{}")
-        await arrived.wait()  # nobody is answered before everybody has come
+        await arrived.wait()  # respond only after all requests have arrived
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
         writer.close()
 
@@ -167,15 +166,15 @@ async def test_attempts_that_hang_do_not_keep_later_ones_waiting(tmp_path):
     assert [{}] * attempts == responses
 
 
-def test_etcd_is_sent_what_its_protocol_says():
-    """A put by hand, from the field numbers of rpc.proto; lengths above 127 take two bytes."""
+def test_etcd_requests_follow_its_protocol():
+    """The bytes follow the field numbers of rpc.proto. Lengths above 127 take two bytes."""
     assert b"\x0a\x01k\x12\x02vv" == etcd.put_request(b"k", b"vv")
     assert b"\x0a\x01k\x12\xac\x02" + 300 * b"v" == etcd.put_request(b"k", 300 * b"v")
     assert b"\x00\x00\x00\x00\x03abc" == etcd.frame(b"abc")
 
 
 def test_etcd_is_sent_a_transaction_of_a_hundred_keys():
-    """Each a request of its own: etcd refuses a key that comes twice."""
+    """Each put has its own key, because etcd rejects a duplicate key."""
     put = etcd.put_request(b"key 7", b"v")
     wrapped = b"\x12" + bytes([2 + len(put)]) + b"\x12" + bytes([len(put)]) + put
     request = etcd.txn_request(b"v", 100)

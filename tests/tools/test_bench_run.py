@@ -1,4 +1,4 @@
-"""One benchmark run: a missing store is skipped, a failing one is reported, the others go on."""
+"""A benchmark run skips a missing store, reports a failing store, and measures the others."""
 
 import os
 from dataclasses import replace
@@ -31,9 +31,9 @@ PLAN = replace(
 
 
 def stub(name, *, is_installed=True, fault=""):
-    """A peer that answers at once and remembers how it was asked.
+    """Return a fake peer that responds at once and logs its calls.
 
-    `fault` is "start" or "load": what goes wrong.
+    `fault` selects the step that fails: "start" or "load".
     """
 
     class Stub(Store):
@@ -44,7 +44,7 @@ def stub(name, *, is_installed=True, fault=""):
         throughput_only = frozenset(workloads)
         leader = "one"
         servers = {"one": SimpleNamespace(pid=None)}  # noqa: RUF012 - never changed
-        log = []  # noqa: RUF012 - of all its rounds
+        log = []  # noqa: RUF012 - shared by all rounds
 
         @staticmethod
         def version():
@@ -79,7 +79,7 @@ def rate(workload, value, note=""):
 
 @pytest.mark.asyncio
 async def test_rounds_take_turns_and_their_median_counts():
-    """Memory belongs to the last round alone."""
+    """Memory is measured only in the last round."""
     peer = stub("etcd")
     result = await run_all(PLAN, [peer], with_ledger=False, report=lambda _: None)
 
@@ -96,7 +96,7 @@ async def test_rounds_take_turns_and_their_median_counts():
 
 @pytest.mark.asyncio
 async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
-    """Whatever a peer does as well is measured in every round, all else once and before them."""
+    """Workloads shared with peers run in every round, and the others once beforehand."""
     measured = []
 
     async def measure_ledger(plan, *, report):
@@ -119,8 +119,7 @@ async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_the_absent_are_skipped_with_the_line_that_installs_them():
-    """Loudly, and without a figure."""
+async def test_missing_peer_is_skipped_with_its_install_hint():
     lines = []
     peer = stub("etcd", is_installed=False)
     result = await run_all(PLAN, [peer], with_ledger=False, report=lines.append)
@@ -132,8 +131,8 @@ async def test_the_absent_are_skipped_with_the_line_that_installs_them():
 
 
 @pytest.mark.asyncio
-async def test_a_peer_that_does_not_start_is_told_and_left_alone():
-    """Once, with its reason on one line; the others are measured."""
+async def test_peer_that_fails_to_start_is_reported_once():
+    """The peer is reported once with its reason, and the other peers are measured."""
     broken, sound = stub("etcd", fault="start"), stub("PostgreSQL")
     result = await run_all(PLAN, [broken, sound], with_ledger=False, report=lambda _: None)
 
@@ -144,7 +143,7 @@ async def test_a_peer_that_does_not_start_is_told_and_left_alone():
 
 @pytest.mark.asyncio
 async def test_a_step_that_fails_leaves_the_others():
-    """It is noted once, however many rounds it fails in."""
+    """The failure is reported once, however many rounds fail."""
     peer = stub("etcd", fault="load")
     plan = replace(PLAN, workloads=PLAN.workloads - {Workload.MEMORY})
     result = await run_all(plan, [peer], with_ledger=False, report=lambda _: None)
@@ -154,8 +153,8 @@ async def test_a_step_that_fails_leaves_the_others():
 
 
 @pytest.mark.asyncio
-async def test_clusters_that_take_no_write_again_are_counted(tmp_path):
-    """The times are of the others."""
+async def test_clusters_that_never_recover_are_counted(tmp_path):
+    """The times come from the clusters that recovered."""
     is_lost = iter([False, True, False])
 
     class Forgetful(stub("raftos")):
@@ -173,7 +172,7 @@ async def test_clusters_that_take_no_write_again_are_counted(tmp_path):
 
 
 def test_rounds_are_merged_by_what_they_measured():
-    """The worst stays the worst, and figures with notes of their own stay apart."""
+    """The worst value is the maximum, and figures with different notes are not merged."""
 
     def figure(measure, value, note=""):
         return Figure("etcd", Workload.FAILOVER, measure, value, note)

@@ -1,4 +1,4 @@
-"""What is in which distribution. `./tools/dev check packages` builds, installs and tries them."""
+"""The content of each distribution. `./tools/dev check packages` builds and installs them."""
 
 import ast
 import importlib
@@ -9,7 +9,7 @@ from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parents[2] / "tools" / "client"
 MODULES = {"PyNaCl": "nacl", "pyzmq": "zmq"}
-"""Libraries that are not imported by their names."""
+"""Libraries whose import name differs from their distribution name."""
 
 
 def test_client_has_what_it_imports_and_nothing_of_a_node(tmp_path, monkeypatch):

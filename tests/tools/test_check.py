@@ -1,6 +1,6 @@
-"""The quality gates: what runs, in which order, and what makes them red.
+"""The quality gates: which tools run, in which order, and when the check fails.
 
-The tools themselves are played by a recorder: their verdicts are theirs, the order is ours.
+A recorder replaces the tools, so these tests cover only how the tools are invoked.
 """
 
 import json
@@ -24,7 +24,7 @@ ALL_TESTS = sorted(
 
 
 class Tools:
-    """Stands for the tools: notes each, and fails those it is told to."""
+    """A fake for the tools that records each call, and fails the commands in `failing`."""
 
     def __init__(self):
         self.ran = []
@@ -33,7 +33,6 @@ class Tools:
         self.report = report(branches=100, covered_branches=100)
 
     def __call__(self, *command):
-        """Note one tool, in the place of check.tool."""
         words = " ".join(command)
         if words.startswith("coverage json"):
             Path(command[-1]).write_text(json.dumps(self.report))
@@ -42,13 +41,12 @@ class Tools:
         return self.status * any(words.startswith(each) for each in self.failing)
 
     def beside(self, *command, niceness):
-        """Note one tool, in the place of check.run_in_background."""
         return self(*command), f"what {command[0]} says\n"
 
 
 @pytest.fixture
 def tools(monkeypatch):
-    """The recorder, in the place of every tool."""
+    """The recorder, installed in place of every tool."""
     tools = Tools()
     monkeypatch.setattr(check, "tool", tools)
     monkeypatch.setattr(check, "run_in_background", tools.beside)
@@ -69,7 +67,7 @@ def report(**consensus):
 
 
 def main(monkeypatch, *arguments):
-    """The exit status of the command line."""
+    """Run the command line, and return its exit status."""
     monkeypatch.setattr(sys, "argv", ["tools/check", *arguments])
     with pytest.raises(SystemExit) as ended:
         check.main()
@@ -77,14 +75,13 @@ def main(monkeypatch, *arguments):
 
 
 def test_all_runs_every_gate_and_the_tests_once(monkeypatch, tools):
-    """The default is everything, cheapest first."""
     assert 0 == main(monkeypatch)
     assert STATIC == tools.ran[: len(STATIC)]
     assert ALL_TESTS == sorted(tools.ran[len(STATIC) :])
 
 
 def test_thorough_runs_every_suite_with_all_its_cases(monkeypatch, tools):
-    """The option reaches each part; with a path beside it, it is pytest's alone."""
+    """The option reaches every suite, or only one pytest run if a path is given."""
     assert 0 == main(monkeypatch, "tests", "--thorough")
     assert [f"{each} --thorough" for each in ALL_TESTS] == sorted(tools.ran)
     tools.ran.clear()
@@ -96,7 +93,7 @@ def test_thorough_runs_every_suite_with_all_its_cases(monkeypatch, tools):
     ("options", "expected"), [([], ["some"]), (["--thorough"], ["some", "all"])]
 )
 def test_thorough_tests_run_when_asked_for(tmp_path, options, expected):
-    """The shipped conftest leaves them out otherwise, whatever paths are given."""
+    """Without the option, the project's conftest deselects them whatever paths are given."""
     shutil.copy(check.ROOT / "tests" / "conftest.py", tmp_path)
     (tmp_path / "test_it.py").write_text(
         "import pytest\n@pytest.mark.parametrize('case', "
@@ -111,12 +108,12 @@ def test_thorough_tests_run_when_asked_for(tmp_path, options, expected):
 
 
 def test_pytest_leaves_the_assertions_of_the_product_alone():
-    """Rewritten ones, as of all that is installed with a plugin, make the simulator slower."""
+    """Assertion rewriting, which pytest applies to plugin distributions, slows the simulator."""
     assert type(raft.__loader__) is SourceFileLoader
 
 
 def test_every_test_runs_once():
-    """Whatever is added under tests/ is chosen by one of the commands, and by no second one."""
+    """Every file under tests/ is selected by exactly one command."""
     commands = [line.split() for line in ALL_TESTS]
     for file in check.ROOT.glob("tests/**/test_*.py"):
         path = file.relative_to(check.ROOT)
@@ -131,7 +128,7 @@ def test_every_test_runs_once():
 
 
 def test_a_failed_gate_keeps_the_tests_from_starting(monkeypatch, tools):
-    """The other static gates still run: each has something to say."""
+    """The other static gates still run, so that all their findings are reported."""
     tools.failing = {"ruff check"}
 
     assert 1 == main(monkeypatch, "all")
@@ -140,14 +137,13 @@ def test_a_failed_gate_keeps_the_tests_from_starting(monkeypatch, tools):
 
 @pytest.mark.parametrize("gate", STATIC)
 def test_each_static_gate_counts(monkeypatch, tools, gate):
-    """One red gate makes the whole red."""
     tools.failing = {gate}
 
     assert 1 == main(monkeypatch, "static")
 
 
 def test_chosen_tests_run_without_the_coverage_gate(monkeypatch, tools):
-    """A part of the tests says nothing of the whole's coverage."""
+    """A subset of the tests cannot show the total coverage."""
     tools.report = report(covered_branches=0)
 
     assert 0 == main(monkeypatch, "tests", "-x", "tests/tools")
@@ -155,8 +151,8 @@ def test_chosen_tests_run_without_the_coverage_gate(monkeypatch, tools):
 
 
 @pytest.mark.parametrize("part", ALL_TESTS)
-def test_failed_tests_are_red(monkeypatch, capsys, tools, part):
-    """Full coverage by tests that fail is worth nothing; the other parts are told all the same."""
+def test_failed_tests_fail_the_run(monkeypatch, capsys, tools, part):
+    """A failed suite fails the run despite full coverage, and the others are still reported."""
     tools.failing = {part, part.removeprefix("coverage run -m ")}
 
     assert 1 == main(monkeypatch, "tests")
@@ -183,7 +179,7 @@ def test_a_suite_that_fails_once_fails_the_run(monkeypatch, tools, part, status)
 
 
 def test_parallel_check_has_low_priority_and_keeps_its_output():
-    """A real tool, run for real: at a low priority, its words kept for later."""
+    """A real tool runs at low priority, and its output is captured."""
     program = "import os, sys; print(os.nice(0)); sys.exit(3)"
     status, told = check.run_in_background("timeit", "-n1", "-r1", program)
     assert status != 0
@@ -192,8 +188,8 @@ def test_parallel_check_has_low_priority_and_keeps_its_output():
 
 
 @pytest.mark.parametrize(("room_bytes", "chosen"), [(0, ""), (1 << 60, ""), (0, "/chosen")])
-def test_files_are_in_memory_where_there_is_room(monkeypatch, tmp_path, room_bytes, chosen):
-    """Nobody's choice is overruled, and nothing is left behind."""
+def test_temporary_files_are_in_memory_if_there_is_space(monkeypatch, tmp_path, room_bytes, chosen):
+    """An explicit TMPDIR is respected, and no files are left behind."""
     monkeypatch.setattr(check, "MEMORY", tmp_path)
     monkeypatch.setattr(check, "MIN_FREE_BYTES", room_bytes)
     monkeypatch.delenv("TMPDIR", raising=False)
@@ -205,8 +201,7 @@ def test_files_are_in_memory_where_there_is_room(monkeypatch, tmp_path, room_byt
     assert (chosen or None, []) == (os.environ.get("TMPDIR"), list(tmp_path.iterdir()))
 
 
-def test_an_unreadable_measurement_is_red(monkeypatch, tools):
-    """Where coverage cannot report, nothing was shown."""
+def test_unreadable_coverage_fails_the_run(monkeypatch, tools):
     tools.failing = {"coverage json"}
 
     assert 1 == main(monkeypatch, "tests")
@@ -223,7 +218,7 @@ def test_an_unreadable_measurement_is_red(monkeypatch, tools):
     ],
 )
 def test_the_floor_holds_for_lines_and_for_branches(monkeypatch, capsys, tools, measured, expected):
-    """95 % of each; other packages do not count; nothing measured is nothing shown."""
+    """Both need 95 %. Other packages do not count, and an empty measurement fails."""
     tools.report = measured
 
     assert expected == main(monkeypatch, "tests")
@@ -232,15 +227,14 @@ def test_the_floor_holds_for_lines_and_for_branches(monkeypatch, capsys, tools, 
     assert ("needs at least 95 %" in capsys.readouterr().out) == bool(expected)
 
 
-def test_the_words_name_the_package_and_its_figures():
-    """The line that a person reads."""
+def test_coverage_line_names_the_package_and_its_figures():
     coverage = check.coverage_of("consensus", report(covered_branches=97, covered_lines=99))
 
     assert "consensus: 97.0 % of 200 branches, 99.0 % of 200 lines" == str(coverage)
 
 
 def test_an_interrupt_ends_without_a_traceback(monkeypatch):
-    """Ctrl-C is an answer, not a fault: the status says what happened."""
+    """Ctrl-C gives exit status 130."""
 
     def interrupt(*_):
         raise KeyboardInterrupt
@@ -251,15 +245,15 @@ def test_an_interrupt_ends_without_a_traceback(monkeypatch):
 
 @pytest.mark.parametrize("arguments", [("jump",), ("static", "x"), ("all", "x")])
 def test_another_mode_is_refused(monkeypatch, tools, arguments):
-    """A slip does not pass for a green run."""
+    """A typo must not look like a passing run."""
     assert "expected `all`, `static`, `packages` or `tests ARGS...`" in str(
         main(monkeypatch, *arguments)
     )
     assert [] == tools.ran
 
 
-def test_a_gate_says_its_verdict(capfd):
-    """A real tool, run for real: its status is told, and handed on."""
+def test_gate_prints_its_verdict(capfd):
+    """A real tool's status is printed and returned."""
     assert check.run("json.tool", "--help")
     assert "json.tool --help: passed in" in capfd.readouterr().out
     assert not check.run("json.tool", "--no-such-option")

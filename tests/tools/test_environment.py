@@ -1,7 +1,7 @@
-"""The launcher's environment: made once, renewed where something changed, whole or not at all.
+"""The launcher's environment is created once, updated on changes, and never left incomplete.
 
-The steps are played by a recorder, so no network and no pip is needed; locks, stamps, links and
-processes are real. Relies on nothing but a folder that stands for a checkout.
+A recorder replaces the steps, so the tests need neither a network nor pip. Locks, stamps, links and
+processes are real.
 """
 
 import ast
@@ -28,7 +28,7 @@ TESTS, CONTROL = "-r requirements-test.lock", "-r requirements-control.lock"
 
 @pytest.fixture
 def checkout(tmp_path):
-    """A folder with the files that an environment is made from."""
+    """A directory with the files from which an environment is built."""
     root = tmp_path / "checkout"
     for name in (*environment.EDITABLE.sources, *environment.BASE.sources):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -37,7 +37,7 @@ def checkout(tmp_path):
 
 
 class Recorder:
-    """Stands for every step: notes the command, and makes the interpreter that venv would."""
+    """A fake for every step that records the command, and creates the interpreter like venv."""
 
     def __init__(self):
         self.commands = []
@@ -47,7 +47,7 @@ class Recorder:
         self.modules = {}
 
     def run(self, step, *command):
-        """Note one command, in the place of Step.run."""
+        """Record one command in place of Step.run."""
         words = " ".join(command)
         self.commands.append(words)
         folder = Path(step.own["TMPDIR"])
@@ -63,7 +63,7 @@ class Recorder:
                 (step.root / ".venv" / name).write_text(text)
 
     def take(self, *expected):
-        """Compare the steps so far, each by words it must hold, and forget them."""
+        """Assert that each recorded step contains the expected text, and clear the record."""
         commands, self.commands = self.commands, []
         assert len(expected) == len(commands), commands
         for words, command in zip(expected, commands, strict=True):
@@ -72,18 +72,17 @@ class Recorder:
 
 @pytest.fixture
 def recorder(monkeypatch):
-    """The recorder, in the place of every step."""
     recorder = Recorder()
 
     def run(step, *command, **_):
-        recorder.run(step, *command)  # a function, for a bound method would not get the step
+        recorder.run(step, *command)  # a bound method would not receive the step
 
     monkeypatch.setattr(Step, "run", run)
     return recorder
 
 
 def test_the_second_time_does_nothing(checkout, recorder):
-    """Nothing changed, nothing done; the tests' libraries come when they are first asked for."""
+    """The test libraries are installed only when they are first needed."""
     checkout.prepare(TO_RUN)
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT)
 
@@ -97,7 +96,7 @@ def test_the_second_time_does_nothing(checkout, recorder):
 
 
 def test_another_pyproject_installs_only_the_project(checkout, recorder):
-    """The libraries do not depend on it: their lock does."""
+    """The libraries depend on their lock files, not on pyproject.toml."""
     checkout.prepare(TO_TEST)
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT, TESTS, CONTROL)
 
@@ -107,19 +106,17 @@ def test_another_pyproject_installs_only_the_project(checkout, recorder):
 
 
 def change_lock(checkout, name):
-    """Another version in a lock."""
     (checkout.root / name).write_text("# changed\n")
 
 
 def lose_interpreter(checkout, _):
-    """The Python it was made with has been removed from the machine."""
+    """Simulate the removal of the Python that created the environment."""
     interpreter = checkout.programs / "python"
     interpreter.unlink()
     interpreter.symlink_to("/nonexistent/python3")
 
 
-def spoil_stamp(checkout, text):
-    """The stamp is not what was written."""
+def corrupt_stamp(checkout, text):
     checkout.stamp.write_text(text)
 
 
@@ -130,12 +127,12 @@ def spoil_stamp(checkout, text):
         (change_lock, "requirements-test.lock"),
         (change_lock, "requirements-control.lock"),
         (lose_interpreter, ""),
-        (spoil_stamp, "not JSON"),
-        (spoil_stamp, "[]"),
+        (corrupt_stamp, "not JSON"),
+        (corrupt_stamp, "[]"),
     ],
 )
 def test_untrusted_environment_is_rebuilt(checkout, recorder, spoil, argument):
-    """No leftover of the old environment is kept."""
+    """Nothing of the old environment is kept."""
     checkout.prepare(TO_RUN)
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT)
     leftover = checkout.directory / "leftover"
@@ -148,7 +145,7 @@ def test_untrusted_environment_is_rebuilt(checkout, recorder, spoil, argument):
 
 
 def test_another_machine_or_place_has_another_digest(checkout, recorder, monkeypatch):
-    """An environment on a shared folder serves the kind of machine it was made on."""
+    """An environment in a shared directory works only on the architecture that built it."""
     checkout.prepare(TO_RUN)
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT)
 
@@ -163,8 +160,8 @@ def test_another_machine_or_place_has_another_digest(checkout, recorder, monkeyp
 
 @pytest.mark.parametrize("failure", [SetUpError("planted"), KeyboardInterrupt()])
 @pytest.mark.parametrize("step", [VENV, LIBRARIES, PROJECT, TESTS, CONTROL])
-def test_an_interrupted_set_up_begins_afresh(checkout, recorder, step, failure):
-    """However far it came: without a stamp nothing is trusted."""
+def test_interrupted_setup_starts_over(checkout, recorder, step, failure):
+    """An environment without a stamp is rebuilt, however far its setup got."""
     recorder.fail_at, recorder.failure = step, failure
     with pytest.raises(type(failure)):
         checkout.prepare(TO_TEST)
@@ -201,8 +198,8 @@ def test_progress_names_what_is_fetched(capsys):
     ]
 
 
-def test_an_interrupted_renewal_begins_afresh(checkout, recorder):
-    """A stage that was added half is not repaired: the whole environment is made anew."""
+def test_interrupted_update_starts_over(checkout, recorder):
+    """A partly installed stage is not repaired. The whole environment is rebuilt."""
     checkout.prepare(TO_RUN)
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT)
     recorder.fail_at = TESTS
@@ -215,8 +212,8 @@ def test_an_interrupted_renewal_begins_afresh(checkout, recorder):
     recorder.take(VENV, LIBRARIES, POSTGRES, PROJECT)
 
 
-def test_temporary_files_stay_in_the_checkout_and_go(checkout, recorder):
-    """What pip unpacks stays inside; what a killed set-up left there goes too."""
+def test_temporary_files_stay_in_the_checkout_and_are_removed(checkout, recorder):
+    """Packages are unpacked in the checkout, and the leftovers of a killed setup are removed."""
     scratch = checkout.root / ".venv.tmp"
     scratch.mkdir()
     (scratch / "left by a killed set-up").touch()
@@ -227,7 +224,7 @@ def test_temporary_files_stay_in_the_checkout_and_go(checkout, recorder):
 
 
 def test_a_linked_environment_is_unlinked_only(checkout, recorder, tmp_path):
-    """Somebody's folder behind a link named .venv is not ours to delete."""
+    """The directory behind a symbolic link named .venv is not deleted."""
     theirs = tmp_path / "theirs"
     theirs.mkdir()
     (theirs / "precious").touch()
@@ -239,7 +236,7 @@ def test_a_linked_environment_is_unlinked_only(checkout, recorder, tmp_path):
 
 
 def test_two_set_ups_take_turns(checkout, recorder, monkeypatch):
-    """The second says that it waits, and then finds everything done."""
+    """The second setup reports that it waits, and continues when the lock is free."""
     waiting = threading.Event()
 
     def hear(text):
@@ -258,14 +255,14 @@ def test_two_set_ups_take_turns(checkout, recorder, monkeypatch):
 
 
 def test_a_step_holds_the_lock(checkout):
-    """Were the launcher killed, its pip would still keep the next set-up waiting."""
+    """If the launcher is killed, its pip must still block the next setup."""
     with environment.locked(checkout.root / ".venv.lock") as lock:
         step = Step(checkout.root, lock, {})
         step.run(sys.executable, "-c", f"import os; os.fstat({lock})")
 
 
 def test_a_failed_step_is_one_line(checkout, capfd):
-    """Its own words go to stderr, and the error names its status and its command."""
+    """The step's output goes to stderr, and the error names its status and command."""
     script = "import sys; print('words'); sys.exit(3)"
     with environment.locked(checkout.root / ".venv.lock") as lock:
         step = Step(checkout.root, lock, {})
@@ -276,7 +273,7 @@ def test_a_failed_step_is_one_line(checkout, capfd):
 
 
 def test_installed_files_are_compiled_where_possible(checkout, recorder):
-    """Else each start would do it, or every process where compiled files are not written."""
+    """Otherwise the first start would compile them, or every start if .pyc files are disabled."""
     recorder.modules = {"lib/sound.py": "x = 1\n", "lib/of_python_2.py": "print x\n"}
     checkout.prepare(TO_RUN)
 
@@ -284,14 +281,14 @@ def test_installed_files_are_compiled_where_possible(checkout, recorder):
 
 
 def test_pip_settings_pass_and_foreign_packages_do_not():
-    """The user's index and certificates count; what would mix in other packages does not."""
+    """The user's index and certificates are kept, and variables that add packages are dropped."""
     kept = {"PIP_INDEX_URL": "i", "PIP_CERT": "c", "SSL_CERT_FILE": "s", "HTTPS_PROXY": "p"}
 
     assert kept == environment.sealed({**kept, "PYTHONPATH": "x", "PIP_TARGET": "y"})
 
 
 def test_pip_installs_by_hash_and_keeps_nothing_at_home(checkout, recorder):
-    """Every library comes from a lock, by hash, without its own idea of dependencies."""
+    """Every library is installed from a lock file, by hash and without its dependencies."""
     checkout.prepare(TO_TEST)
     for command in recorder.commands[1:]:
         assert "--no-deps" in command
@@ -308,10 +305,10 @@ def test_pip_installs_by_hash_and_keeps_nothing_at_home(checkout, recorder):
         (("venv",), ("uv",), "/usr/bin/uv venv"),
     ],
 )
-def test_the_first_means_at_hand_makes_the_environment(
+def test_first_available_tool_creates_the_environment(
     monkeypatch, tmp_path, missing, programs, expected
 ):
-    """By venv where it works, else virtualenv, else uv; caches stay in the scratch folder."""
+    """The order is venv, virtualenv, uv. Their caches stay in the scratch directory."""
     with_only(monkeypatch, missing=missing, programs=programs)
     command = environment.creation_command(tmp_path / ".venv", scratch=tmp_path / "scratch")
 
@@ -320,8 +317,8 @@ def test_the_first_means_at_hand_makes_the_environment(
     assert (str(tmp_path / "scratch") in " ".join(command)) == bool(missing)
 
 
-def test_without_any_means_it_says_what_to_install(monkeypatch, checkout, recorder):
-    """One line names the package; the old environment is left as it was."""
+def test_error_names_the_package_if_no_tool_is_available(monkeypatch, checkout, recorder):
+    """One line names the package to install, and the old environment is unchanged."""
     with_only(monkeypatch, missing=("ensurepip",), programs=())
     checkout.directory.mkdir()
 
@@ -332,22 +329,22 @@ def test_without_any_means_it_says_what_to_install(monkeypatch, checkout, record
 
 
 def with_only(monkeypatch, *, missing, programs):
-    """A machine without some modules, and with only some programs."""
+    """Simulate a machine without the `missing` modules and with only these programs."""
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: name not in missing or None)
     found = {name: f"/usr/bin/{name}" for name in programs}
     monkeypatch.setattr(shutil, "which", lambda name, **_: found.get(name))
 
 
-class BecameError(Exception):
-    """Stands for the program that the launcher turned into."""
+class ExecError(Exception):
+    """Raised in place of `os.execve`, with the program, arguments and environment."""
 
 
 @pytest.fixture
-def become(monkeypatch):
-    """Instead of becoming a program, raise what it would have become."""
+def fake_exec(monkeypatch):
+    """Makes `os.execve` raise ExecError instead of replacing the process."""
 
     def note(program, command, variables):
-        raise BecameError(Path(program).name, command[1:], variables)
+        raise ExecError(Path(program).name, command[1:], variables)
 
     monkeypatch.setattr(os, "execve", note)
     monkeypatch.setattr(shutil, "which", lambda name, **_: f"/found/{Path(name).name}")
@@ -366,11 +363,11 @@ def become(monkeypatch):
         (["lock"], Path(sys.executable).name, ["-m", "tools.lock"], 0),
     ],
 )
-def test_each_command_becomes_its_program(
-    checkout, recorder, become, arguments, program, expected, steps
+def test_each_command_executes_its_program(
+    checkout, recorder, fake_exec, arguments, program, expected, steps
 ):
-    """Arguments are handed on as they are, in an environment with what the command needs."""
-    with pytest.raises(BecameError) as became:
+    """The arguments are passed on unchanged, after the command's stages are installed."""
+    with pytest.raises(ExecError) as became:
         environment.launch(checkout, arguments[0], arguments[1:])
 
     name, rest, variables = became.value.args
@@ -382,8 +379,8 @@ def test_each_command_becomes_its_program(
 @pytest.mark.parametrize(
     ("arguments", "status"), [([], 2), (["jump"], 2), (["run"], 2), (["-h"], 0)]
 )
-def test_usage_is_shown_for_what_is_no_command(monkeypatch, capsys, arguments, status):
-    """Asked for, it goes to stdout; as an answer to a mistake, to stderr."""
+def test_usage_is_shown_for_help_and_unknown_commands(monkeypatch, capsys, arguments, status):
+    """Requested help goes to stdout, and usage after a mistake goes to stderr."""
     monkeypatch.setattr(sys, "argv", ["tools/dev", *arguments])
     with pytest.raises(SystemExit) as ended:
         environment.main()
@@ -394,7 +391,7 @@ def test_usage_is_shown_for_what_is_no_command(monkeypatch, capsys, arguments, s
 
 
 def test_a_failure_is_one_line_and_a_status(monkeypatch, capsys):
-    """No traceback for what is not a fault of the launcher."""
+    """Errors that are not bugs in the launcher print no traceback."""
     for failure, status, words in (
         (SetUpError("planted"), 1, "planted"),
         (
@@ -417,14 +414,13 @@ def test_a_failure_is_one_line_and_a_status(monkeypatch, capsys):
         assert 1 == shown.count("\n")
 
 
-def test_a_program_that_is_nowhere_is_named(checkout, recorder):
-    """A slip in `run` is told by its name."""
+def test_error_names_a_missing_program(checkout, recorder):
     with pytest.raises(SetUpError, match="program `nowhere-to-be-found` not found"):
         environment.launch(checkout, "run", ["nowhere-to-be-found"])
 
 
-def test_an_old_python_is_told_in_one_line():
-    """The launcher parses on it, says what is needed, and goes no further."""
+def test_old_python_is_reported_in_one_line():
+    """The launcher parses on an old Python, states the required version, and exits."""
     ast.parse(LAUNCHER.read_text(), feature_version=(3, 4))
     script = f"import sys; sys.version_info = (3, 9, 2); exec(open({str(LAUNCHER)!r}).read())"
     ended = subprocess.run(
@@ -438,7 +434,7 @@ def test_an_old_python_is_told_in_one_line():
 
 
 def test_the_launcher_finds_its_checkout_from_anywhere(tmp_path):
-    """It is started by any path, also through a link, from any folder."""
+    """The launcher works from any directory, also through a symbolic link."""
     link = tmp_path / "dev"
     link.symlink_to(LAUNCHER)
     ended = subprocess.run(

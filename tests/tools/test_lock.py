@@ -1,4 +1,4 @@
-"""The locks' recipe: what is resolved from what, and that no address can get in."""
+"""The lock file recipes: their inputs, and that no URL is written."""
 
 import shutil
 import subprocess
@@ -12,7 +12,7 @@ from tools import environment, lock
 
 @pytest.mark.parametrize("name", lock.RECIPES)
 def test_a_lock_is_written_with_hashes_and_without_addresses(name):
-    """For every platform, from the oldest Python on, and with nothing of this machine in it."""
+    """A lock file covers every platform and Python version, and is machine-independent."""
     command = lock.lock_command("uv", lock=name, cache=Path("/scratch"), upgrade=False)
 
     assert {"--generate-hashes", "--universal", "--no-emit-index-url"} <= set(command)
@@ -22,12 +22,10 @@ def test_a_lock_is_written_with_hashes_and_without_addresses(name):
 
 
 def test_the_locks_are_those_that_are_installed():
-    """The launcher installs what is locked here, and nothing else."""
     assert list(environment.BASE.sources) == list(lock.RECIPES)
 
 
 def test_newer_versions_are_taken_only_when_asked(monkeypatch):
-    """Each lock in turn; `--upgrade` is handed on."""
     commands = []
 
     def note(command, **_):
@@ -44,8 +42,8 @@ def test_newer_versions_are_taken_only_when_asked(monkeypatch):
 
 
 @pytest.mark.parametrize(("uv", "words"), [(None, "needs `uv`"), ("/bin/false", "was not written")])
-def test_a_lock_that_cannot_be_written_is_told(monkeypatch, uv, words):
-    """Without `uv`, or where it finds no solution, the launcher's user reads one line."""
+def test_failure_to_write_a_lock_is_reported(monkeypatch, uv, words):
+    """If `uv` is missing or finds no solution, the error is one line."""
     monkeypatch.setattr(shutil, "which", lambda _: uv)
     monkeypatch.setattr(sys, "argv", ["tools/lock"])
 

@@ -1,4 +1,4 @@
-"""The sample data: repeatable to the byte, honest books, and everything a ledger may stumble on."""
+"""The sample data is reproducible, consistent, and full of edge cases."""
 
 import hashlib
 import json
@@ -19,12 +19,11 @@ from tools import sample
 ROOT = Path(__file__).resolve().parents[2]
 COUNT = 5_000
 GOLDEN_SHA256 = "046ce5d915e4be614d525bdde81cb51f51e5331f24b5818167e900dddcd9dde1"
-"""Of the first thousand lines of seed 1. A change here changes every figure measured with them."""
+"""The hash of the first 1,000 lines of seed 1. A change invalidates all figures measured on it."""
 
 
 @pytest.fixture(scope="module")
 def lines():
-    """One sample for all the tests that only read it."""
     return list(sample.transactions(COUNT, seed=7))
 
 
@@ -40,7 +39,7 @@ def run(*arguments, **variables):
 
 
 def test_the_same_seed_gives_the_same_bytes_in_every_process():
-    """Neither the hash seed nor the locale of a process reaches the data."""
+    """The data depends on neither the hash seed nor the locale."""
     arguments = ("--count", "300", "--seed", "3")
     plain = run(*arguments, PYTHONHASHSEED="1")
     other = run(*arguments, PYTHONHASHSEED="2", LC_ALL="C", PYTHONUTF8="0")
@@ -51,7 +50,7 @@ def test_the_same_seed_gives_the_same_bytes_in_every_process():
 
 
 def test_the_bytes_of_seed_one_never_change():
-    """Figures measured with one version of the sample can be compared with the next."""
+    """This keeps figures comparable between versions."""
     text = b"".join(sample.encode(each) + b"\n" for each in sample.transactions(1_000, seed=1))
 
     assert hashlib.sha256(text).hexdigest() == GOLDEN_SHA256
@@ -66,7 +65,6 @@ def test_another_seed_gives_other_transactions():
 
 
 def test_a_longer_run_begins_with_the_shorter_one(lines):
-    """The count decides only where the sample ends."""
     assert lines[:100] == list(islice(sample.transactions(10**9, seed=7), 100))
 
 
@@ -80,7 +78,6 @@ def test_a_file_holds_what_stdout_would(tmp_path):
 
 
 def test_a_negative_count_is_refused():
-    """A count below zero is a mistake, not an empty file."""
     refused = run("--count", "-1")
 
     assert 2 == refused.returncode
@@ -88,7 +85,7 @@ def test_a_negative_count_is_refused():
 
 
 def test_ids_are_uuid7_and_rise(lines):
-    """RFC 9562 section 5.7: version 7, the usual variant, in the order of their time."""
+    """RFC 9562 section 5.7: version 7, the standard variant, and ordered by time."""
     ids = [uuid.UUID(each["id"]) for each in lines]
 
     assert {7} == {each.version for each in ids}
@@ -97,7 +94,7 @@ def test_ids_are_uuid7_and_rise(lines):
 
 
 def test_every_kind_is_there(lines):
-    """And none is a rarity."""
+    """Each kind makes up more than 2 % of the lines."""
     kinds = Counter(line["kind"] for line in lines)
 
     assert {"deposit", "transfer", "withdrawal", "reversal"} == set(kinds)
@@ -105,7 +102,7 @@ def test_every_kind_is_there(lines):
 
 
 def test_activity_is_heavy_tailed(lines):
-    """By Zipf's law over 2,000 accounts the busiest has one line in eight; most have few."""
+    """With Zipf's law over 2,000 accounts, the busiest has one line in eight and most have few."""
     activity = [count for _, count in Counter(line["user_id"] for line in lines).most_common()]
 
     assert 0.08 < activity[0] / COUNT < 0.2
@@ -114,7 +111,7 @@ def test_activity_is_heavy_tailed(lines):
 
 
 def test_payloads_keep_their_bounds(lines):
-    """50 bytes to 4 KB of JSON, most of them small, some near the top."""
+    """Payloads have 50 bytes to 4 KB of JSON. Most are small, and some are near the limit."""
     sizes = sorted(len(sample.encode(line["payload"])) for line in lines)
 
     assert sample.MIN_PAYLOAD_BYTES <= sizes[0]
@@ -123,7 +120,7 @@ def test_payloads_keep_their_bounds(lines):
 
 
 def test_text_is_awkward_but_legal(lines):
-    """Many scripts, emoji, marks and controls; never a NUL, which PostgreSQL cannot hold."""
+    """Text has many scripts, emoji, marks and controls, but no NUL, which PostgreSQL rejects."""
     text = "".join(sample.encode(line).decode() + line["payload"].get("memo", "") for line in lines)
     scripts = {unicodedata.name(letter, "").split()[0] for letter in set(text) if letter.isalpha()}
 
@@ -136,7 +133,7 @@ def test_text_is_awkward_but_legal(lines):
 
 
 def test_some_amounts_are_beyond_floats():
-    """A reader that goes through floats loses an odd cent."""
+    """A reader that converts amounts to floats loses a cent."""
     amounts = [Decimal(line["payload"]["amount"]) for line in sample.transactions(2_000, seed=1)]
 
     assert any(round(Decimal(float(amount)), 2) != amount for amount in amounts)
@@ -152,7 +149,6 @@ def test_money_out_is_negative_and_a_reversal_cancels_its_original(lines):
 
 
 def test_each_line_is_json_that_reads_back(lines):
-    """A line holds no line break of its own, and gives the same transaction again."""
     for line in lines:
         encoded = sample.encode(line)
         assert b"\n" not in encoded

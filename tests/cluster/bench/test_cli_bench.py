@@ -1,4 +1,4 @@
-"""`bitnexus bench` itself: what it refuses, keeps and shows, and one short real run."""
+"""`bitnexus bench`: its errors, result files and output, and short real runs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ GROWTH = [file for file in KEPT if "growth" in file.stem][-1]
 
 @pytest.mark.cluster
 def test_a_short_run_measures_a_real_cluster(tmp_path: Path) -> None:
-    """Three nodes record for a second; the result is shown, kept, and equal to itself."""
+    """The result is printed and saved, and compares as equal to itself."""
     file = tmp_path / "result.json"
     options = ("--quick", "--only", "sequential submits", "--output", file, "--json")
     measured = run("bench", *options)
@@ -52,7 +52,7 @@ def test_a_short_run_measures_a_real_cluster(tmp_path: Path) -> None:
 
 @pytest.mark.cluster
 def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
-    """Three nodes take some batches; each figure is there, kept, and none is nothing."""
+    """Every figure is present, saved and positive."""
     file = tmp_path / "growth.json"
     result = run("bench", "growth", "--transactions", "3000", "--output", file, "--json")
 
@@ -124,7 +124,7 @@ async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("wrk") is None, reason=MISSING)
 async def test_clients_of_wrk_are_measured_on_a_real_cluster() -> None:
-    """Those that record, those that read one receipt, and those that read a page."""
+    """The workloads cover writes, single reads and page reads."""
     workloads = frozenset({Workload.SINGLE_64, Workload.LOCAL_READ_64, Workload.HISTORY})
     workloads |= {
         Workload.TRANSFER_HOT,
@@ -140,7 +140,7 @@ async def test_clients_of_wrk_are_measured_on_a_real_cluster() -> None:
 
 
 def test_nodes_may_take_all_connections_of_a_load(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They take a quarter of the files that they may open, and inherit the limit of the command."""
+    """Nodes inherit the command's open-file limit, and use a quarter of it for connections."""
     limits: list[tuple[int, int]] = []
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 1 << 20))
     monkeypatch.setattr(resource, "setrlimit", lambda _, pair: limits.append(pair))
@@ -156,8 +156,8 @@ def test_nodes_may_take_all_connections_of_a_load(monkeypatch: pytest.MonkeyPatc
     assert soft // 4 > overload.CONNECTIONS
 
 
-def test_a_workload_that_is_none_is_refused() -> None:
-    """One line names all that there are."""
+def test_unknown_workload_is_refused() -> None:
+    """The error lists all workloads."""
     refused = run("bench", "--only", "everything")
 
     assert ExitCode.USAGE == refused.code
@@ -173,15 +173,15 @@ def test_a_file_without_results_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("file", KEPT, ids=lambda file: file.stem)
 def test_every_result_that_was_kept_is_shown(file: Path) -> None:
-    """Of whichever command and date, with what it was measured on."""
+    """Results of any command and date are shown with their commit."""
     shown = run("bench", "show", file)
 
     assert ExitCode.OK == shown.code, shown.stderr
     assert json.loads(file.read_bytes())["commit"] in shown.stdout
 
 
-def test_how_a_ledger_grew_is_not_compared(tmp_path: Path) -> None:
-    """Nor drawn; a line says what the file is, and what shows it."""
+def test_growth_result_cannot_be_compared(tmp_path: Path) -> None:
+    """A growth result can be neither compared nor drawn, and the error says what the file is."""
     for files in ((KEPT[0], GROWTH), (GROWTH, GROWTH)):
         refused = run("bench", "compare", *files)
         assert ExitCode.INPUT == refused.code

@@ -1,6 +1,6 @@
-"""The guard of the submit path's CPU time: it holds now, and goes red for what it is there for.
+"""The CPU guard of the submit path passes now, and fails for a planted slowdown.
 
-It runs in processes of its own, for what measures coverage would be measured as well.
+It runs in separate processes, because coverage tracing would otherwise be measured too.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def slower(self, *submissions):
 Replica.submit = slower
 sys.exit(guard.main([]))
 """
-"""Each transaction costs a step of the reference more, and each submit many calls."""
+"""A program that adds one reference step per transaction, and many calls per submit."""
 
 pytestmark = pytest.mark.skipif(
     VERSION not in read_baselines(), reason="another Python has another ratio, and none is kept"
@@ -40,7 +40,6 @@ pytestmark = pytest.mark.skipif(
 
 
 def guard(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run Python with these arguments in the checkout."""
     command = (sys.executable, *arguments)
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
@@ -53,14 +52,14 @@ def calls_line(judged: subprocess.CompletedProcess[str]) -> str:
 
 
 def test_a_submit_costs_no_more_than_it_did() -> None:
-    """If it does for a good reason: `python -m bitnexus.cluster.bench.guard --renew`."""
+    """If the increase is justified, run `python -m bitnexus.cluster.bench.guard --renew`."""
     judged = guard("-m", "bitnexus.cluster.bench.guard")
 
     assert "exceeds" not in calls_line(judged)
 
 
 def test_a_planted_slowdown_is_seen() -> None:
-    """Of about a half: 64 submits cost some two references of 60 steps, two steps a submit."""
+    """The slowdown is about half: 64 submits cost two references of 60 steps, or two steps each."""
     judged = guard("-c", SLOWER)
 
     assert 1 == judged.returncode, judged.stdout + judged.stderr
@@ -78,5 +77,5 @@ def test_other_arguments_print_the_usage_and_measure_nothing(argument: str, code
     ("ratio", "expected"), [(1.0, False), (1.19, False), (1.21, True), (0.5, False)]
 )
 def test_the_margin_is_a_fifth(ratio: float, expected: bool) -> None:
-    """Noise and other machines have their part of it; quicker is never red."""
+    """The margin absorbs noise and other machines, and a speedup never fails."""
     assert expected is is_regression(ratio, 1.0)

@@ -1,4 +1,4 @@
-"""How loads become figures: of batches, of stalls, and of clients of any kind."""
+"""How loads are turned into figures for batches, stalls and each kind of client."""
 
 from __future__ import annotations
 
@@ -25,35 +25,31 @@ BATCHED = (Workload.BATCHED, Workload.PORT_BATCHED, Workload.PORT_READY)
 
 
 class ScriptedStage:
-    """Two nodes whose loops stall as the test says, once they are asked."""
+    """A fake cluster of two nodes that report the given event-loop stalls."""
 
     def __init__(self, stalls_us: Iterator[int]) -> None:
         self.urls = {"node1": "http://one", "node2": "http://two"}
         self._stalls_us = stalls_us
 
     async def leader_url(self) -> str:
-        """The first."""
         return self.urls["node1"]
 
     async def follower_url(self) -> str:
-        """The second."""
         return self.urls["node2"]
 
     async def rest(self) -> None:
-        """Always."""
+        """Return at once."""
 
     def all_processes(self) -> list[int]:
-        """This one."""
         return [os.getpid()]
 
     async def metrics(self, name: str) -> dict[str, float]:
-        """The next stall."""
         assert name in self.urls
         return {"loop_stall_worst_us": float(next(self._stalls_us))}
 
 
 def replace_load(monkeypatch: pytest.MonkeyPatch, workload: Workload, load: object) -> None:
-    """What clients do there is done by the test."""
+    """Replace a workload's clients with `load`."""
 
     async def run(*_: object) -> Timings:
         return load()
@@ -64,10 +60,10 @@ def replace_load(monkeypatch: pytest.MonkeyPatch, workload: Workload, load: obje
 async def test_the_worst_stall_is_that_of_any_round_and_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each reading of the metrics forgets, so each round is read for itself."""
+    """Reading the metrics resets the worst stall, so they are read after each round."""
     timings = Timings(count=7, per_s=3.0, p50_ms=1.0, p99_ms=1.0)
     replace_load(monkeypatch, Workload.BATCHED, lambda: timings)
-    stage: Stage = ScriptedStage(iter([5_000, 90_000, 7_000, 8_000]))  # type: ignore[assignment] # as much of one as is asked for
+    stage: Stage = ScriptedStage(iter([5_000, 90_000, 7_000, 8_000]))  # type: ignore[assignment] # a partial fake
     recorder = Recorder(lambda _line: None)
     workloads = frozenset({Workload.BATCHED, Workload.STALL})
     await measure_loads(stage, Plan(seconds=1.0, rounds=2, workloads=workloads), recorder, None)
@@ -78,7 +74,7 @@ async def test_the_worst_stall_is_that_of_any_round_and_node(
 
 
 class IndexingStage(ScriptedStage):
-    """A node that takes a second to index a load, by a clock and a processor of its own."""
+    """A fake node that takes one second to index a load, on a fake clock and CPU."""
 
     def __init__(self) -> None:
         super().__init__(iter(()))
@@ -88,23 +84,22 @@ class IndexingStage(ScriptedStage):
         self.has_load = False
 
     async def leader(self) -> str:
-        """The only one."""
         return "node1"
 
     async def rest(self) -> None:
-        """Index what there is; to ask whether that is done forgets how long the loop was held."""
+        """Index the load. As on a real node, polling for the end resets the worst stall."""
         if self.has_load:
             self.now_s += 1.0
             self.used_s += 1.0
             self.has_load = False
 
     async def metrics(self, name: str) -> dict[str, float]:
-        """Tell of a stall while nobody has asked since the load."""
+        """Report a stall if the metrics have not been polled since the load."""
         assert name in self.urls
         return {"loop_stall_worst_us": 5_000.0 * self.has_load}
 
     def load(self, *_: object) -> Timings:
-        """Four batches in a second, and as much processor time."""
+        """Run four batches in one second of wall time and CPU time."""
         self.now_s += 1.0
         self.used_s += 1.0
         self.has_load = True
@@ -113,7 +108,7 @@ class IndexingStage(ScriptedStage):
 
 @pytest.fixture
 def indexing(monkeypatch: pytest.MonkeyPatch) -> IndexingStage:
-    """Such a node, whose loads and clocks stand for the real ones."""
+    """An IndexingStage whose loads and clocks replace the real ones."""
     stage = IndexingStage()
 
     for workload in (*BATCHED, Workload.PORT_64):
@@ -124,8 +119,8 @@ def indexing(monkeypatch: pytest.MonkeyPatch) -> IndexingStage:
 
 
 async def test_batches_count_until_they_are_indexed(indexing: IndexingStage) -> None:
-    """Four in two seconds, over HTTP and over the client port, and what the index costs."""
-    stage: Stage = indexing  # type: ignore[assignment] # as much of one as is asked for
+    """Four batches take two seconds with indexing, over HTTP and over the client port."""
+    stage: Stage = indexing  # type: ignore[assignment] # a partial fake
     recorder = Recorder(lambda _line: None)
     plan = Plan(rounds=1, workloads=frozenset({*BATCHED, Workload.STALL, Workload.PORT_64}))
     await measure_loads(stage, plan, recorder, None)

@@ -1,4 +1,4 @@
-"""The accounting of an open loop, in virtual time, and what the generator makes of answers."""
+"""The accounting of an open loop in virtual time, and the generator's handling of responses."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 
 def serve(loop: OpenLoop, moments: Sequence[tuple[float, float]]) -> None:
-    """Run a load whose n-th request is sent at no earlier than, and answered at, these moments."""
+    """Run a load whose requests are sent and answered at these pairs of times."""
     for start, end in moments:
         (connection,) = loop.start_due(start)
         loop.answered(connection, end, Tally(accepted=1))
 
 
 def test_a_stalled_server_is_charged_for_everyone_who_waited() -> None:
-    """Ten requests are due 10 ms apart, the first takes a second: nine others waited as well."""
+    """Ten requests are due 10 ms apart. The first takes a second, and delays the other nine."""
     due = [number / 100 for number in range(10)]
     loop = OpenLoop(due=due, connections=1, seconds=2.0)
     serve(loop, [(0.0, 1.0)] + [(1.0, 1.0)] * 9)
@@ -56,7 +56,7 @@ def test_nothing_is_sent_before_it_is_due() -> None:
 
 
 def test_a_connection_carries_one_request_at_a_time() -> None:
-    """What is due beyond that waits, in the order in which it fell due."""
+    """Further due requests wait in order."""
     loop = OpenLoop(due=[0.0, 0.1, 0.2], connections=2, seconds=1.0)
     first, second = loop.start_due(0.5)
     assert [] == loop.start_due(0.6)
@@ -69,7 +69,7 @@ def test_a_connection_carries_one_request_at_a_time() -> None:
 
 
 def test_client_without_a_connection_gives_up() -> None:
-    """As any client does: it is not sent late, and counts as not answered."""
+    """The request is not sent late, and counts as unanswered."""
     loop = OpenLoop(due=[0.0, 0.1, 0.9], connections=1, seconds=2.0, pool_timeout_s=0.5)
     (first,) = loop.start_due(0.0)
     loop.answered(first, 1.0, Tally(accepted=1))
@@ -82,7 +82,7 @@ def test_client_without_a_connection_gives_up() -> None:
 
 
 def test_only_what_is_accepted_within_the_load_is_goodput() -> None:
-    """Later answers count as accepted, and have their latency, but came too late."""
+    """Later responses count as accepted and have a latency, but are not goodput."""
     loop = OpenLoop(due=[0.0, 0.0], connections=2, seconds=1.0, transactions=250)
     one, other = loop.start_due(0.0)
     loop.answered(one, 1.0, Tally(accepted=250))
@@ -93,7 +93,7 @@ def test_only_what_is_accepted_within_the_load_is_goodput() -> None:
 
 
 def test_goodput_leaves_out_the_warm_up() -> None:
-    """A queue that fills takes more than is answered, and nothing of that is the server's speed."""
+    """While a queue fills, the rate of responses does not show the server's speed."""
     loop = OpenLoop(due=[0.0, 0.0], connections=2, seconds=2.0, ramp_s=0.5)
     one, other = loop.start_due(0.0)
     loop.answered(one, 0.4, Tally(accepted=1))
@@ -104,7 +104,7 @@ def test_goodput_leaves_out_the_warm_up() -> None:
 
 
 def test_refused_requests_have_no_latency() -> None:
-    """A quick refusal must not pass for quick work."""
+    """A fast refusal must not count as fast work."""
     loop = OpenLoop(due=[0.0], connections=1, seconds=1.0)
     (connection,) = loop.start_due(0.0)
     loop.answered(connection, 0.1, Tally(refused=1))
@@ -114,7 +114,7 @@ def test_refused_requests_have_no_latency() -> None:
 
 
 def test_a_broken_connection_fails_what_it_carried_and_is_not_used_again() -> None:
-    """The others go on; without any, what is due stays unanswered."""
+    """The other connections continue. If none is left, due requests stay unanswered."""
     loop = OpenLoop(due=[0.0, 0.1, 0.2], connections=2, seconds=1.0)
     (first,) = loop.start_due(0.0)
     loop.broke(first)
@@ -128,7 +128,6 @@ def test_a_broken_connection_fails_what_it_carried_and_is_not_used_again() -> No
 
 
 def test_an_idle_connection_that_breaks_fails_nothing() -> None:
-    """It is only missing from then on."""
     loop = OpenLoop(due=[0.5], connections=1, seconds=1.0)
     loop.broke(0)
 
@@ -137,7 +136,7 @@ def test_an_idle_connection_that_breaks_fails_nothing() -> None:
 
 
 def test_unanswered_requests_are_counted_at_the_end() -> None:
-    """What was never sent, and what was sent in vain, in transactions."""
+    """The count is in transactions, and includes unsent and unanswered requests."""
     loop = OpenLoop(due=[0.0, 0.1, 0.2, 0.3], connections=1, seconds=0.4, transactions=10)
     loop.start_due(0.4)
 
@@ -145,7 +144,7 @@ def test_unanswered_requests_are_counted_at_the_end() -> None:
 
 
 def test_arrivals_come_at_the_rate_asked_for() -> None:
-    """Ascending, within the time, about as many as asked for, and not in step."""
+    """Arrival times are sorted, within the duration, near the rate, and unevenly spaced."""
     moments = list(poisson(1_000, 10.0, Random(1)))
 
     assert sorted(moments) == moments
@@ -164,8 +163,8 @@ def test_a_closed_loop_is_always_due() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_server_that_takes_too_few_connections_is_told() -> None:
-    """A load over fewer than were ordered would be another, and blame the server for the rest."""
+async def test_server_that_accepts_too_few_connections_is_reported() -> None:
+    """With fewer connections the load would differ, and the server would be blamed."""
     taken: list[asyncio.StreamWriter] = []
 
     async def take_two(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -197,12 +196,12 @@ PARTLY = msgspec.json.encode(
     ],
 )
 def test_an_answer_is_judged_by_its_status(response: Response, expected: Tally) -> None:
-    """Each transaction of a batch for itself, where some were refused."""
+    """If part of a batch was refused, each transaction counts separately."""
     assert expected == judge(response, 3)
 
 
-def test_a_point_is_of_what_was_offered() -> None:
-    """Shares are of everything that fell due, rates of the time of the load."""
+def test_load_point_is_relative_to_the_offered_load() -> None:
+    """Shares refer to all due requests, and rates to the duration of the load."""
     spec = LoadSpec(url="http://127.0.0.1:1", seconds=2.5, ramp_s=0.5, connections=1)
     report = Report(
         accepted=60,

@@ -1,4 +1,4 @@
-"""What is read from other programs and from the kernel: wrk, /proc, HTTP answers, metrics."""
+"""Parsing the output of other programs and the kernel: wrk, /proc, HTTP responses, metrics."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ Transfer/sec:      2.52MB
 
 
 def test_wrk_is_read() -> None:
-    """Its rate, how many requests there were, and latencies in whichever unit it prints."""
+    """The rate, the request count, and latencies in any unit are parsed."""
     load = parse_output(WRK.format(trouble=""))
 
     assert Timings(count=6814, per_s=6806.12, p50_ms=0.85, p99_ms=1020.0) == load
@@ -62,7 +62,7 @@ def test_wrk_is_read() -> None:
     ["  Non-2xx or 3xx responses: 7\n", "  Socket errors: connect 0, read 3, write 0, timeout 0\n"],
 )
 def test_a_load_with_errors_is_no_measurement(trouble: str) -> None:
-    """Refusals are quick: they must not pass for work."""
+    """Refusals are fast, and must not count as work."""
     with pytest.raises(BenchError, match=r"7|read 3"):
         parse_output(WRK.format(trouble=trouble))
 
@@ -72,7 +72,9 @@ def test_missing_output_of_wrk_is_named() -> None:
         parse_output("wrk 9.9")
 
 
-def test_without_wrk_there_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wrk_is_not_found_without_the_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
 
     assert find_wrk(tmp_path) is None
@@ -82,7 +84,7 @@ def test_without_wrk_there_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 async def test_workloads_that_need_wrk_are_skipped_with_a_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The lone client of the echo needs none, and is measured."""
+    """The echo workload with a single client needs no wrk, and is still measured."""
     monkeypatch.setenv("PATH", str(tmp_path))
     plan = Plan(seconds=0.01, rounds=1, workloads=frozenset({Workload.HTTP_ECHO}))
     result = await run.measure(plan, report=lambda _line: None)
@@ -97,7 +99,7 @@ async def test_workloads_that_need_wrk_are_skipped_with_a_hint(
 
 @pytest.mark.asyncio
 async def test_the_limits_of_the_machine_are_measured() -> None:
-    """Each by a process of its own; what fails leaves the others as they are."""
+    """Each limit is measured in a separate process, so a failure does not affect the others."""
     limits = (Workload.FDATASYNC, Workload.LMDB_3, Workload.ZEROMQ, Workload.SHA256)
     plan = Plan(seconds=0.01, rounds=1, workloads=frozenset(limits))
     result = await run.measure(plan, report=lambda _line: None)
@@ -109,10 +111,9 @@ async def test_the_limits_of_the_machine_are_measured() -> None:
 
 
 @pytest.mark.asyncio
-async def test_failed_workload_is_reported_and_the_run_goes_on(
+async def test_failed_workload_is_reported_and_the_run_continues(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One limit cannot be measured, the next one is."""
 
     async def fail_once(directory: Path, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
         if plan.wants(Workload.FDATASYNC):
@@ -128,8 +129,7 @@ async def test_failed_workload_is_reported_and_the_run_goes_on(
     assert (Skipped("fdatasync", "OSError: the disk is gone"),) == result.skipped
 
 
-def test_every_workload_of_ours_is_measured_somewhere() -> None:
-    """Each in one place alone."""
+def test_every_workload_is_measured_in_exactly_one_place() -> None:
     places = [*run._ON_THREE_NODES, *run._ON_CLUSTERS_OF_THEIR_OWN, set(run._LIMITS), OWN_WORKLOADS]
 
     assert frozenset(Workload) == frozenset().union(*places)
@@ -144,14 +144,14 @@ async def test_a_program_that_fails_says_why() -> None:
         )
 
 
-def test_processor_time_is_read_behind_any_name() -> None:
-    """A process may be called whatever it likes; its ended children count as well."""
+def test_cpu_time_is_parsed_for_any_process_name() -> None:
+    """A process name may contain any characters, and the time of exited children counts too."""
     fields = "S 1 1 1 0 -1 4194560 100 0 0 0 250 50 9 9 20 0 1 0 5 5 5".split()
 
     assert 318 == parse_cpu_ticks(f"7 (a) b (c) {' '.join(fields)}")
 
 
-def test_memory_is_what_a_process_has_for_itself() -> None:
+def test_memory_counts_only_anonymous_pages() -> None:
     assert 512 == parse_anonymous_kib("VmRSS:\t  9000 kB\nRssAnon:\t     512 kB\nRssFile:\t 1 kB")
     assert 0 == parse_anonymous_kib("Name:\tgone\nState:\tZ (zombie)\n")
 
@@ -172,25 +172,23 @@ def test_this_process_is_measured() -> None:
 
 
 class Written(asyncio.Transport):
-    """Remembers what is written to a connection."""
+    """A transport that records the bytes written to it."""
 
     def __init__(self) -> None:
         super().__init__()
         self.data = b""
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Take it."""
         self.data += data
 
     def is_closing(self) -> bool:
-        """Never."""
         return False
 
     def close(self) -> None:
-        """There is nothing to close."""
+        """Do nothing."""
 
 
-def test_an_echo_answers_each_request_that_is_whole() -> None:
+def test_echo_responds_to_each_complete_request() -> None:
     request = make_post("http://127.0.0.1:1/", single_body())
     connection, written = echo.Echo(), Written()
     connection.connection_made(written)
@@ -206,7 +204,7 @@ def test_an_echo_answers_each_request_that_is_whole() -> None:
     assert at_once * 2 == written.data
 
 
-def test_an_answer_is_whole_with_its_last_byte() -> None:
+def test_response_is_complete_with_its_last_byte() -> None:
     data = b"HTTP/1.1 201 Created\r\nServer: x\r\nContent-Length: 5\r\n\r\nhello"
     for end in range(len(data)):
         assert split_response(data[:end]) is None
@@ -215,13 +213,12 @@ def test_an_answer_is_whole_with_its_last_byte() -> None:
 
 
 def test_an_answer_without_a_length_is_refused() -> None:
-    """It could not be told from one that is not whole."""
+    """Such a response cannot be distinguished from an incomplete response."""
     with pytest.raises(BenchError, match="Content-Length"):
         split_response(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
 
 
-def test_a_request_is_what_http_says() -> None:
-    """With its query, its host and its length."""
+def test_post_request_has_its_query_host_and_length() -> None:
     assert (
         b"POST /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:8001\r\n"
         b"Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
@@ -229,7 +226,7 @@ def test_a_request_is_what_http_says() -> None:
 
 
 def test_metrics_are_read_by_the_names_of_the_node() -> None:
-    """Comments and what has labels are left out."""
+    """Comments and metrics with labels are skipped."""
     text = (
         "# HELP bitnexus_term The node's term\nbitnexus_term 3.0\n"
         'bitnexus_http_answers_total{status="201"} 9.0\nother 1\n'
@@ -238,7 +235,7 @@ def test_metrics_are_read_by_the_names_of_the_node() -> None:
 
 
 def test_the_file_system_is_the_innermost_mount() -> None:
-    """Mounts lie in each other, and names begin alike."""
+    """Mounts can be nested, and their paths can share a prefix."""
     mounts = "/dev/a / ext4 rw 0 0\ntmpfs /data tmpfs rw 0 0\n/dev/b /data/x xfs rw 0 0\n"
 
     assert "xfs on /dev/b" == find_file_system(mounts, Path("/data/x/y"))
@@ -255,7 +252,7 @@ def test_this_machine_is_known() -> None:
 
 
 def test_percentiles_are_values_that_were_measured() -> None:
-    """The least that the share does not exceed; of one value it is that value."""
+    """The nearest-rank method is used, also for a single value."""
     values = [float(number) for number in range(1, 101)]
 
     assert (50.0, 99.0, 100.0) == tuple(percentile(values, share) for share in (0.5, 0.99, 1.0))
@@ -264,8 +261,8 @@ def test_percentiles_are_values_that_were_measured() -> None:
     assert Timings(count=3, per_s=6.0, p50_ms=2.0, p99_ms=4.0) == timings
 
 
-def test_processor_time_is_told_for_a_thousand() -> None:
-    """Two seconds for 400 batches of ten are half a second for each thousand transactions."""
+def test_cpu_time_is_reported_per_thousand_transactions() -> None:
+    """Two seconds for 400 batches of ten are 500 ms per 1,000 transactions."""
     timings = Timings(count=400, per_s=40.0, p50_ms=2.0, p99_ms=4.0)
     measures = timings.measures(batch=10, used_s=2.0)
 

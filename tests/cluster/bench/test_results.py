@@ -1,4 +1,4 @@
-"""Results: their file, their ratios, their tables and their pictures."""
+"""Benchmark results: their file, ratios, tables and charts."""
 
 from __future__ import annotations
 
@@ -39,7 +39,6 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 
 def point(multiple: float, goodput: float, latency_ms: float | None) -> LoadPoint:
-    """One of a curve."""
     return LoadPoint(
         subject=LEDGER,
         shape="single submits",
@@ -55,7 +54,7 @@ def point(multiple: float, goodput: float, latency_ms: float | None) -> LoadPoin
 
 
 def result(**changed: object) -> Result:
-    """A run with the ledger, a peer that is not durable, and the machine."""
+    """Return a result with the ledger, a peer that is not durable, and the machine's limits."""
     figures = (
         Figure(MACHINE, Workload.HTTP_ECHO, Measure.PER_S, 20_000.0, "64 clients"),
         Figure(MACHINE, Workload.HTTP_ECHO, Measure.P50_MS, 0.1, "one client"),
@@ -107,7 +106,7 @@ def test_invalid_result_file_is_refused(tmp_path: Path, content: bytes, why: str
         read_result(file)
 
 
-def test_a_file_that_cannot_be_reached_is_told(tmp_path: Path) -> None:
+def test_unreachable_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(BenchError, match="cannot read"):
         read_result(tmp_path / "none")
     with pytest.raises(BenchError, match="cannot write"):
@@ -127,14 +126,13 @@ def test_a_file_that_cannot_be_reached_is_told(tmp_path: Path) -> None:
     ],
 )
 def test_above_one_is_better(measure: Measure, value: float, other: float, expected: float) -> None:
-    """Whichever way the measure goes, and also beside a 0."""
     figure = Figure(LEDGER, Workload.SEQUENTIAL, measure, value)
 
     assert expected == times_better(figure, value, other)
 
 
 def test_a_figure_is_a_share_of_what_is_possible() -> None:
-    """A lone write of three waits, many clients of the server stack; a peer's is none of ours."""
+    """A single write is bounded by three waits, and many clients by the server stack."""
     lone, many = shares_of(result())
 
     assert pytest.approx(0.5) == lone.share
@@ -144,7 +142,7 @@ def test_a_figure_is_a_share_of_what_is_possible() -> None:
 
 
 def test_without_a_limit_there_is_no_share() -> None:
-    """Half a bound is none."""
+    """A bound with a missing part gives no share."""
     figures = tuple(one for one in result().figures if one.workload is not Workload.ZEROMQ)
 
     assert [Workload.SINGLE_64] == [
@@ -153,14 +151,14 @@ def test_without_a_limit_there_is_no_share() -> None:
 
 
 def test_peers_are_compared_where_both_did_it() -> None:
-    """The machine is no peer, and a failover that we did not do has no ratio."""
+    """The machine is not a peer, and a workload that only the peer ran has no ratio."""
     assert [(Workload.SEQUENTIAL, 1.5), (Workload.SINGLE_64, 0.5)] == [
         (one.ours.workload, one.ratio) for one in peers_of(result())
     ]
 
 
 def test_peer_with_its_own_protocol_is_compared_with_the_client_port_too() -> None:
-    """What it was asked in that protocol alone: HTTP beside HTTP, and each beside our HTTP."""
+    """Only workloads in the peer's own protocol are also compared with the client port."""
     peer = Subject("peer <1>", "9", "on disk", is_durable=True, own_protocol=(Workload.SINGLE_64,))
     port = [
         Figure(LEDGER, workload, measure, 40_000.0)
@@ -178,7 +176,7 @@ def test_peer_with_its_own_protocol_is_compared_with_the_client_port_too() -> No
 
 
 def test_the_picture_of_ratios_has_one_measure_for_each_workload(tmp_path: Path) -> None:
-    """The rate where there is one; who is not durable is pale."""
+    """The rate is preferred, and peers that are not durable are drawn pale."""
     figures = (
         *result().figures,
         Figure(LEDGER, Workload.SINGLE_64, Measure.P50_MS, 9.0),
@@ -210,7 +208,7 @@ def test_the_picture_of_ratios_has_one_measure_for_each_workload(tmp_path: Path)
 
 
 def test_two_runs_are_compared_on_the_same_terms() -> None:
-    """Better, worse or the same; a figure of other terms is not compared."""
+    """A figure that was measured under other conditions is not compared."""
     figures = (
         Figure(LEDGER, Workload.SEQUENTIAL, Measure.P50_MS, 1.0),
         Figure(LEDGER, Workload.SINGLE_64, Measure.PER_S, 4_900.0),
@@ -224,8 +222,8 @@ def test_two_runs_are_compared_on_the_same_terms() -> None:
     ]
 
 
-def test_the_tables_tell_all(capsys: pytest.CaptureFixture[str]) -> None:
-    """Figures, shares, ratios, load, who is not durable, and what could not be run."""
+def test_tables_show_every_part_of_a_result(capsys: pytest.CaptureFixture[str]) -> None:
+    """The tables show figures, shares, ratios, load, durability and skipped workloads."""
     print_result(result())
     shown = capsys.readouterr().out
 
@@ -238,7 +236,7 @@ def test_the_tables_tell_all(capsys: pytest.CaptureFixture[str]) -> None:
 def test_less_durable_peer_is_marked_even_when_measured_alone(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Among the figures as among the ratios, and each says what it promises."""
+    """The peer is marked in the figures too, with a note on its acknowledgements."""
     figures = (Figure("peer <1>", Workload.SINGLE_64, Measure.PER_S, 10_000.0),)
     print_result(result(figures=figures))
     shown = capsys.readouterr().out
@@ -247,8 +245,8 @@ def test_less_durable_peer_is_marked_even_when_measured_alone(
     assert "* peer <1> 9 acknowledges a write when it is in memory" in shown
 
 
-def test_a_comparison_warns_of_what_it_rests_on(capsys: pytest.CaptureFixture[str]) -> None:
-    """Another machine, other lengths, figures without a partner."""
+def test_comparison_warns_of_different_conditions(capsys: pytest.CaptureFixture[str]) -> None:
+    """The warnings cover different machines, different durations and unmatched figures."""
     other = Machine("another CPU", 64, 4_096, "6.1", "ext4 on /dev/a")
     print_comparison(result(), result(machine=other, seconds=1.0, figures=()))
     shown = capsys.readouterr().out
@@ -262,8 +260,8 @@ def test_a_comparison_warns_of_what_it_rests_on(capsys: pytest.CaptureFixture[st
     assert "alone" not in shown
 
 
-def test_pictures_are_whole_and_need_nothing_else(tmp_path: Path) -> None:
-    """Well-formed SVG, whatever a subject is called, without a link to anywhere."""
+def test_charts_are_well_formed_and_self_contained(tmp_path: Path) -> None:
+    """Each chart is well-formed SVG without links, whatever the subjects are called."""
     paths = write_pictures(result(), tmp_path / "new")
 
     assert ["limits.svg", "ratios.svg", "load-single-submits.svg"] == [one.name for one in paths]
@@ -275,7 +273,7 @@ def test_pictures_are_whole_and_need_nothing_else(tmp_path: Path) -> None:
 
 
 def boxes(bars: list[Bar], axis: Axis) -> list[dict[str, str]]:
-    """What is drawn of bars, each in a lane of its own."""
+    """Return the attributes of the rectangles that are drawn for these bars."""
     chart = Chart(axis)
     for bar in bars:
         chart.lane("a", [bar])
@@ -284,7 +282,7 @@ def boxes(bars: list[Bar], axis: Axis) -> list[dict[str, str]]:
 
 
 def test_bars_are_as_long_as_their_numbers() -> None:
-    """Shares are of the whole; ratios begin at 1 and go as far to the left as to the right."""
+    """Shares are drawn against the full width, and ratios symmetrically around 1."""
     shares = [Bar(0, 0.25, ""), Bar(0, 1, "")]
     quarter, whole = boxes(shares, Axis((0, 1), 0, 400, is_log=False))
     assert ("100.0", "400.0") == (quarter["width"], whole["width"])
@@ -305,15 +303,14 @@ def test_bars_are_as_long_as_their_numbers() -> None:
 def test_an_axis_has_round_numbers_around_its_values(
     values: list[float], ticks: tuple[float, ...]
 ) -> None:
-    """Fine ones where there is room, powers of ten where there is not."""
+    """A narrow range gets fine ticks, and a wide range gets powers of ten."""
     axis = Axis.through(values, start=0.0, end=100.0)
 
     assert ticks == pytest.approx(axis.ticks)
     assert (0.0, 100.0) == pytest.approx((axis.place(ticks[0]), axis.place(ticks[-1])))
 
 
-def test_a_panel_without_points_is_no_fault() -> None:
-    """Nothing was accepted: the picture says so."""
+def test_empty_chart_shows_no_data() -> None:
     chart = Chart(Axis.through([1.0], start=0, end=1))
     chart.lines({"series0": []}, str)
 
@@ -321,12 +318,12 @@ def test_a_panel_without_points_is_no_fault() -> None:
 
 
 async def nothing(*_: object) -> None:
-    """Stand for what a node takes long to do."""
+    """Replace a slow operation of a node."""
 
 
 @asynccontextmanager
 async def one_node(_: object) -> AsyncIterator[SimpleNamespace]:
-    """Stand for a cluster that has a folder and no more."""
+    """Yield a fake cluster that has only a data directory."""
     cluster = SimpleNamespace(data_dirs={"node1": Path("data")})
     yield SimpleNamespace(fill=nothing, rest=nothing, cluster=cluster)
 
@@ -335,7 +332,7 @@ async def one_node(_: object) -> AsyncIterator[SimpleNamespace]:
 async def test_checkpoints_are_compared_and_are_a_share_of_a_bare_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However fast PostgreSQL was in each run: its speed is a limit, and no part of the terms."""
+    """PostgreSQL's own speed is a limit, and may differ between the compared runs."""
     monkeypatch.setattr(growth, "running", one_node)
 
     async def measured(rows_per_s: float, bare_per_s: float) -> Result:

@@ -1,4 +1,4 @@
-"""When a cluster that is measured counts as resting."""
+"""When a benchmarked cluster counts as idle."""
 
 from types import SimpleNamespace
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class CatchingUp(Stage):
-    """Three ready nodes at block 7; one tells the next of `steps` each time that it is asked."""
+    """Three ready nodes at block 7, of which one reports the next of `steps` on each poll."""
 
     def __init__(self, late, steps):
         names = ["node1", "node2", "node3"]
@@ -36,7 +36,7 @@ class CatchingUp(Stage):
     "before", [(5, 5, 0), (7, 5, 0), (7, 7, 1)], ids=["not applied", "not indexed", "under way"]
 )
 async def test_nodes_rest_once_each_has_indexed_what_any_has_applied(late, before):
-    """A restarted node that indexed its first blocks later took a core from the next failover."""
+    """A restarted node that indexed late once took a core from the next failover."""
     stage = CatchingUp(late, [before, (7, 7, 0)])
 
     await stage.rest()
