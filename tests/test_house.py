@@ -153,7 +153,7 @@ def test_nothing_is_left_unfinished() -> None:
     )
 
 
-def test_the_top_level_holds_what_it_should() -> None:
+def test_root_has_only_expected_entries() -> None:
     """Every entry in the root is part of the project or is ignored."""
     unexpected = {entry.name for entry in ROOT.iterdir() if not ignored(entry.name)} - TOP_LEVEL
     expect_none([f"{name}: neither in TOP_LEVEL nor in .gitignore" for name in sorted(unexpected)])

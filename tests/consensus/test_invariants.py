@@ -22,7 +22,7 @@ def progress(raft, **changes):
         setattr(next(iter(raft.leadership.followers.values())), name, value)
 
 
-def test_sound_states_pass():
+def test_valid_states_pass():
     network = led_network()
     for name in "abc":
         check_state(network[name])

@@ -45,7 +45,7 @@ def terms_of(log):
     return [log.term_at(index) for index in range(1, log.last_index + 1)]
 
 
-def test_opened_where_the_chain_ends():
+def test_log_opens_at_the_end_of_its_chain():
     log = log_with(TERMS, commit=3, applied=2)
     assert (7, 7, 7, 3, 2) == (
         log.last_index,
@@ -273,7 +273,7 @@ def test_single_blocks():
 
 
 @pytest.mark.parametrize("limit", ["WINDOW_BLOCKS", "WINDOW_BYTES"])
-def test_window_keeps_what_is_not_applied(limit, monkeypatch):
+def test_window_keeps_unapplied_blocks(limit, monkeypatch):
     """Applied blocks beyond the window are evicted oldest first, and read from the chain."""
     size_bytes = log_of_terms(3, (1,))[1].size_bytes
     monkeypatch.setattr(log_module, limit, 3 if limit == "WINDOW_BLOCKS" else 3 * size_bytes + 99)

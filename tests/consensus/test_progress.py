@@ -117,7 +117,7 @@ def test_rejection_starts_a_probe():
 
 
 @pytest.mark.parametrize("previous", [9, 10])
-def test_rejection_of_what_matches_is_out_of_date(previous):
+def test_rejection_within_the_match_index_is_stale(previous):
     """A follower that is known to hold a block cannot lack it."""
     progress = replicating()
     progress.rejected(previous_index=previous, retry_from=1)
@@ -135,7 +135,7 @@ def test_rejection_of_another_probe_is_out_of_date(previous):
     assert (2, True) == (progress.next_index, progress.has_room)
 
 
-def test_probe_never_goes_behind_what_matches():
+def test_probe_never_goes_below_the_match_index():
     """The follower's hint cannot move the probe below the match index."""
     progress = replicating()
     send(progress, blocks=4)
@@ -162,7 +162,7 @@ def test_lost_probe_is_repeated_at_its_place():
     assert (5_000, True, True) == (progress.next_index, progress.probing, progress.has_room)
 
 
-def test_lost_append_is_repeated_from_what_matches():
+def test_lost_append_is_resent_from_the_match_index():
     """The retry is one probe, which carries the first blocks."""
     progress = replicating()
     send(progress, blocks=4)

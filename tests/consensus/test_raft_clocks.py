@@ -33,7 +33,7 @@ def lead_by(size, errors_us):
         (1, {"a": YEAR_US}, YEAR_US),
     ],
 )
-def test_a_leader_stamps_what_a_majority_agrees_to(size, errors_us, expected_us):
+def test_leader_uses_the_time_of_a_majority(size, errors_us, expected_us):
     """This holds from the leader's first block, because vote replies carry clock readings."""
     network = lead_by(size, errors_us)
     first = network["a"].log.block(1)
@@ -67,7 +67,7 @@ def test_a_lost_leaders_clock_still_counts():
     assert {member_id("c")} == network["b"].wrong_clocks.keys()
 
 
-def test_of_two_clocks_none_is_known_to_be_right():
+def test_two_disagreeing_clocks_are_both_reported():
     """Both members are reported, each with its offset from the other."""
     network = lead_by(2, {"b": HOUR_US})
     wrong = network["a"].wrong_clocks

@@ -56,7 +56,7 @@ def test_no_message_can_exhaust_the_terms(message):
     assert {"term out of reach": 1} == network["a"].dropped
 
 
-def test_no_pre_vote_is_given_where_the_vote_would_be_refused():
+def test_pre_vote_is_refused_for_an_unreachable_term():
     """Otherwise a member with an unreachable term would keep winning pre-votes but no election."""
     network = Network(3)
     network.step("b", "c", PreVoteRequest(FARTHEST_TERM + 1, last_index=9, last_term=9))

@@ -217,7 +217,7 @@ def test_committed_blocks_are_taken_once():
 # Fetching in each role
 
 
-def test_leader_ignores_what_is_fetched():
+def test_leader_ignores_fetched_blocks():
     """A leader already has every committed block (Leader Completeness, paper §5.4.3)."""
     network = Network(3)
     network.elect("a")

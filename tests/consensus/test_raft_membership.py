@@ -88,7 +88,7 @@ def test_one_change_at_a_time():
 
 
 def test_no_change_before_a_commit_in_the_own_term():
-    """Until then a new leader cannot tell what is committed (Ongaro, raft-dev, 2015)."""
+    """Until then a new leader's commit index may be stale (Ongaro, raft-dev, 2015)."""
     network = Network(3)
     network.stand("a")
     network.deliver("a", "b")
@@ -112,7 +112,7 @@ def test_no_change_while_handing_over():
     assert ChangeRefusal.TRANSFER_UNDER_WAY is refusal(network, ADD, "d")
 
 
-def test_recovery_is_refused_where_there_is_a_leader():
+def test_recovery_is_refused_if_there_is_a_leader():
     """A cluster with a leader still has its quorum."""
     assert ChangeRefusal.INVALID is refusal(led_network(), ChangeKind.RECOVER, "a")
 

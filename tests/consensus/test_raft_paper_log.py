@@ -154,7 +154,7 @@ def test_follower_commits(terms, commit):
         ([1, 1, 1, 3], 4, None, (2, 2)),
     ],
 )
-def test_follower_checks_what_precedes(leader, after, match, hint):
+def test_follower_checks_the_previous_block(leader, after, match, hint):
     """The follower compares the block's hash, and its rejection carries a hint.
 
     "If the follower does not find an entry in its log with the same index and term, then it refuses

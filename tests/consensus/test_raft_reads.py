@@ -82,7 +82,7 @@ def test_later_heartbeat_confirms_as_well():
 
 
 def test_no_read_before_a_commit_in_the_own_term():
-    """A new leader cannot yet tell what its predecessors committed.
+    """A new leader's commit index may not cover its predecessors' commits yet.
 
     "If the leader has not yet marked an entry from its current term committed, it waits until it
     has done so" (§6.4).
@@ -99,7 +99,7 @@ def test_no_read_before_a_commit_in_the_own_term():
     assert {1: 1} == network.hosts["a"].reads
 
 
-def test_new_leader_answers_with_what_its_predecessor_committed():
+def test_new_leaders_read_includes_its_predecessors_commits():
     """The read index includes a commit that only the old leader had seen."""
     network = led_network()
     network.propose("a", transaction(1))

@@ -70,7 +70,7 @@ def test_last_voter_does_not_remove_itself():
     assert ChangeRefusal.NO_QUORUM is refusal.value.reason
 
 
-def test_removed_member_is_elected_where_it_is_needed():
+def test_removed_member_is_elected_if_it_is_needed():
     """A removed member "might still be needed until the C_new entry is committed" (§4.2.2).
 
     Leader `a` of four sends the removal of `b` only to `b`, and dies. `c` and `d` are two of the

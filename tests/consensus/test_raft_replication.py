@@ -225,7 +225,7 @@ def test_followers_commit_before_the_leader_has_saved():
     assert network.hosts["a"].applied_index == 2
 
 
-def test_heartbeat_names_no_commit_beyond_what_matched():
+def test_heartbeat_commit_index_is_limited_to_the_match_index():
     """A lagging follower must not treat its own stale blocks as committed."""
     network = led_network(without="c")
     for number in range(3):

@@ -5,7 +5,7 @@ from tests.consensus.raft_network import Network
 SECOND_US = 1_000_000
 
 
-def test_silent_follower_is_told_to_fetch():
+def test_silent_follower_is_asked_to_fetch():
     """The follower may still receive, but lack the block with the leader's new address."""
     network = Network()
     network.elect("a")

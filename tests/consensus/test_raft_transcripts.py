@@ -59,7 +59,7 @@ def slow_follower():
 
 
 def failover():
-    """The leader seals blocks that reach nobody, and crashes; its successor replaces them."""
+    """An isolated leader seals blocks and crashes, and its successor replaces them."""
     network = Network(3, seed=1)
     network.elect("a")
     network.trace.clear()
@@ -76,7 +76,7 @@ def failover():
 
 
 def partition_heal():
-    """A leader cut off with one follower commits nothing; the others go on; then all agree."""
+    """A leader in a minority commits nothing, the majority continues, and all converge."""
     config = RaftConfig(heartbeat_us=100_000, election_min_us=300_000, election_max_us=400_000)
     network = Network(5, seed=1, config=config)
     network.elect("a")
@@ -92,7 +92,7 @@ def partition_heal():
 
 
 def replacement():
-    """A dead member is removed; a new one learns, is promoted by itself, and votes from then on."""
+    """A dead member is removed, and a new learner catches up and is promoted automatically."""
     network = Network(3, seed=1)
     network.elect("a")
     network.run(60 * MILLISECOND_US)

@@ -195,7 +195,7 @@ def test_transfer_without_a_reachable_voter_is_refused():
 
 
 def test_successor_has_the_longest_log():
-    """Of the members in contact, that member needs the least time to catch up."""
+    """The reachable member with the longest log needs the least time to catch up."""
     network = led_network(4)
     network.propose("a", transaction(1))
     network.cut = {("a", "c"), ("a", "d")}

@@ -112,7 +112,7 @@ def test_membership_is_in_force_from_its_block_on():
     )
 
 
-def test_append_says_whether_it_was_a_change():
+def test_append_returns_whether_the_block_was_a_change():
     chain = Chain()
     before = chain.roster.latest
     assert not chain.roster.append(chain.seal(transaction(1)))

@@ -10,7 +10,7 @@ import pytest
 from bitnexus.node.repository.repository import segment_name
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 DEPLOY = Path(__file__).resolve().parents[2] / "docs" / "deploy"
 UNIT = "bitnexus-verify-backups"
@@ -22,7 +22,7 @@ def run_unit(node):
 
 
 def test_the_unit_verifies_the_repository_of_the_node(tmp_path):
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(5):
         society.record()
     node = make_folder(tmp_path / "node", society.blocks, committed=5)

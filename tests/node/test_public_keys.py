@@ -20,7 +20,7 @@ from bitnexus.node.public_keys import to_public_key
 from bitnexus.node.witness.witness import Witness
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 def exported(key, encoding=Encoding.PEM):
@@ -89,7 +89,9 @@ def test_the_configuration_accepts_pem(tmp_path):
 
 
 def test_an_option_reads_a_key_file(tmp_path):
-    genesis = make_folder(tmp_path / "node", Society(3).blocks, committed=0) / "genesis.json"
+    genesis = (
+        make_folder(tmp_path / "node", MembershipChain(3).blocks, committed=0) / "genesis.json"
+    )
     file = tmp_path / "key"
     command = ("witness", "init", tmp_path / "witness", "--name", "w", "--log-key", file)
     file.write_bytes(PRIVATE)

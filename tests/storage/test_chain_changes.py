@@ -8,7 +8,7 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.storage.errors import DamagedStoreError
 from tests.storage.builders import start_python
 from tests.storage.chain_folder import append, edit, flip, open_store, path
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 __all__ = ["path"]
 
@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 from bitnexus.consensus.membership.changes import ChangeKind
 from tests.storage.chain_folder import append, open_store
-from tests.storage.society import Society
+from tests.storage.membership_chain import Society
 
 society = Society(3)
 store = open_store(Path(sys.argv[1]), genesis=society.genesis)
@@ -33,7 +33,7 @@ while True:
 
 @pytest.fixture
 def members(path):
-    members = Society(3)
+    members = MembershipChain(3)
     with closing(open_store(path, genesis=members.genesis)) as store:
         append(store, members.record(), members.change(ChangeKind.ADD, 4), members.record())
     return members

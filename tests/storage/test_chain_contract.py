@@ -15,7 +15,7 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from tests.storage.builders import Author
 from tests.storage.chain_folder import open_store
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 @pytest.fixture(params=["lmdb", "memory"])
@@ -136,7 +136,7 @@ def test_proofs_end_with_the_chain(chain, author):
 
 @pytest.fixture
 def members():
-    return Society(3)
+    return MembershipChain(3)
 
 
 @pytest.fixture
@@ -157,7 +157,7 @@ def test_truncation_removes_changes_from_the_list(members_chain, members):
     blocks = [members.change(ChangeKind.ADD, 4), members.record()]
     append(members_chain, [*blocks, members.change(ChangeKind.PROMOTE, 4)])
     assert [1, 3] == members_chain.change_indexes()
-    other = Society(3)
+    other = MembershipChain(3)
     branch = [other.record(term=2), other.record(term=2), other.change(ChangeKind.ADD, 5, term=2)]
     members_chain.save(hard_state=None, truncate_from=1, blocks=branch)
     assert [3] == members_chain.change_indexes()

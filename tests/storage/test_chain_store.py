@@ -213,7 +213,7 @@ def test_the_reserve_is_for_votes(path, author):
 
 
 @pytest.mark.parametrize(("of_free", "is_saved"), [(1.5, True), (3.0, False)])
-def test_half_of_the_reserve_is_for_what_a_new_leader_needs(path, author, of_free, *, is_saved):
+def test_new_leader_may_use_half_of_the_reserve(path, author, of_free, *, is_saved):
     """A new leader's first block and the blocks before it may use half. The rest is for votes."""
     reserve_bytes = int(of_free * shutil.disk_usage(path.parent).free)
     store = open_store(path, genesis=author.genesis, reserve_bytes=reserve_bytes)

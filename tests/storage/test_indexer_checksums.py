@@ -26,7 +26,7 @@ def indexer_with_blocks(*verified):
 
 
 @pytest.mark.asyncio
-async def test_a_body_that_is_not_what_the_node_verified_is_never_indexed(tmp_path, chain, author):
+async def test_body_that_differs_from_the_verified_body_is_never_indexed(tmp_path, chain, author):
     """If the checksum differs, the whole block is verified, and the damage is reported."""
     block = author.seal_for("alice", "bob")
     chain.save(hard_state=None, truncate_from=None, blocks=[block])

@@ -96,7 +96,7 @@ def test_an_old_store_is_brought_up_to_date_step_by_step(old):
 
 
 @pytest.mark.parametrize(("step", "version"), [("1", b"test/1"), ("2", b"test/2")])
-def test_a_kill_in_the_middle_leaves_a_whole_version(old, step, version):
+def test_kill_during_a_migration_leaves_a_consistent_version(old, step, version):
     """Earlier steps are kept, and the next open resumes with the interrupted step."""
     code = (
         "import sys; from pathlib import Path;"

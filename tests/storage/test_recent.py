@@ -118,7 +118,7 @@ def test_a_window_is_dropped_in_slices():
 
 
 @pytest.mark.parametrize("newest_first", [True, False])
-def test_a_history_is_whole_between_two_slices(*, newest_first):
+def test_history_is_complete_between_two_slices(*, newest_first):
     """The store already has every block, and memory still serves its remaining blocks."""
     recent, store = RecentIndex(dropped_at_once=3), ListedRows()
     for block in seal_all([["alice", "bob", "alice"]] * 6):

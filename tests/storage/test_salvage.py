@@ -92,7 +92,7 @@ def expect_whole(store, blocks):
     store.close()
 
 
-def test_a_sound_file_passes(path, blocks):
+def test_intact_file_passes(path, blocks):
     check_pages(path, everything=True)
     assert {BRANCH, LEAF, OVERFLOW, META_PAGE} == {
         kind for kind in (BRANCH, LEAF, OVERFLOW, META_PAGE) if pages_of(path, kind)
@@ -359,7 +359,7 @@ def test_rename_of_a_rebuilt_store_is_durable(path, blocks, monkeypatch):
     assert [parent] == calls
 
 
-def test_a_crash_between_the_renames_leaves_a_whole_store(path, blocks, monkeypatch):
+def test_crash_between_the_renames_leaves_a_complete_store(path, blocks, monkeypatch):
     """The next start finds no store under the name, and adopts the rebuilt store."""
     salvage = Salvage(path, blocks[0])
     assert salvage.missing() is None

@@ -134,7 +134,7 @@ async def test_postgres_waits_for_a_standby_and_keeps_whole_transactions(tmp_pat
                 await insert
 
 
-def test_store_with_weaker_durability_says_so():
+def test_weaker_durability_is_declared():
     """A single PostgreSQL has only one disk, and raftos never syncs."""
     assert [postgres.Postgres, Raftos] == [peer for peer in PEERS if not peer.is_durable]
     assert "lost with" in postgres.Postgres.acknowledgement

@@ -35,7 +35,7 @@ def serve(loop: OpenLoop, moments: Sequence[tuple[float, float]]) -> None:
         loop.answered(connection, end, Tally(accepted=1))
 
 
-def test_a_stalled_server_is_charged_for_everyone_who_waited() -> None:
+def test_stall_counts_in_the_latency_of_every_waiting_request() -> None:
     """Ten requests are due 10 ms apart. The first takes a second, and delays the other nine."""
     due = [number / 100 for number in range(10)]
     loop = OpenLoop(due=due, connections=1, seconds=2.0)

@@ -61,7 +61,7 @@ def test_wrk_is_read() -> None:
     "trouble",
     ["  Non-2xx or 3xx responses: 7\n", "  Socket errors: connect 0, read 3, write 0, timeout 0\n"],
 )
-def test_a_load_with_errors_is_no_measurement(trouble: str) -> None:
+def test_load_with_errors_is_rejected(trouble: str) -> None:
     """Refusals are fast, and must not count as work."""
     with pytest.raises(BenchError, match=r"7|read 3"):
         parse_output(WRK.format(trouble=trouble))
@@ -137,7 +137,7 @@ def test_every_workload_is_measured_in_exactly_one_place() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_program_that_fails_says_why() -> None:
+async def test_failed_program_is_reported_with_its_output() -> None:
     with pytest.raises(BenchError, match="FileNotFoundError"):
         await run_program(
             "bitnexus.cluster.bench.probe", ["lmdb", "0.01", "/nowhere/at/all"], Timings
@@ -243,7 +243,7 @@ def test_the_file_system_is_the_innermost_mount() -> None:
     assert "ext4 on /dev/a" == find_file_system(mounts, Path("/home"))
 
 
-def test_this_machine_is_known() -> None:
+def test_this_machine_is_described() -> None:
     machine = describe_machine(Path("/"))
 
     assert len(os.sched_getaffinity(0)) == machine.cores

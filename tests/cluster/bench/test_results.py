@@ -131,7 +131,7 @@ def test_above_one_is_better(measure: Measure, value: float, other: float, expec
     assert expected == times_better(figure, value, other)
 
 
-def test_a_figure_is_a_share_of_what_is_possible() -> None:
+def test_figure_is_shown_as_a_share_of_the_machine_limit() -> None:
     """A single write is bounded by three waits, and many clients by the server stack."""
     lone, many = shares_of(result())
 
@@ -150,7 +150,7 @@ def test_without_a_limit_there_is_no_share() -> None:
     ]
 
 
-def test_peers_are_compared_where_both_did_it() -> None:
+def test_peers_are_compared_on_shared_workloads() -> None:
     """The machine is not a peer, and a workload that only the peer ran has no ratio."""
     assert [(Workload.SEQUENTIAL, 1.5), (Workload.SINGLE_64, 0.5)] == [
         (one.ours.workload, one.ratio) for one in peers_of(result())

@@ -56,5 +56,5 @@ def outcome(*, elections=0, stall_ms=10.0, p99_ms=20.0, accepted=100, unanswered
         ({"accepted": 0, "p99_ms": None}, 2),
     ],
 )
-def test_each_broken_rule_is_told(broken, faults):
+def test_each_violated_rule_is_reported(broken, faults):
     assert faults == len(outcome(**broken).faults)

@@ -35,7 +35,7 @@ class CatchingUp(Stage):
 @pytest.mark.parametrize(
     "before", [(5, 5, 0), (7, 5, 0), (7, 7, 1)], ids=["not applied", "not indexed", "under way"]
 )
-async def test_nodes_rest_once_each_has_indexed_what_any_has_applied(late, before):
+async def test_nodes_are_idle_once_all_have_indexed_every_applied_block(late, before):
     """A restarted node that indexed late once took a core from the next failover."""
     stage = CatchingUp(late, [before, (7, 7, 0)])
 

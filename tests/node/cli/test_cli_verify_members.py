@@ -12,7 +12,7 @@ from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.postgres_fixture import database, postgres
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 __all__ = ["database", "postgres"]
 
@@ -20,7 +20,7 @@ __all__ = ["database", "postgres"]
 @pytest.fixture
 def society():
     """Three members, of whom the second was replaced by a fourth."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.record()
     society.change(ChangeKind.REMOVE, 2)
     society.change(ChangeKind.ADD, 4)

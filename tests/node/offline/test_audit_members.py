@@ -16,7 +16,7 @@ from bitnexus.node.offline.audit import (
     check_served_block,
 )
 from bitnexus.storage.chain.memory import MemoryChain
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 class ForgetfulChain(MemoryChain):
@@ -32,7 +32,7 @@ class ForgetfulChain(MemoryChain):
 @pytest.fixture
 def society():
     """Three members, after which a fourth is added and promoted, and the first is removed."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.record()
     society.change(ChangeKind.ADD, 4)
     society.record()
@@ -83,7 +83,7 @@ def test_a_removed_leader_seals_until_the_next_change_and_no_longer(society):
 
 def test_node_may_seal_only_once_it_is_a_member():
     """A learner may seal, because it may have to lead briefly."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.change(ChangeKind.ADD, 4)
     society.record(by=4)
     assert finding(society) is None

@@ -32,13 +32,13 @@ from tests.node.archive_stage import (
 from tests.node.cli_stage import run
 from tests.storage.builders import ROOT, make_transaction
 from tests.storage.chain_folder import edit, flip, key_of
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 @pytest.fixture(scope="module")
 def society():
     """Three members and the chain they have sealed."""
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(BLOCKS):
         society.record()
     return society
@@ -88,7 +88,7 @@ def test_indexed_blocks_count_as_committed(tmp_path, folder, society):
     assert 0 == back_up(folder, tmp_path / "b").code
     assert bytes_of(society.blocks[:-1]) == chain_of(tmp_path / "b")
     shutil.rmtree(folder / "chain")
-    other = Society(3)
+    other = MembershipChain(3)
     for _ in range(BLOCKS):
         other.seal([make_transaction(society.random)])
     make_folder(tmp_path / "other", other.blocks, committed=BLOCKS - 2)
@@ -179,7 +179,7 @@ print(json.dumps([(result.code, result.stderr) for result in results]))
 @pytest.fixture(scope="module")
 def made(tmp_path_factory):
     """A backup of a member's data directory."""
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(FEW_BLOCKS):
         society.record()
     base = tmp_path_factory.mktemp("made")

@@ -17,7 +17,7 @@ from bitnexus.node.identity import is_unused
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, _copy_blocks, _copy_transactions
 from tests.node.archive_stage import NEW_NODE, bytes_of, chain_of, interrupt
 from tests.node.cli_stage import run
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 pytestmark = pytest.mark.postgres
 
@@ -37,7 +37,7 @@ PAYLOADS = (
 @pytest.fixture(scope="module")
 def society():
     """A chain with membership changes, empty blocks and payloads of all kinds."""
-    society = Society(3)
+    society = MembershipChain(3)
     for number in range(1, BLOCKS - 1):
         raws = [
             encode_transaction(

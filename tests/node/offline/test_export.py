@@ -23,7 +23,7 @@ from tests.node.archive_stage import (
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.builders import make_key, make_transaction, start_python
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 COMMITTED = BLOCKS - 2
 PAGE_BYTES = 4096
@@ -40,7 +40,7 @@ WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 @pytest.fixture(scope="module")
 def society():
     """Blocks of three transactions, with every tenth block empty."""
-    society = Society(3)
+    society = MembershipChain(3)
     for number in range(1, BLOCKS + 1):
         count = 3 if number % 10 else 0
         society.seal([make_transaction(society.random, memo="Grüße\n") for _ in range(count)])
@@ -232,7 +232,7 @@ def test_resume_appends_new_blocks(tmp_path, folder, society, what):
 def test_another_file_is_not_touched(tmp_path, folder, made, resumed):
     """This covers an export of the other kind or of another chain, and unrelated files."""
     assert 0 == export(folder, tmp_path / "lines", made).code
-    other = Society(3)
+    other = MembershipChain(3)
     other.random.seed(8)
     other.seal([make_transaction(other.random)] * 2)
     make_folder(tmp_path / "other", other.blocks, committed=1)

@@ -20,14 +20,14 @@ from tests.node.archive_stage import BLOCKS, back_up, make_folder
 from tests.node.cli_stage import run
 from tests.node.proofs.tampering import field_edits, repeated_keys
 from tests.storage.builders import make_transaction
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
 
 def make_society(seed=0):
     """Return a chain with full and empty blocks, two leaders and two membership changes."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.random = random.Random(seed)
     for number in range(1, BLOCKS + 1):
         if number in {20, 40}:
@@ -215,7 +215,7 @@ def test_a_changed_header_in_the_proof_is_found(tmp_path, folder, made):
 def test_file_and_proof_forged_together_are_found(tmp_path, folder, made, what):
     """An attacker can make both files consistent but cannot sign, so no digest is trusted alone."""
     file, _ = copied(made, what, tmp_path)
-    forged = Society(3)
+    forged = MembershipChain(3)
     for block in SOCIETY.blocks[1:]:
         lies = [make_transaction(forged.random) for _ in block.transactions]
         transactions = lies if block.index == 7 else block.transactions
@@ -238,7 +238,7 @@ def test_file_and_proof_forged_together_are_found(tmp_path, folder, made, what):
 
 @WHAT
 def test_the_proof_of_another_ledger_is_refused(tmp_path, folder, made, what):
-    other = Society(2)
+    other = MembershipChain(2)
     other.record()
     make_folder(tmp_path / "other", other.blocks, committed=1)
     assert 0 == export(tmp_path / "other", tmp_path / "others", what).code

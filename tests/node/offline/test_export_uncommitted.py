@@ -2,11 +2,11 @@
 
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 def test_last_blocks_are_exported_with_a_warning(tmp_path):
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(5):
         society.record()
     export = ("export", "--data-dir", make_folder(tmp_path / "node", society.blocks, committed=3))

@@ -11,7 +11,7 @@ from bitnexus.node.offline.force_recovery import NO_RECOVERY_KEY
 from tests.node.archive_stage import back_up, make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 KEY_WARNING = f"warning: {NO_RECOVERY_KEY}\n"
 """Every backup here prints this warning, because the chain has no recovery key."""
@@ -19,7 +19,7 @@ KEY_WARNING = f"warning: {NO_RECOVERY_KEY}\n"
 
 @pytest.fixture(scope="module")
 def society():
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(3):
         society.record()
     return society

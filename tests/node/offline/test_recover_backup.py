@@ -18,7 +18,7 @@ from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import back_up, bytes_of, chain_of, interrupt, make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 BLOCKS = 60
 
@@ -26,7 +26,7 @@ BLOCKS = 60
 @pytest.fixture(scope="module")
 def society():
     """Three voters with their chain, and one learner."""
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(BLOCKS - 1):
         society.record()
     society.change(ChangeKind.ADD, 4)
@@ -129,7 +129,7 @@ def test_chain_of_another_member_is_recovered_like_a_restored_chain(tmp_path, so
 
 def test_the_only_voter_begins_a_new_incarnation_too(tmp_path):
     """A learner may hold blocks that the voter recorded after the backup."""
-    society = Society(1)
+    society = MembershipChain(1)
     society.record()
     folder = lose_chain(tmp_path, society, 1)
     result = recover(folder, "--unsafe", "--yes")
@@ -152,7 +152,7 @@ def test_recovery_from_backup_is_refused_while_a_member_answers(tmp_path, number
     """This includes the member itself, which then has not lost its chain."""
     there = FakeNode()
     with serving(there) as (url,):
-        society = Society(3, http_of_3=url.removeprefix("http://"))
+        society = MembershipChain(3, http_of_3=url.removeprefix("http://"))
         society.record()
         there.cluster_id = society.genesis.hash
         folder = lose_chain(tmp_path, society, number)
@@ -167,6 +167,6 @@ def test_a_backup_of_another_cluster_is_refused(tmp_path, society):
     """The directory's own genesis identifies the expected cluster."""
     folder = lose_chain(tmp_path, society)
     (tmp_path / "elsewhere").mkdir()
-    other = lose_chain(tmp_path / "elsewhere", Society(2))
+    other = lose_chain(tmp_path / "elsewhere", MembershipChain(2))
     (folder / "genesis.json").write_bytes((other / "genesis.json").read_bytes())
     assert ExitCode.OTHER_CLUSTER == recover(folder, "--unsafe").code

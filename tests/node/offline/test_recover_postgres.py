@@ -13,7 +13,7 @@ from bitnexus.node.offline import postgres_tail
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.node.archive_stage import back_up, bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 pytestmark = pytest.mark.postgres
 
@@ -29,7 +29,7 @@ def no_member_responds(monkeypatch):
 @pytest.fixture
 def society():
     """After block OWN, a later term brings a new member and three more blocks."""
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(OWN):
         society.record()
     society.change(ChangeKind.ADD, 4, term=12)

@@ -21,14 +21,14 @@ from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.chain_folder import edit, flip, key_of
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 class Survivor(NamedTuple):
     """The data directory of one stopped member."""
 
     folder: Path
-    society: Society
+    society: MembershipChain
 
     def open(self):
         """Open the member's chain."""
@@ -49,7 +49,7 @@ def settle(base, society, number, *, committed):
 @pytest.fixture
 def survivor(tmp_path):
     """Member 2 of three, with four blocks, of which two are known to be committed."""
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(4):
         society.record()
     return settle(tmp_path, society, 2, committed=2)
@@ -80,7 +80,7 @@ def test_without_yes_nothing_is_changed(survivor):
 
 def test_output_lists_the_incarnations_of_the_chain(tmp_path):
     """A dropped member has a shorter list, whereas its terms would not reveal that."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.record()
     old = settle(tmp_path, society, 2, committed=1)
     recovered = society.change(ChangeKind.RECOVER, 1, term=4)
@@ -150,7 +150,7 @@ def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
     """A flag overrides the refusal, and a node of another cluster at the address does not count."""
     there = FakeNode()
     with serving(there) as (url,):
-        society = Society(3, http_of_3=url.removeprefix("http://"))
+        society = MembershipChain(3, http_of_3=url.removeprefix("http://"))
         society.record()
         survivor = settle(tmp_path, society, 2, committed=1)
         there.cluster_id = society.genesis.hash if is_ours else there.cluster_id
@@ -172,7 +172,7 @@ def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
     there = FakeNode()
     with serving(there) as (url,):
         address = url.removeprefix("http://")
-        society = Society(3) if is_told else Society(3, http_of_3=address)
+        society = MembershipChain(3) if is_told else MembershipChain(3, http_of_3=address)
         there.cluster_id = society.genesis.hash
         third = society.members[3]
         society.members[3] = msgspec.structs.replace(third, http="127.0.0.1:1")
@@ -188,7 +188,7 @@ def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
 
 def test_mistyped_host_does_not_prevent_a_recovery(tmp_path):
     """The host stays in the chain permanently, and is not a valid name for the resolver."""
-    society = Society(3, http_of_3="10.0.0..5:8003")
+    society = MembershipChain(3, http_of_3="10.0.0..5:8003")
     survivor = settle(tmp_path, society, 2, committed=0)
     assert ExitCode.OK == survivor.recover("--unsafe", "--yes").code
 
@@ -197,7 +197,7 @@ def test_member_unknown_to_the_chain_is_probed_too(tmp_path):
     """Only `node rejoin` recorded that member, and it may be part of a majority."""
     there = FakeNode()
     with serving(there) as (url,):
-        society = Society(3)
+        society = MembershipChain(3)
         there.cluster_id = society.genesis.hash
         survivor = settle(tmp_path, society, 2, committed=0)
         fourth = msgspec.structs.replace(society.members[4], http=url.removeprefix("http://"))
@@ -245,7 +245,7 @@ def test_a_damaged_chain_is_refused(survivor):
 
 def test_recovery_of_a_non_member_is_refused(tmp_path):
     """Membership follows the node's own chain, including its uncommitted blocks."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.change(ChangeKind.REMOVE, 2)
     result = settle(tmp_path, society, 2, committed=0).recover("--unsafe", "--yes")
     assert ExitCode.REFUSED == result.code
@@ -254,7 +254,7 @@ def test_recovery_of_a_non_member_is_refused(tmp_path):
 
 def test_a_learner_is_refused(tmp_path):
     """A learner was in no majority, so a majority may have blocks that it lacks."""
-    society = Society(3)
+    society = MembershipChain(3)
     society.change(ChangeKind.ADD, 4)
     result = settle(tmp_path, society, 4, committed=1).recover("--unsafe", "--yes")
     assert (ExitCode.REFUSED, True) == (result.code, "n4 is a learner" in result.error)

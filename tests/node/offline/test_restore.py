@@ -25,7 +25,7 @@ from tests.node.archive_stage import (
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.chain_folder import edit, flip, key_of
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 BLOCKS = 60
 BAD = 20
@@ -34,7 +34,7 @@ BAD = 20
 @pytest.fixture(scope="module")
 def society():
     """Three members with the third removed, a learner, and one more block."""
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(BLOCKS - 2):
         society.record()
     society.change(ChangeKind.REMOVE, 3)
@@ -110,7 +110,7 @@ def test_joining_node_gets_the_current_members_from_the_cluster(tmp_path, backup
 
 def test_cluster_that_lacks_the_backups_blocks_is_not_joined(tmp_path, backup, society):
     """The node would treat a diverged cluster as an attacker, and a shorter one may yet diverge."""
-    other = Society(3)
+    other = MembershipChain(3)
     other.random.seed(9)
     for _ in range(BLOCKS):
         other.record()

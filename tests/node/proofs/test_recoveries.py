@@ -14,13 +14,13 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence
 from tests.storage.builders import make_key
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 RECOVER, WITH_KEY = ChangeKind.RECOVER, ChangeKind.RECOVER_WITH_KEY
 KEY, NEW_KEY, STRANGER = 7, 8, 9
 
 
-class Branch(Society):
+class Branch(MembershipChain):
     """A chain that can fork, with the methods of a store that `OwnHistory` reads."""
 
     def __init__(self):
@@ -144,7 +144,7 @@ def test_replaced_recovery_key_cannot_omit_its_replacement(old):
 
 
 def test_recovery_of_another_cluster_with_the_same_keys_is_invalid(old):
-    other = Society(3, http_of_3="127.0.0.1:1")
+    other = MembershipChain(3, http_of_3="127.0.0.1:1")
     block = other.seal([old.change_bytes(RECOVER, 1)])
     for genesis in other.genesis, old.genesis:
         with pytest.raises(InvalidBlockError):

@@ -5,7 +5,7 @@ import pytest
 from bitnexus.node.repository import writer
 from tests.node.archive_stage import make_folder
 from tests.s3_fixture import s3, s3_port
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 __all__ = ["s3", "s3_port"]
 
@@ -18,7 +18,7 @@ def small_segments(monkeypatch):
 
 @pytest.fixture
 def society():
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(30):
         society.record()
     return society

@@ -13,14 +13,14 @@ from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.node.repository.stage import back_up
 from tests.storage.builders import make_key
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 @pytest.fixture
 def node(tmp_path, monkeypatch):
     """A chain that registers key 8 in block 2 and key 9 in block 23."""
     monkeypatch.setattr("bitnexus.node.cli.recover.responding_members", lambda *_: ())
-    society = Society(3)
+    society = MembershipChain(3)
     sealer = Sealer(make_key(1), society.genesis.hash, society.random)
     switch = sealer.seal(society.tip, term=1, transactions=(), wall_us=0, version=2)
     society.blocks.append(switch)

@@ -19,7 +19,7 @@ from tests.node.cli_stage import run
 from tests.node.repository.stage import back_up, contents, restored, try_backup
 from tests.storage.builders import make_transaction
 from tests.storage.chain_folder import edit, flip, key_of
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 @pytest.fixture(params=["directory", "s3"])
@@ -31,7 +31,7 @@ def location(request, tmp_path):
 
 def other_branch(length):
     """Return a chain that equals the `society` fixture up to block 20."""
-    branch = Society(3)
+    branch = MembershipChain(3)
     for index in range(1, length + 1):
         branch.record(term=1 if index <= 20 else 2)
     return branch
@@ -116,7 +116,9 @@ def test_another_branch_is_refused(location, node_at, tmp_path, length):
 def test_another_cluster_is_refused(location, node_at, tmp_path):
     back_up(node_at(2), location)
     before = contents(location)
-    result = try_backup(make_folder(tmp_path / "other", Society(4).blocks, committed=0), location)
+    result = try_backup(
+        make_folder(tmp_path / "other", MembershipChain(4).blocks, committed=0), location
+    )
     assert (9, True) == (result.code, "belongs to cluster" in result.error)
     assert before == contents(location)
 
@@ -129,7 +131,7 @@ def test_a_location_with_other_files_is_refused(location, node_at):
 
 
 def test_a_killed_run_leaves_a_valid_repository_and_the_next_run_continues(tmp_path, monkeypatch):
-    society, location = Society(3), tmp_path / "repository"
+    society, location = MembershipChain(3), tmp_path / "repository"
     for _ in range(90):
         society.seal([make_transaction(society.random, memo="x" * 60_000)])
     node = make_folder(tmp_path / "node", society.blocks, committed=90)

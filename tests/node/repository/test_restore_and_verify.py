@@ -11,7 +11,7 @@ from bitnexus.node.repository.repository import open_repository, segment_name, z
 from tests.node.archive_stage import bytes_of, chain_of
 from tests.node.cli_stage import run
 from tests.node.repository.stage import back_up, restored, try_backup, try_restore
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_verify_reports_the_blocks_and_checks_the_cluster(location, society):
 
 
 def test_a_manifest_cannot_claim_another_cluster(location, society, tmp_path):
-    claimed, manifest = Society(4).genesis.hash.hex(), location / "manifest.json"
+    claimed, manifest = MembershipChain(4).genesis.hash.hex(), location / "manifest.json"
     manifest.write_text(manifest.read_text().replace(society.genesis.hash.hex(), claimed))
     assert 19 == run("verify", "--repository", location, "--cluster-id", claimed).code
     assert 19 == try_restore(location, tmp_path / "new", "--cluster-id", claimed).code

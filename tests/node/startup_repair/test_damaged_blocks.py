@@ -12,7 +12,7 @@ from bitnexus.consensus.ready import HardState
 from bitnexus.node.startup_repair.blocks import follow_committed
 from bitnexus.storage.errors import DamagedBlockError
 from tests.storage.chain_folder import edit, flip, key_of, open_store
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 OWN_VOTE = HardState(2, b"\x01" * 32, 2)
 """Two blocks are known to be committed, and this member has voted in term 2."""
@@ -23,7 +23,7 @@ def branch(*terms, by=1, stem_by=1):
 
     The three blocks differ if another member seals them.
     """
-    society = Society(3)
+    society = MembershipChain(3)
     for _ in range(3):
         society.record(by=stem_by)
     for term in terms:

@@ -11,7 +11,7 @@ from bitnexus.node.startup_repair.headers import DamagedHeaders
 from bitnexus.storage.chain.salvage import Salvage
 from tests.storage.builders import RESERVE_BYTES
 from tests.storage.chain_folder import MIB, damage_headers, open_store
-from tests.storage.society import Society
+from tests.storage.membership_chain import MembershipChain
 
 COMMITTED = 4
 OWN_VOTE = HardState(2, b"\x01" * 32, COMMITTED)
@@ -20,7 +20,7 @@ OWN_VOTE = HardState(2, b"\x01" * 32, COMMITTED)
 
 def society(stem=COMMITTED, *, changed=None):
     """The blocks that all branches share, of which block `changed` adds a member."""
-    made = Society(3)
+    made = MembershipChain(3)
     for index in range(1, stem + 1):
         made.change(ChangeKind.ADD, 4) if index == changed else made.record()
     return made

@@ -18,7 +18,7 @@ def make_member(number):
     return Member(f"n{number}", key, f"127.0.0.1:{7000 + number}", f"127.0.0.1:{8000 + number}")
 
 
-class Society:
+class MembershipChain:
     """Builds a chain whose genesis block has the members 1 to `size`."""
 
     def __init__(self, size=3, *, http_of_3="127.0.0.1:8003"):
