@@ -6,7 +6,7 @@ blocks, serve reads, transfer leadership and change their membership. `Network` 
 invariant after every event. Then all faults end, and the members must agree on one head within five
 virtual seconds. A failure prints its seed. To reproduce it:
 
-BITNEXUS_RAFT_SEEDS=4711:1 pytest tests/consensus/test_raft_random.py
+    BITNEXUS_RAFT_SEEDS=4711:1 pytest tests/consensus/test_raft_random.py
 
 The variable is `first:count`. Without it, fixed ranges of seeds are run.
 """

@@ -4,7 +4,7 @@ Each scenario runs in virtual time and records every delivered (â†’) or lost (âœ
 effects. A scenario's docstring is the first line of its transcript. If a change to the core alters
 a transcript, review the diff. To regenerate the transcripts:
 
-BITNEXUS_WRITE_TRANSCRIPTS=1 pytest tests/consensus/test_raft_transcripts.py
+    BITNEXUS_WRITE_TRANSCRIPTS=1 pytest tests/consensus/test_raft_transcripts.py
 """
 
 import os

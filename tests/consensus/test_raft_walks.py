@@ -6,7 +6,7 @@ so closely that logs conflict repeatedly, as in figure 8 of the Raft paper, whil
 changes too. `Network` checks every invariant after every event. A failure prints its seed. To
 reproduce it:
 
-BITNEXUS_RAFT_WALKS=4711:1 pytest tests/consensus/test_raft_walks.py
+    BITNEXUS_RAFT_WALKS=4711:1 pytest tests/consensus/test_raft_walks.py
 """
 
 import os

@@ -4,11 +4,11 @@ The checkers report the violations of raftos. They report nothing for raftos wit
 raftos with its two worst defects repaired, or for our own core under the same faults. Results of
 seeds 0 to 19, with three nodes and 20 s each:
 
-profile   two leaders in one term   a second vote in one term   acknowledged, then lost
-calm      none                      none                        none
-chaos     8, 17                     9 seeds                     6 seeds
-disk      11 seeds                  14 seeds                    12 seeds
-network   none                      7 seeds                     6 seeds
+    profile   two leaders in one term   a second vote in one term   acknowledged, then lost
+    calm      none                      none                        none
+    chaos     8, 17                     9 seeds                     6 seeds
+    disk      11 seeds                  14 seeds                    12 seeds
+    network   none                      7 seeds                     6 seeds
 """
 
 import json

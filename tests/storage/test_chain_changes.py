@@ -17,17 +17,17 @@ import sys
 from pathlib import Path
 from bitnexus.consensus.membership.changes import ChangeKind
 from tests.storage.chain_folder import append, open_store
-from tests.storage.membership_chain import Society
+from tests.storage.membership_chain import MembershipChain
 
-society = Society(3)
-store = open_store(Path(sys.argv[1]), genesis=society.genesis)
+members = MembershipChain(3)
+store = open_store(Path(sys.argv[1]), genesis=members.genesis)
 while True:
     for kind in (ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE):
-        number = 4 + len(society.roster.change_indexes) // 3
+        number = 4 + len(members.roster.change_indexes) // 3
         if number > 9:
             sys.stdin.read()
-        append(store, society.record(), society.change(kind, number))
-        print(society.tip.index, flush=True)
+        append(store, members.record(), members.change(kind, number))
+        print(members.tip.index, flush=True)
 """
 
 

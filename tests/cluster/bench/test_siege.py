@@ -1,7 +1,7 @@
-"""The benchmark of many clients at one moment, small, against real nodes: no submit is lost.
+"""The benchmark of many simultaneous clients, scaled down, loses no submit on real nodes.
 
-How long the loop stood still is for quiet machines to tell; `tests/node/http/test_http_bursts.py`
-has the rules that hold on any.
+Event-loop stalls can be judged only on a quiet machine. `tests/node/http/test_http_bursts.py`
+has the rules that hold on any machine.
 """
 
 from __future__ import annotations
