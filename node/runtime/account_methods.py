@@ -9,43 +9,43 @@ raise the errors of `Node.read_barrier` and DamagedBlockError.
 from __future__ import annotations
 
 import asyncio
-from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Final, Unpack
+from abc import abstractmethod
+from types import FunctionType
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.account_types import TrialBalance, sums_of
-from bitnexus.node.input import operations
+from bitnexus.node.account_types import Account, TrialBalance, sums_of
 from bitnexus.node.input.account_requests import (
     check_batch_size,
     encode_transfer,
-    requested_postings,
     signed_as,
 )
-from bitnexus.node.input.operations import UNCHANGED
 from bitnexus.node.input.signing import sign_all
 from bitnexus.node.input.times import parse_moment
 from bitnexus.node.input.uuid7 import id_bytes, uuid_text
+from bitnexus.node.input.write_methods import WriteMethods
 from bitnexus.node.outcomes import Decided, LedgerError, Refusal, RefusedError
 from bitnexus.node.runtime.account_reads import STEP_ROWS, EntryQuery
 from bitnexus.node.runtime.account_views import Recorded, decline_error, transfer_view
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.account_types import Account, Entry, Transfer
-    from bitnexus.node.input.account_requests import By, Details, NewTransfer
-    from bitnexus.node.input.identifiers import HashLike, IdLike
-    from bitnexus.node.input.operations import AmountLike, Unchanged
+    from bitnexus.node.account_types import Entry, Transfer
+    from bitnexus.node.input.account_requests import By, NewTransfer
+    from bitnexus.node.input.identifiers import IdLike
     from bitnexus.node.input.signing import KeyedSigners
     from bitnexus.node.input.times import Moment, TimeLike
+    from bitnexus.node.input.write_methods import Result
     from bitnexus.node.outcomes import Outcome
     from bitnexus.node.runtime.account_reads import AccountReader
 
 TIMEOUT_S: Final = 10.0
+_Method = TypeVar("_Method")
 
 
 class UnknownAccountError(LedgerError, LookupError):
@@ -56,7 +56,16 @@ class UnknownTransferError(LedgerError, LookupError):
     """No transfer with this id is recorded."""
 
 
-class AccountMethods(ABC):
+def _with_timeout(method: _Method) -> _Method:
+    """Copy a shared method, so that its signature has the default `timeout_s` of `Node`."""
+    assert isinstance(method, FunctionType)
+    own = FunctionType(method.__code__, method.__globals__, argdefs=method.__defaults__)
+    own.__kwdefaults__ = {**(method.__kwdefaults__ or {}), "timeout_s": TIMEOUT_S}
+    own.__annotations__ = method.__annotations__
+    return cast("_Method", own)
+
+
+class AccountMethods(WriteMethods):
     """The account methods of `Node`."""
 
     cluster_id: bytes
@@ -91,84 +100,12 @@ class AccountMethods(ABC):
 
     # Writes
 
-    async def open_account(
-        self,
-        account: str,
-        *,
-        currency: str,
-        floor: AmountLike | None = "0",
-        decimals: int | None = None,
-        keys: Collection[HashLike] | None = None,
-        threshold: int | None = None,
-        transaction_id: IdLike | None = None,
-        key: str | None = None,
-        timeout_s: float = TIMEOUT_S,
-    ) -> Account:
-        """Open an account, or return it if it was opened with the same definition."""
-        raw = operations.open_operation(
-            account,
-            currency=currency,
-            floor=floor,
-            decimals=decimals,
-            keys=keys,
-            threshold=threshold,
-            operation_id=transaction_id,
-            key=key,
-        )
-        await self._decide(raw, timeout_s)
-        return await self._existing(account)
-
-    async def update_account(
-        self,
-        account: str,
-        *,
-        floor: AmountLike | Unchanged | None = UNCHANGED,
-        closed: bool | None = None,
-        keys: Collection[HashLike] | None = None,
-        threshold: int | None = None,
-        transaction_id: IdLike | None = None,
-        key: str | None = None,
-        timeout_s: float = TIMEOUT_S,
-    ) -> Account:
-        """Change an account's floor (None for no floor) or keys, close it or reopen it."""
-        raw = operations.update_operation(
-            account,
-            floor=floor,
-            closed=closed,
-            keys=keys,
-            threshold=threshold,
-            operation_id=transaction_id,
-            key=key,
-        )
-        await self._decide(raw, timeout_s)
-        return await self._existing(account)
-
-    async def transfer(
-        self,
-        source: str | None = None,
-        target: str | None = None,
-        amount: AmountLike | None = None,
-        currency: str | None = None,
-        *,
-        postings: Iterable[tuple[str, AmountLike, str]] | None = None,
-        hold_s: int | None = None,
-        if_version: Mapping[str, int] | None = None,
-        transaction_id: IdLike | None = None,
-        timeout_s: float = TIMEOUT_S,
-        **details: Unpack[Details],
-    ) -> Transfer:
-        """Move `amount` from `source` to `target`, or apply (account, amount, currency) postings.
-
-        With `hold_s`, only reserve the debits until `capture`, `void` or the deadline.
-        """
-        raw = operations.transfer_operation(
-            requested_postings(source, target, amount, currency, postings),
-            hold_s=hold_s,
-            if_version=if_version,
-            operation_id=transaction_id,
-            **details,
-        )
-        return transfer_view(await self._decide(raw, timeout_s), None)
+    open_account = _with_timeout(WriteMethods.open_account)
+    update_account = _with_timeout(WriteMethods.update_account)
+    transfer = _with_timeout(WriteMethods.transfer)
+    capture = _with_timeout(WriteMethods.capture)
+    void = _with_timeout(WriteMethods.void)
+    reverse = _with_timeout(WriteMethods.reverse)
 
     async def transfers(
         self, transfers: Sequence[NewTransfer], *, timeout_s: float = TIMEOUT_S
@@ -194,49 +131,6 @@ class AccountMethods(ABC):
             await _yield_after(len(results))
             results.append(transfer_view(_recorded(outcome), None))
         return results
-
-    async def capture(
-        self,
-        hold_id: IdLike,
-        *,
-        amount: AmountLike | None = None,
-        transaction_id: IdLike | None = None,
-        timeout_s: float = TIMEOUT_S,
-        **details: Unpack[Details],
-    ) -> Transfer:
-        """Post a hold, or only `amount` of it, and release the rest."""
-        raw = operations.follow_up_operation(
-            "capture", hold_id, amount=amount, operation_id=transaction_id, **details
-        )
-        return transfer_view(await self._decide(raw, timeout_s), None)
-
-    async def void(
-        self,
-        hold_id: IdLike,
-        *,
-        transaction_id: IdLike | None = None,
-        timeout_s: float = TIMEOUT_S,
-        **details: Unpack[Details],
-    ) -> Transfer:
-        """Release a hold."""
-        raw = operations.follow_up_operation(
-            "void", hold_id, operation_id=transaction_id, **details
-        )
-        return transfer_view(await self._decide(raw, timeout_s), None)
-
-    async def reverse(
-        self,
-        transfer_id: IdLike,
-        *,
-        transaction_id: IdLike | None = None,
-        timeout_s: float = TIMEOUT_S,
-        **details: Unpack[Details],
-    ) -> Transfer:
-        """Apply the opposite postings of a posted transfer, at most once."""
-        raw = operations.follow_up_operation(
-            "reverse", transfer_id, operation_id=transaction_id, **details
-        )
-        return transfer_view(await self._decide(raw, timeout_s), None)
 
     # Reads
 
@@ -320,7 +214,19 @@ class AccountMethods(ABC):
         accounts = [account async for account in self._accounts(prefix, index, day)]
         return TrialBalance(accounts=accounts, sums=sums_of(accounts), next=None, read_index=index)
 
-    async def _decide(self, raw: bytes, timeout_s: float) -> Recorded:
+    async def _decide(
+        self, raw: bytes, _key: str | None, shape: type[Result], timeout_s: float | None, /
+    ) -> Result:
+        recorded = await self._record_operation(raw, TIMEOUT_S if timeout_s is None else timeout_s)
+        result: object
+        if shape is Account:
+            result = await self._existing(recorded.decision.operation.user_id)
+        else:
+            result = transfer_view(recorded, None)
+        assert isinstance(result, shape)
+        return result
+
+    async def _record_operation(self, raw: bytes, timeout_s: float) -> Recorded:
         """Record one operation and return it if it was accepted."""
         (raw,) = await self._sign([raw])
         await self.require_format(ACCOUNTS_FORMAT, may_switch=True, timeout_s=timeout_s)

@@ -247,7 +247,7 @@ class Node(AccountMethods):
                 if_last=if_last,
             )
         if if_last is not UNCHANGED or self._signers:
-            return (await self._decide(raw, timeout_s)).receipt
+            return (await self._record_operation(raw, timeout_s)).receipt
         (outcome,) = await self.submit([raw], wait=Wait.COMMITTED, timeout_s=timeout_s)
         if isinstance(outcome, Refusal):
             raise RefusedError(outcome)
