@@ -21,7 +21,7 @@ from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.problem_kinds import ProblemKind
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.input.account_requests import Details
+from bitnexus.node.input.operations import Details
 from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:

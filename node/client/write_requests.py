@@ -48,7 +48,7 @@ def body_of(raw: bytes, key: str | None) -> dict[str, Any]:
     wanted, payload = operation.terms, msgspec.msgpack.decode(operation.payload)
     body: dict[str, Any] = {"id": UUID(bytes=operation.id), "key": key}
     if isinstance(wanted, terms.Movement):
-        body |= {"date": wanted.date, "memo": wanted.memo, "reference": wanted.reference}
+        body |= {name: getattr(wanted, name) for name in terms.Movement.__struct_fields__}
         body["metadata"] = payload
     kept: dict[str, Any] = {}  # the fields for which None is a value
     match wanted:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final, Literal, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 from uuid import UUID
 
 import msgspec
@@ -12,7 +12,6 @@ from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OP
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.account_types import Day
 from bitnexus.node.input.operations import (
-    UNCHANGED,
     follow_up_operation,
     open_operation,
     postings_of,
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.operations import Posting
     from bitnexus.node.input.identifiers import IdLike
-    from bitnexus.node.input.operations import AmountLike, DateLike
+    from bitnexus.node.input.operations import AmountLike
 
     Line = tuple[str, AmountLike, str]
 
@@ -49,16 +48,6 @@ _Threshold = Annotated[
         "keys must specify it"
     ),
 ]
-
-
-class Details(TypedDict, total=False):
-    """The optional arguments of every transfer. `date` is the booking date."""
-
-    key: str | None
-    date: DateLike | None
-    memo: str | None
-    reference: str | None
-    metadata: object
 
 
 class Write(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -167,46 +156,20 @@ def _line_of(number: int, posting: object) -> Line:
 
 def encode_opening(new: NewAccount) -> bytes:
     """Return the canonical bytes that open an account. Raises InvalidTransactionError."""
-    return open_operation(
-        new.account,
-        currency=new.currency,
-        floor=new.floor,
-        decimals=new.decimals,
-        keys=new.keys,
-        threshold=new.threshold,
-        operation_id=new.id,
-        key=new.key,
-    )
+    return open_operation(**_arguments(new, NewAccount))
 
 
 def encode_change(account: str, change: AccountChange) -> bytes:
     """Return the canonical bytes that update an account. Raises InvalidTransactionError."""
-    return update_operation(
-        account,
-        floor=UNCHANGED if change.floor is UNSET else change.floor,
-        closed=change.closed,
-        keys=change.keys,
-        threshold=change.threshold,
-        operation_id=change.id,
-        key=change.key,
-    )
+    unset = ["floor"] if change.floor is UNSET else []
+    return update_operation(account, **_arguments(change, AccountChange, *unset))
 
 
 def encode_follow_up(
     action: Literal["capture", "void", "reverse"], original: IdLike, new: Booking
 ) -> bytes:
     """Return the canonical bytes that end or reverse a transfer. Raises InvalidTransactionError."""
-    return follow_up_operation(
-        action,
-        original,
-        amount=new.amount if isinstance(new, NewCapture) else None,
-        date=new.date,
-        memo=new.memo,
-        reference=new.reference,
-        metadata=new.metadata,
-        operation_id=new.id,
-        key=new.key,
-    )
+    return follow_up_operation(action, original, **_arguments(new, type(new)))
 
 
 def signed_as(raw: bytes, new: Write) -> bytes:
@@ -218,17 +181,9 @@ def signed_as(raw: bytes, new: Write) -> bytes:
 
 def encode_transfer(new: NewTransfer) -> bytes:
     """Return a transfer's canonical bytes, without signatures. Raises InvalidTransactionError."""
-    return transfer_operation(
-        requested_postings(new.source, new.target, new.amount, new.currency, new.postings),
-        hold_s=new.hold_s,
-        if_version=new.if_version,
-        date=new.date,
-        memo=new.memo,
-        reference=new.reference,
-        metadata=new.metadata,
-        operation_id=new.id,
-        key=new.key,
-    )
+    postings = requested_postings(new.source, new.target, new.amount, new.currency, new.postings)
+    options = _arguments(new, NewTransfer, "source", "target", "amount", "currency", "postings")
+    return transfer_operation(postings, **options)
 
 
 def check_batch_size(field: str, count: int, size_bytes: int = 0) -> None:
@@ -239,3 +194,12 @@ def check_batch_size(field: str, count: int, size_bytes: int = 0) -> None:
     if size_bytes > MAX_BATCH_BYTES:
         detail = f"exceeds the limit of {MAX_BATCH_BYTES} encoded bytes for an ordered batch"
         raise InvalidTransactionError(field, detail)
+
+
+def _arguments(new: Write, shape: type[Write], *omitted: str) -> dict[str, Any]:
+    """Return a request's fields as the arguments of its builder, which have the same names."""
+    arguments = {name: getattr(new, name) for name in shape.__struct_fields__}
+    for name in ("signatures", *omitted):
+        del arguments[name]
+    arguments["operation_id"] = arguments.pop("id")
+    return arguments

@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Collection, Mapping
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, TypedDict, TypeVar, Unpack
 
 import msgspec
 
@@ -67,6 +67,16 @@ class Unchanged(Enum):
 
 
 UNCHANGED: Final = Unchanged.UNCHANGED
+
+
+class Details(TypedDict, total=False):
+    """The optional arguments of every transfer. `date` is the booking date."""
+
+    key: str | None
+    date: DateLike | None
+    memo: str | None
+    reference: str | None
+    metadata: object
 
 
 def open_operation(
@@ -149,12 +159,8 @@ def transfer_operation(
     *,
     hold_s: int | None = None,
     if_version: Mapping[str, int] | None = None,
-    date: DateLike | None = None,
-    memo: str | None = None,
-    reference: str | None = None,
-    metadata: object = None,
     operation_id: IdLike | None = None,
-    key: str | None = None,
+    **details: Unpack[Details],
 ) -> bytes:
     """Build a transfer, or a hold if `hold_s` is set."""
     if not (if_version is None or isinstance(if_version, Mapping)):
@@ -168,9 +174,11 @@ def transfer_operation(
         postings=postings,
         hold_s=_optional("hold_s", hold_s, int),
         if_version=tuple(sorted(versions)),
-        **_booking(date, memo, reference),
+        **_booking(details),
     )
-    return _encode(terms, scope_of(terms), operation_id, key, metadata)
+    return _encode(
+        terms, scope_of(terms), operation_id, details.get("key"), details.get("metadata")
+    )
 
 
 def follow_up_operation(
@@ -178,15 +186,11 @@ def follow_up_operation(
     original: IdLike,
     *,
     amount: AmountLike | None = None,
-    date: DateLike | None = None,
-    memo: str | None = None,
-    reference: str | None = None,
-    metadata: object = None,
     operation_id: IdLike | None = None,
-    key: str | None = None,
+    **details: Unpack[Details],
 ) -> bytes:
     """Build the capture, void or reversal of the transfer with the id `original`."""
-    booking, original_id = _booking(date, memo, reference), id_bytes(original)
+    booking, original_id = _booking(details), id_bytes(original)
     terms: Capture | Void | Reverse
     if action == "capture":
         text = None if amount is None else amount_text("amount", amount)
@@ -195,7 +199,9 @@ def follow_up_operation(
         raise InvalidTransactionError("amount", "is allowed only in a capture")
     else:
         terms = (Void if action == "void" else Reverse)(original=original_id, **booking)
-    return _encode(terms, scope_of(terms), operation_id, key, metadata)
+    return _encode(
+        terms, scope_of(terms), operation_id, details.get("key"), details.get("metadata")
+    )
 
 
 def conditional_record(
@@ -263,17 +269,17 @@ def _signers(keys: object, threshold: int | None) -> Signers | None:
     return Signers(needed, tuple(sorted(raws)))
 
 
-def _booking(
-    date: DateLike | None, memo: str | None, reference: str | None
-) -> dict[str, str | None]:
+def _booking(details: Details) -> dict[str, str | None]:
     """Return the terms that all transfers share. An empty text equals a missing text."""
-    if isinstance(date, dt.datetime):
+    if unknown := details.keys() - Details.__optional_keys__:
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    if isinstance(date := details.get("date"), dt.datetime):
         raise InvalidTransactionError("date", "must be a date without a time. Call `.date()`")
     text = date.isoformat() if type(date) is dt.date else _optional("date", date, str)
     return {
         "date": text,
-        "memo": _optional("memo", memo, str) or None,
-        "reference": _optional("reference", reference, str) or None,
+        "memo": _optional("memo", details.get("memo"), str) or None,
+        "reference": _optional("reference", details.get("reference"), str) or None,
     }
 
 

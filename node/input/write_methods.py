@@ -15,9 +15,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
     from contextlib import AbstractContextManager
 
-    from bitnexus.node.input.account_requests import Details
     from bitnexus.node.input.identifiers import HashLike, IdLike
-    from bitnexus.node.input.operations import AmountLike, Unchanged
+    from bitnexus.node.input.operations import AmountLike, Details, Unchanged
 
 Result = TypeVar("Result", Account, Transfer)
 

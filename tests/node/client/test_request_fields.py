@@ -1,0 +1,49 @@
+"""Every field of a transfer's request reaches the operation, on each path that builds it."""
+
+import json
+import socket
+
+import msgspec
+import pytest
+
+from bitnexus import Ledger, NewTransfer, Prepared
+from bitnexus.node.api.simple_transfers import read_simple_singles
+from bitnexus.node.input.account_requests import encode_transfer
+
+PAYMENT = {"from": "ada", "to": "shop", "amount": "5", "currency": "EUR", "key": "order-17"}
+OPTIONAL = {
+    "date": "2024-02-29",
+    "memo": "Lunch",
+    "reference": "invoice-4",
+    "metadata": {"table": 7},
+    "hold_s": 60,
+    "if_version": {"ada": 3},
+}
+
+
+def prepare(**options):
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        url = f"http://127.0.0.1:{unused.getsockname()[1]}"
+        with Ledger(url, cluster_id="ab" * 32) as ledger:
+            payment = ("ada", "shop", "5", "EUR")
+            return ledger.prepare(ledger.transfer, *payment, key="order-17", **options)
+
+
+def test_every_optional_field_has_an_example():
+    names = {field.encode_name for field in msgspec.structs.fields(NewTransfer)}
+    assert names == {*PAYMENT, *OPTIONAL, "id", "postings", "signatures"}
+
+
+@pytest.mark.parametrize("name", OPTIONAL)
+def test_all_paths_encode_a_field_alike(name):
+    field = {name: OPTIONAL[name]}
+    body, prepared = json.dumps(PAYMENT | field).encode(), prepare(**field)
+    assert prepared.raw != prepare().raw
+    assert prepared.raw == encode_transfer(msgspec.json.decode(body, type=NewTransfer))
+    assert prepared.raw == Prepared.from_json(prepared.to_json()).raw
+    assert read_simple_singles([body]) in (None, [prepared.raw])
+
+
+def test_a_misspelled_argument_is_rejected():
+    with pytest.raises(TypeError, match="unexpected keyword argument 'refrence'"):
+        prepare(refrence="invoice-4")
