@@ -34,11 +34,13 @@ from bitnexus.node.client.errors import (
 from bitnexus.node.client.http_calls import (
     LEDGER_PATH,
     HttpCalls,
+    as_text,
     as_uuid,
     decode_body,
     is_final_for_one,
     moment_text,
     path_segment,
+    query_of,
 )
 from bitnexus.node.client.outcomes import (
     FINAL_ERRORS,
@@ -75,7 +77,6 @@ _TRANSFERS: Final = LEDGER_PATH + "transfers"
 _LARGEST_PAGE: Final = 1_000
 
 _Result = TypeVar("_Result", Account, Receipt, Transfer)
-_Page = TypeVar("_Page", AccountPage, EntryPage, Statement, TransferPage, TrialBalance)
 
 
 class AccountCalls(HttpCalls, WriteMethods):
@@ -136,7 +137,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         With `by="date"`, `at` is a booking date instead of a recording time. The result reflects at
         least block `min_index`, such as a transfer's `index`.
         """
-        query = _query(
+        query = query_of(
             at=moment_text(at),
             at_index=at_index,
             by=by,
@@ -159,8 +160,8 @@ class AccountCalls(HttpCalls, WriteMethods):
 
         Later pages may reflect later blocks. `trial_balance` reads all accounts at one block.
         """
-        query = _query(
-            prefix=_text("prefix", prefix),
+        query = query_of(
+            prefix=as_text("prefix", prefix),
             limit=page_size,
             consistency=consistency,
             min_index=min_index,
@@ -186,7 +187,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         `since` and `until` are inclusive. With `by="date"`, they are booking dates, and the entries
         and their balances are in booking order.
         """
-        query = _query(
+        query = query_of(
             **{"from": moment_text(since), "to": moment_text(until)},
             by=by,
             order="desc" if newest_first else "asc",
@@ -216,10 +217,10 @@ class AccountCalls(HttpCalls, WriteMethods):
         `since` and `until` are inclusive booking dates. With `by="time"`, they are recording times,
         or days in `time_zone`. Every page has the opening and closing balance of the whole period.
         """
-        query = _query(
+        query = query_of(
             **{"from": moment_text(since), "to": moment_text(until)},
             by=by,
-            time_zone=_text("time_zone", time_zone),
+            time_zone=as_text("time_zone", time_zone),
             at_index=at_index,
             limit=page_size,
             consistency=consistency,
@@ -236,7 +237,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         min_index: int | None = None,
     ) -> Transfer:
         """Return a transfer with its current status, even if declined. Raises NotFoundError."""
-        query = _query(consistency=consistency, min_index=min_index)
+        query = query_of(consistency=consistency, min_index=min_index)
         path = f"{_TRANSFERS}/{as_uuid(transfer_id)}"
         return await self._get(path, Transfer, query, is_timed=True)
 
@@ -249,8 +250,8 @@ class AccountCalls(HttpCalls, WriteMethods):
         page_size: int = 100,
     ) -> AsyncIterator[Transfer]:
         """Yield the transfers with a reference, oldest first, each followed by its follow-ups."""
-        query = _query(
-            reference=_text("reference", reference),
+        query = query_of(
+            reference=as_text("reference", reference),
             limit=page_size,
             consistency=consistency,
             min_index=min_index,
@@ -274,8 +275,8 @@ class AccountCalls(HttpCalls, WriteMethods):
 
         `at`, `at_index` and `by` work as in `account`. Over all accounts, each sum is zero.
         """
-        query = _query(
-            prefix=_text("prefix", prefix),
+        query = query_of(
+            prefix=as_text("prefix", prefix),
             at=moment_text(at),
             at_index=at_index,
             by=by,
@@ -314,17 +315,6 @@ class AccountCalls(HttpCalls, WriteMethods):
             check_known(body["id"], error, attempts)
             raise
         return result
-
-    async def _pages(
-        self, path: str, shape: type[_Page], query: dict[str, str]
-    ) -> AsyncIterator[_Page]:
-        """Yield all pages of a list. No page is older than the previous page, at any node."""
-        while True:
-            page = await self._get(path, shape, query, is_timed=True)
-            yield page
-            if page.next is None:
-                return
-            query |= {"after": page.next, "min_index": str(page.read_index)}
 
 
 class _BatchOutcomes:
@@ -383,13 +373,3 @@ def _encode_batch(news: Sequence[NewTransfer]) -> list[bytes]:
 def _check_id(received: str, expected: UUID) -> None:
     if received != str(expected):
         raise ProtocolError(f"expected transaction {expected}, but received transaction {received}")
-
-
-def _query(**values: object) -> dict[str, str]:
-    return {name: str(value) for name, value in values.items() if value is not None}
-
-
-def _text(name: str, value: object) -> str:
-    if not isinstance(value, str):
-        raise UsageError(f"{name} must be a string, not {value!r}")
-    return value

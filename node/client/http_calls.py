@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, date, datetime
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -17,7 +17,7 @@ from bitnexus.node.input.identifiers import to_uuid
 from bitnexus.node.input.signing import sign_all
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import AsyncIterator, Mapping
     from uuid import UUID
 
     from bitnexus.node.client.cluster_pin import ClusterPin
@@ -72,6 +72,17 @@ class HttpCalls:
         response = await self._fetch(path, parameters, is_timed=is_timed)
         return decode_body(response, shape)
 
+    async def _pages(
+        self, path: str, shape: type[_Shape], query: dict[str, str]
+    ) -> AsyncIterator[_Shape]:
+        """Yield all pages of a list. No page is older than the previous page, at any node."""
+        while True:
+            page: Any = await self._get(path, shape, query, is_timed=True)
+            yield page
+            if page.next is None:
+                return
+            query |= {"after": page.next, "min_index": str(page.read_index)}
+
     async def _fetch(
         self, path: str, parameters: Mapping[str, str], *, is_timed: bool = False
     ) -> Response:
@@ -102,6 +113,18 @@ class HttpCalls:
         if not timeout_s > 0:  # also rejects NaN
             raise UsageError(NO_TIMEOUT)
         return Attempts(picker or self._nodes, timeout_s)
+
+
+def query_of(**values: object) -> dict[str, str]:
+    """Return the query parameters for the values that are not None."""
+    return {name: str(value) for name, value in values.items() if value is not None}
+
+
+def as_text(name: str, value: object) -> str:
+    """Return the argument called `name`. Raises UsageError if it is not a string."""
+    if not isinstance(value, str):
+        raise UsageError(f"{name} must be a string, not {value!r}")
+    return value
 
 
 def as_uuid(given: IdLike) -> UUID:

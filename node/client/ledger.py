@@ -82,12 +82,14 @@ from bitnexus.node.client.http_calls import (
     Consistency,
     Moment,
     Order,
+    as_text,
     as_uuid,
     decode_body,
     decode_response,
     is_final_for_one,
     moment_text,
     path_segment,
+    query_of,
 )
 from bitnexus.node.client.outcomes import (
     FINAL_ERRORS,
@@ -486,12 +488,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         `read_index`. The filters work as in `transactions`. A filtered page may be short or empty
         and still have a `next`.
         """
-        parameters = {"limit": str(limit), "order": order, "consistency": consistency}
-        parameters |= _selected(since, until, kind)
-        if min_index is not None:
-            parameters["min_index"] = str(min_index)
-        if after is not None:
-            parameters["after"] = after
+        parameters = query_of(limit=limit, order=order, consistency=consistency)
+        parameters |= _selected(since, until, kind) | query_of(min_index=min_index, after=after)
         path = f"{_TRANSACTIONS}/{path_segment(user_id)}"
         return await self._get(path, HistoryPage, parameters, is_timed=True)
 
@@ -511,16 +509,12 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         """
         from bitnexus.node.api.totals import Totals
 
-        parameters = {"limit": str(_ADDED_AT_ONCE), "consistency": consistency}
-        parameters |= _selected(since, until, kind)
-        totals = Totals()
-        while True:
-            path = f"{LEDGER_PATH}totals/{path_segment(user_id)}"
-            page = await self._get(path, TotalsPage, parameters, is_timed=True)
+        query = query_of(limit=_ADDED_AT_ONCE, consistency=consistency)
+        query |= _selected(since, until, kind)
+        totals, path = Totals(), f"{LEDGER_PATH}totals/{path_segment(user_id)}"
+        async for page in self._pages(path, TotalsPage, query):
             totals.merge(page.totals, page.without_amount)
-            if page.next is None:
-                return replace(page, totals=totals.listed(), without_amount=totals.without_amount)
-            parameters |= {"after": page.next, "min_index": str(page.read_index)}
+        return replace(page, totals=totals.listed(), without_amount=totals.without_amount)
 
     async def users(
         self,
@@ -533,16 +527,10 @@ class LedgerClient(ApprovalCalls, ProofCalls):
 
         Raises UnavailableError while the nodes are still building their user list after an upgrade.
         """
-        if not isinstance(prefix, str):
-            raise UsageError(f"prefix must be a string, not {prefix!r}")
-        parameters = {"prefix": prefix, "limit": str(page_size), "consistency": consistency}
-        while True:
-            page = await self._get(f"{LEDGER_PATH}users", UserPage, parameters, is_timed=True)
+        query = query_of(prefix=as_text("prefix", prefix), limit=page_size, consistency=consistency)
+        async for page in self._pages(f"{LEDGER_PATH}users", UserPage, query):
             for user in page.users:
                 yield user.user_id
-            if page.next is None:
-                return
-            parameters |= {"after": page.next, "min_index": str(page.read_index)}
 
     async def transaction(
         self,
@@ -594,9 +582,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
 
     async def blocks(self, first: int | None = None, limit: int = 20) -> BlockPage:
         """Return block headers in order from index `first`, or the latest ones by default."""
-        parameters = {"limit": str(limit)}
-        if first is not None:
-            parameters["first"] = str(first)
+        parameters = query_of(limit=limit, first=first)
         return await self._get(f"{LEDGER_PATH}blocks", BlockPage, parameters)
 
     async def events(
@@ -680,8 +666,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
             return parse_head(
                 (await self.proof(genesis_id(await self.block(0)), size=size, policy=policy)).note
             )
-        parameters = {} if size is None else {"size": str(size)}
-        response = await self._fetch(LEDGER_PATH + "head", parameters, is_timed=True)
+        response = await self._fetch(LEDGER_PATH + "head", query_of(size=size), is_timed=True)
         try:
             signed = parse_head(response.text)
             signed.verify(await self._keys(keys))
@@ -714,8 +699,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
 
         wanted = as_uuid(transaction_id)
         expected = None if cluster_id is None else as_hash("cluster_id", cluster_id)
-        parameters = {} if size is None else {"size": str(size)}
-        parameters |= policy_parameters(policy)
+        parameters = query_of(size=size) | policy_parameters(policy)
         path = f"{LEDGER_PATH}proofs/{wanted}"
         try:
             response = await self._fetch(path, parameters, is_timed=True)
@@ -759,9 +743,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         known = old.head if isinstance(old, SignedHead) else old
         if not isinstance(known, Head):
             raise UsageError(f"`old` must be a Head, a SignedHead or a string, not {old!r}")
-        parameters = {"from": str(known.size)}
-        if size is not None:
-            parameters["to"] = str(size)
+        parameters = {"from": str(known.size)} | query_of(to=size)
         response = await self._fetch(LEDGER_PATH + "consistency", parameters, is_timed=True)
         try:
             answer = msgspec.json.decode(response.content, type=Consistency)
@@ -910,10 +892,8 @@ def _check_size(response: Response, head: Head, size: int | None) -> None:
 
 def _selected(since: Moment | None, until: Moment | None, kind: str | None) -> dict[str, str]:
     """Return the query parameters that filter a user's transactions."""
-    if not isinstance(kind, str | None):
-        raise UsageError(f"kind must be a string, not {kind!r}")
-    given = {"from": moment_text(since), "to": moment_text(until), "kind": kind}
-    return {name: text for name, text in given.items() if text is not None}
+    kind = None if kind is None else as_text("kind", kind)
+    return query_of(**{"from": moment_text(since)}, to=moment_text(until), kind=kind)
 
 
 def _read_outcome(document: object) -> Receipt | Problem:

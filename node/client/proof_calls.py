@@ -11,6 +11,7 @@ from bitnexus.node.client.http_calls import (
     as_uuid,
     moment_text,
     path_segment,
+    query_of,
 )
 from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.input.identifiers import to_hash
@@ -70,7 +71,7 @@ class ProofCalls(HttpCalls):
 
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
-        parameters = _given(account=account, size=size) | policy_parameters(policy)
+        parameters = query_of(account=account, size=size) | policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_decision(
@@ -138,7 +139,7 @@ class ProofCalls(HttpCalls):
         first, last, expected = moment_text(since), moment_text(until), _cluster(cluster_id)
         wanted = (account, balance_only, *_period(first, last))
         path = f"{LEDGER_PATH}accounts/{path_segment(account)}/proof"
-        parameters = _given(**{"from": first}, to=last, balance_only=str(balance_only).lower())
+        parameters = query_of(**{"from": first}, to=last, balance_only=str(balance_only).lower())
         parameters |= policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)
         verifier, lines = StatementVerifier(expected or self._pin.cluster_id, policy), []
@@ -153,7 +154,7 @@ class ProofCalls(HttpCalls):
                     return verifier.finish(b"".join(lines))
                 for name in ("witnesses", "witness_ids"):  # only the first page needs cosignatures
                     parameters.pop(name, None)
-                parameters |= _given(after=page.next, size=page.size, consistency="local")
+                parameters |= query_of(after=page.next, size=page.size, consistency="local")
                 response = await self._fetch(path, parameters, is_timed=True)
         except ProofError as error:
             raise not_proved(response.host, error) from error
@@ -175,11 +176,7 @@ def policy_parameters(policy: Policy | None) -> dict[str, str]:
     if policy is None:
         return {}
     ids = ",".join(one.id.hex() for one in policy.witnesses) or None
-    return _given(quorum="majority", witnesses=policy.witness_threshold, witness_ids=ids)
-
-
-def _given(**parameters: object) -> dict[str, str]:
-    return {name: str(value) for name, value in parameters.items() if value is not None}
+    return query_of(quorum="majority", witnesses=policy.witness_threshold, witness_ids=ids)
 
 
 def _cluster(cluster_id: HashLike | None) -> bytes | None:
