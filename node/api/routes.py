@@ -134,8 +134,11 @@ def _changed(*own: ResponseSpec) -> tuple[ResponseSpec, ...]:
     return tuple(sorted((*own, *_OF_ALL_CHANGES), key=lambda spec: spec.status))
 
 
-_USER: Final = (("user_id", "The user id, percent-encoded. Encode a slash as %2F; + is literal"),)
-_ID: Final = (("id", "The transaction's id, a UUID"),)
+_PATH_PARAMETERS: Final = {
+    "{account}": ("account", "The account's name, percent-encoded. Encode a slash as %2F"),
+    "{user_id}": ("user_id", "The user id, percent-encoded. Encode a slash as %2F; + is literal"),
+    "{id}": ("id", "The id of the transaction or transfer, a UUID"),
+}
 _NAME: Final = (("name", "The member's name"),)
 
 _BAD_REQUEST: Final = error_response(400, "A parameter is unknown, repeated or invalid")
@@ -145,11 +148,8 @@ _NOT_NOW: Final = error_response(
     503, "The node is temporarily unavailable. See `detail` for the cause"
 )
 _UNABLE: Final = "This node is behind, no leader confirmed the read, or a required block is damaged"
-_ONE_TRANSACTION: Final = (
-    ResponseSpec(200, "The transaction", (shapes.HistoryItem,)),
-    _BAD_REQUEST,
-    error_response(404, "No such transaction is committed, or it is outside the token's scope"),
-    _NO_LEADER,
+_NO_TRANSACTION: Final = error_response(
+    404, "No such transaction is committed, or it is outside the token's scope"
 )
 _BAD_BODY: Final = error_response(400, "The body is not valid JSON, or a parameter is invalid")
 _LATE_BODY: Final = error_response(408, "The body did not arrive in time")
@@ -265,11 +265,13 @@ BATCH_ROUTE: Final = replace(
 )
 
 
-_ACCOUNT: Final = (("account", "The account's name, percent-encoded. Encode a slash as %2F"),)
-_TRANSFER_ID: Final = (("id", "The transfer's id, a UUID"),)
 _TRANSFER_MADE: Final = ResponseSpec(
     201, "Recorded. A retry returns the same transfer", (account_types.Transfer,)
 )
+
+
+def _in_path(path: str) -> tuple[tuple[str, str], ...]:
+    return tuple(_PATH_PARAMETERS[part] for part in path.split("/") if part.startswith("{"))
 
 
 def _write_route(
@@ -289,7 +291,7 @@ def _write_route(
         _submit_responses(shapes.Problem, *successes),
         method="POST",
         parameters=(TIMEOUT,),
-        path_parameters=_TRANSFER_ID if "{id}" in path else (),
+        path_parameters=_in_path(path),
         header_parameters=(
             ("Idempotency-Key", "The idempotency key, if the body has neither `id` nor `key`"),
         ),
@@ -306,22 +308,22 @@ def _read_route(
     operation_id: str,
     summary: str,
     handler: Handler,
-    *,
+    *own: ResponseSpec,
     parameters: tuple[Parameter, ...],
     shape: type,
 ) -> Route:
-    """Build a route that reads accounts or transfers."""
-    in_path = _ACCOUNT if "{account}" in path else _TRANSFER_ID if "{id}" in path else ()
-    missing = (_NOT_FOUND,) if in_path else ()
+    """Build a read for scoped tokens too. `own` replaces the usual responses with its statuses."""
+    missing = (_NOT_FOUND,) if _in_path(path) else ()
     success = ResponseSpec(200, (shape.__doc__ or "").partition("\n")[0], (shape,))
+    usual = (success, _BAD_REQUEST, *missing, error_response(503, _UNABLE))
     return Route(
         _LEDGER + path,
         operation_id,
         summary,
         handler,
-        (success, _BAD_REQUEST, *missing, error_response(503, _UNABLE)),
+        tuple({spec.status: spec for spec in (*usual, *own)}.values()),
         parameters=parameters,
-        path_parameters=in_path,
+        path_parameters=_in_path(path),
         for_users=True,
     )
 
@@ -371,7 +373,6 @@ _ACCOUNT_ROUTES: Final = (
             ResponseSpec(200, "The account", (account_types.Account,)),
         ),
         method="PATCH",
-        path_parameters=_ACCOUNT,
     ),
     _read_route(
         "accounts/{account}/entries",
@@ -494,72 +495,48 @@ ROUTES: Final[tuple[Route, ...]] = (
     SUBMIT_ROUTE,
     BATCH_ROUTE,
     *_ACCOUNT_ROUTES,
-    Route(
-        _LEDGER + "transactions/{user_id}",
+    _read_route(
+        "transactions/{user_id}",
         "listTransactions",
         "List a user's transactions in pages, newest first by default",
         read_history,
-        (
-            ResponseSpec(
-                200, "A page of transactions, empty if the user has none", (shapes.HistoryPage,)
-            ),
-            _BAD_REQUEST,
-            _NOT_FOUND,
-            _NO_LEADER,
-        ),
-        path_parameters=_USER,
         parameters=HISTORY_PARAMETERS,
-        for_users=True,
+        shape=shapes.HistoryPage,
     ),
-    Route(
-        _LEDGER + "transactions-by-id/{id}",
+    _read_route(
+        "transactions-by-id/{id}",
         "readTransaction",
         "Get a committed transaction by its id",
         read_transaction_by_id,
-        _ONE_TRANSACTION,
-        path_parameters=_ID,
+        _NO_TRANSACTION,
         parameters=READ_PARAMETERS,
-        for_users=True,
+        shape=shapes.HistoryItem,
     ),
-    Route(
-        _LEDGER + "transactions-by-key/{user_id}",
+    _read_route(
+        "transactions-by-key/{user_id}",
         "readTransactionByKey",
         "Get a committed transaction by its user and idempotency key",
         read_transaction_by_key,
-        _ONE_TRANSACTION,
-        path_parameters=_USER,
+        _NO_TRANSACTION,
         parameters=KEY_PARAMETERS,
-        for_users=True,
+        shape=shapes.HistoryItem,
     ),
-    Route(
-        _LEDGER + "totals/{user_id}",
+    _read_route(
+        "totals/{user_id}",
         "addUpAmounts",
         "Get the exact totals of a user's amounts by kind and currency",
         read_totals,
-        (
-            ResponseSpec(200, "The totals, empty if the user has no amounts", (shapes.TotalsPage,)),
-            _BAD_REQUEST,
-            _NOT_FOUND,
-            _NO_LEADER,
-        ),
-        path_parameters=_USER,
         parameters=TOTALS_PARAMETERS,
-        for_users=True,
+        shape=shapes.TotalsPage,
     ),
-    Route(
-        _LEDGER + "users",
+    _read_route(
+        "users",
         "listUsers",
         "List users in pages, optionally filtered by prefix",
         read_users,
-        (
-            ResponseSpec(200, "A page of users, limited to the token's scope", (shapes.UserPage,)),
-            _BAD_REQUEST,
-            error_response(
-                503, "The user index is not ready, or no leader confirmed the read in time"
-            ),
-        ),
+        error_response(503, "The user index is not ready, or no leader confirmed the read in time"),
         parameters=USERS_PARAMETERS,
-        for_users=True,
+        shape=shapes.UserPage,
     ),
     Route(
         _LEDGER + "receipts/{id}",
@@ -572,7 +549,7 @@ ROUTES: Final[tuple[Route, ...]] = (
             error_response(409, "The operation was declined. See `reason`"),
             _NO_LEADER,
         ),
-        path_parameters=_ID,
+        path_parameters=_in_path("{id}"),
         parameters=READ_PARAMETERS,
         needs=TO_LOOK_UP,
         for_users=True,
@@ -634,46 +611,31 @@ ROUTES: Final[tuple[Route, ...]] = (
         parameters=HEAD_PARAMETERS,
         for_users=True,
     ),
-    Route(
-        _LEDGER + "proofs/{id}",
+    _read_route(
+        "proofs/{id}",
         "proveTransaction",
         "Get an inclusion proof for a transaction, which can be verified offline",
         read_proof,
-        (
-            ResponseSpec(200, "The proof", (Proof,)),
-            _BAD_REQUEST,
-            error_response(404, "No record without a condition is committed with this id"),
-            error_response(
-                503, f"{_UNABLE}. Also returned if this node was not a member at that size"
-            ),
-        ),
-        path_parameters=_ID,
+        error_response(404, "No record without a condition is committed with this id"),
+        error_response(503, f"{_UNABLE}. Also returned if this node was not a member at that size"),
         parameters=PROOF_PARAMETERS,
-        for_users=True,
+        shape=Proof,
     ),
-    replace(
-        _read_route(
-            "proofs/{id}/decision",
-            "proveDecision",
-            "Get the proof of an operation's verdict and of one account's resulting state",
-            account_proofs.read_decision_proof,
-            parameters=account_proofs.DECISION_PARAMETERS,
-            shape=DecisionProof,
-        ),
-        path_parameters=_ID,
+    _read_route(
+        "proofs/{id}/decision",
+        "proveDecision",
+        "Get the proof of an operation's verdict and of one account's resulting state",
+        account_proofs.read_decision_proof,
+        parameters=account_proofs.DECISION_PARAMETERS,
+        shape=DecisionProof,
     ),
-    Route(
-        _LEDGER + "consistency",
+    _read_route(
+        "consistency",
         "proveConsistency",
         "Get a consistency proof, which shows that an older chain is a prefix of a newer one",
         read_consistency,
-        (
-            ResponseSpec(200, "The proof", (Consistency,)),
-            _BAD_REQUEST,
-            error_response(503, _UNABLE),
-        ),
         parameters=CONSISTENCY_PARAMETERS,
-        for_users=True,
+        shape=Consistency,
     ),
     Route(
         "/api/v1/access",
