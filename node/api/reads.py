@@ -1,4 +1,4 @@
-"""Handlers that read the ledger: histories, totals, users, receipts, blocks and proofs.
+"""Handlers that read the ledger: histories, totals, users, receipts, blocks, proofs, the cluster.
 
 Reads are linearizable unless the request sets `consistency=local`: the leader confirms an index,
 and the node waits until it has applied that index. The node always waits for `min_index`.
@@ -181,6 +181,10 @@ CONSISTENCY_PARAMETERS: Final[tuple[Parameter, ...]] = (
     IntParam("to", 1, _MAX_SIZE, None, f"The newer chain size, in blocks. {_HOW}"),
     TIMEOUT,
 )
+CLUSTER_HISTORY_PARAMETERS: Final[tuple[Parameter, ...]] = (
+    TextParam("member", "The public key of a current or former member, in hex"),
+    TextParam("signature", "That member's signature of the request text, in hex"),
+)
 
 
 async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
@@ -349,6 +353,19 @@ def read_cluster(api: ApiContext, request: ApiRequest) -> Reply:
 def read_members(api: ApiContext, _request: ApiRequest) -> Reply:
     """Respond with this node's view of the members."""
     return json_reply(_OK, members_shape(api.node.status()))
+
+
+def read_cluster_history(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with the incarnations, and with the evidence of a recovery if a member signed."""
+    member, signature = (_from_hex(request, one.name) for one in CLUSTER_HISTORY_PARAMETERS)
+    return json_reply(_OK, api.node.cluster_history(member, signature))
+
+
+def _from_hex(request: ApiRequest, name: str) -> bytes:
+    try:
+        return bytes.fromhex(request.query.text(name) or "")
+    except ValueError:
+        raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{name}", "must be hex") from None
 
 
 async def barrier(node: Node, query: Query) -> int:

@@ -23,13 +23,13 @@ from bitnexus.node.api.changes import (
     transfer_leadership,
     upgrade_chain,
 )
-from bitnexus.node.api.cluster_history import CLUSTER_HISTORY_PARAMETERS, read_cluster_history
 from bitnexus.node.api.event_position import LAST_EVENT_ID
 from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, follow_blocks
 from bitnexus.node.api.explorer import HTML, read_checker, read_file, read_page
 from bitnexus.node.api.health import read_live, read_metrics, read_ready
 from bitnexus.node.api.reads import (
     BLOCKS_PARAMETERS,
+    CLUSTER_HISTORY_PARAMETERS,
     CONSISTENCY_PARAMETERS,
     HEAD_PARAMETERS,
     HEAD_TYPE,
@@ -42,6 +42,7 @@ from bitnexus.node.api.reads import (
     read_block,
     read_blocks,
     read_cluster,
+    read_cluster_history,
     read_consistency,
     read_head,
     read_history,
