@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import sys
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -33,7 +32,8 @@ from bitnexus.cluster.local.process import (
     rotate_log,
 )
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.config import ConfigError, is_loopback, load_config, split_address, url_of
+from bitnexus.node.config import ConfigError, is_loopback, load_config, url_of
+from bitnexus.node.peers.probe import probe
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -381,15 +381,8 @@ class ClusterView(msgspec.Struct, frozen=True):
 def fetch_view(address: str, *, timeout_s: float) -> ClusterView | None:
     """Fetch the cluster state from the node at `address`. Return None on any failure."""
     place = url_of(address).removeprefix("http://")
-    connection = http.client.HTTPConnection(*split_address(place), timeout=timeout_s)
     try:
-        connection.request("GET", _PATH)
-        response = connection.getresponse()
-        body = response.read()
-        if response.status != HTTPStatus.OK:
-            return None
-        return msgspec.json.decode(body, type=ClusterView)
-    except (OSError, http.client.HTTPException, msgspec.DecodeError):
+        status, _, body = probe("http", place, _PATH, timeout_s=timeout_s)
+        return msgspec.json.decode(body, type=ClusterView) if status == HTTPStatus.OK else None
+    except (OSError, msgspec.DecodeError):
         return None
-    finally:
-        connection.close()
