@@ -85,7 +85,7 @@ class ReadRound(NamedTuple):
     readers: tuple[Reader, ...]
 
 
-class Transfer:
+class LeadershipTransfer:
     """A leadership transfer to `target`, which is abandoned at `deadline_us`."""
 
     __slots__ = ("deadline_us", "is_asked", "target")
@@ -116,7 +116,7 @@ class Leadership:
         self._waiting: list[Reader] = []
         self._read_round: ReadRound | None = None
         self.confirmed_reads: list[ConfirmedRead] = []
-        self.transfer: Transfer | None = None
+        self.transfer: LeadershipTransfer | None = None
         self._majority_contact_us = _NEVER_US
         """The cached time of the last contact with a majority. It is recomputed when stale."""
         self.note_members(now_us)
@@ -260,7 +260,7 @@ class Leadership:
         if not self._is_transfer_candidate(self.followers[target], now_us):
             detail = "the transfer target is unreachable or too far behind"
             raise ChangeError(ChangeRefusal.NOT_CAUGHT_UP, detail)
-        self.transfer = Transfer(target, now_us + self._config.election_max_us)
+        self.transfer = LeadershipTransfer(target, now_us + self._config.election_max_us)
         return target
 
     def promotion(self, now_us: int) -> Change | None:

@@ -42,7 +42,7 @@ class RefusalReason(StrEnum):
     """This node cannot serve the request, because its chain is corrupt."""
 
 
-class Receipt(msgspec.Struct, frozen=True, gc=False):
+class NodeReceipt(msgspec.Struct, frozen=True, gc=False):
     """The position of a committed transaction in the chain.
 
     One is created per transaction, and a msgspec struct is four times faster than a dataclass.
@@ -53,6 +53,10 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     position: int
     block_hash: bytes
     timestamp_us: int
+
+
+Receipt = NodeReceipt
+"""The name in 0.3.0. Programs may import it, because `Node.record_transaction` returns it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +79,7 @@ class Refusal:
 class Decided(msgspec.Struct, frozen=True, gc=False):
     """A committed operation, which may have been declined. See `decode_decision`."""
 
-    receipt: Receipt
+    receipt: NodeReceipt
     decision: bytes
 
     @property
@@ -84,7 +88,7 @@ class Decided(msgspec.Struct, frozen=True, gc=False):
         return self.receipt.id
 
 
-Outcome = Receipt | Decided | Accepted | Refusal
+Outcome = NodeReceipt | Decided | Accepted | Refusal
 
 
 @unique
@@ -101,7 +105,7 @@ class ReceiptStatus:
     """The result of a receipt lookup. `receipt` is set only if the transaction is committed."""
 
     state: TransactionState
-    receipt: Receipt | None = None
+    receipt: NodeReceipt | None = None
     decision: bytes | None = None
     """The encoded decision, if the transaction is an operation."""
 

@@ -25,10 +25,10 @@ from bitnexus.cluster.chaos.history import (
     Head,
     Outcome,
     Read,
+    ReceiptRead,
     Write,
     digest,
 )
-from bitnexus.cluster.chaos.history import Receipt as ReceiptRead
 from bitnexus.cluster.checker.bank import ACCEPTED
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.api.problems import TYPE_PREFIX, ProblemKind

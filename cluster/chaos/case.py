@@ -27,7 +27,7 @@ from bitnexus.cluster.chaos.history import (
     Operation,
     Outcome,
     Read,
-    Receipt,
+    ReceiptRead,
     Transfer,
     Write,
     highest_index,
@@ -86,7 +86,7 @@ class Case:
     claims: list[ReceiptHash] = field(default_factory=list)
     transfers: list[Numbered[Write]] = field(default_factory=list)
     balances: list[Numbered[Read]] = field(default_factory=list)
-    chain: list[checker.Entry] = field(default_factory=list)
+    chain: list[checker.UserRow] = field(default_factory=list)
     chain_transfers: dict[str, Transfer] = field(default_factory=dict)
     decided: dict[tuple[int, int], tuple[int, Numbered[bytes]]] = field(default_factory=dict)
     """The block time and the stored bytes of each decision in `chain`, by position."""
@@ -181,7 +181,7 @@ class _Sorter:
         elif isinstance(line, Balance):
             if line.outcome is Outcome.OK and end_us is not None:
                 case.operations.append(_balance_read(line, when))
-        elif isinstance(line, Receipt):
+        elif isinstance(line, ReceiptRead):
             if line.status is not None and end_us is not None:
                 place = line.place if line.status == "committed" else None
                 is_local = line.consistency is Consistency.LOCAL
@@ -240,7 +240,7 @@ class _Sorter:
                 continue  # written by a client outside this run
             place = (line.index, position)
             row = self._kept(place, transaction.id, transaction.content)
-            case.chain.append(checker.Entry(self._user(transaction.user), row))
+            case.chain.append(checker.UserRow(self._user(transaction.user), row))
             if transaction.transfer is not None:
                 case.chain_transfers[transaction.id] = transaction.transfer
         first = len(line.transactions) - len(line.decisions)

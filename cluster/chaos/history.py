@@ -181,7 +181,7 @@ class Balance(Operation, tag="balance", frozen=True, kw_only=True, gc=False):
     held: Amount = "0"
 
 
-class Receipt(Operation, tag="receipt", frozen=True, kw_only=True, gc=False):
+class ReceiptRead(Operation, tag="receipt", frozen=True, kw_only=True, gc=False):
     id: str
     consistency: Consistency = Consistency.LINEARIZABLE
     status: Literal["committed", "pending", "unknown"] | None = None
@@ -352,7 +352,7 @@ class End(Line, tag="end", frozen=True, kw_only=True, gc=False):
     """Clients whose calls are not in this history may have written to the cluster."""
 
 
-AnyOperation = Write | Read | Balance | Receipt | Head | BlockRead | Events | Status | Change
+AnyOperation = Write | Read | Balance | ReceiptRead | Head | BlockRead | Events | Status | Change
 AnyLine = (
     Header
     | AnyOperation

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec import UNSET
 
 from bitnexus.cluster.chaos.evidence import page_fields, place_of
-from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, Write, digest
-from bitnexus.cluster.chaos.history import Receipt as ReceiptLine
+from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, ReceiptRead, Write, digest
 from bitnexus.cluster.chaos.workloads import transfer_of
 from bitnexus.cluster.checker.bank import ACCEPTED
 from bitnexus.node.api.shapes import NewTransaction
@@ -163,7 +162,7 @@ class RecordingClient(LedgerClient):
         start_us = self._now_us()
         found = await super().receipt(transaction_id, consistency=consistency)
         self._add(
-            ReceiptLine(
+            ReceiptRead(
                 **self._call(start_us),
                 outcome=Outcome.OK,
                 id=str(as_uuid(transaction_id)),

@@ -18,7 +18,7 @@ from bitnexus.cluster.chaos.history import (
     Operation,
     Outcome,
     Read,
-    Receipt,
+    ReceiptRead,
     Status,
     Write,
 )
@@ -92,7 +92,7 @@ def _request(line: Operation) -> str:
         case Read():
             newer = "" if line.min_index is None else f", min_index {line.min_index}"
             words = f"{line.consistency} read of {line.user}, newest {line.limit}{newer}"
-        case Receipt():
+        case ReceiptRead():
             words = f"{line.consistency} lookup of {short(line.id)}"
         case Head():
             words = "signed head" if line.id is None else f"proof of {short(line.id)}"
@@ -118,7 +118,7 @@ def _response(line: Operation) -> str:
             words = f"{line.balance}, {line.held} held, at block {line.read_index}"
         case Read():
             words = f"{_rows(line.rows or ())}{_as_new(line.read_index)}"
-        case Receipt():
+        case ReceiptRead():
             where = "" if line.place is None else f" at {place(line.place)}"
             words = f"{line.status}{where}"
         case Head():

@@ -131,7 +131,7 @@ class CommitObservation(Operation, kw_only=True, gc=False):
     index: int
 
 
-class Entry(msgspec.Struct, frozen=True, gc=False):
+class UserRow(msgspec.Struct, frozen=True, gc=False):
     user: str
     row: Row
 
@@ -170,7 +170,7 @@ def shown(value: Id) -> str:
     return value if isinstance(value, str) else value.hex()
 
 
-def check_history(operations: Iterable[Operation], chain: Sequence[Entry]) -> list[Breach]:
+def check_history(operations: Iterable[Operation], chain: Sequence[UserRow]) -> list[Breach]:
     """Return the violations in `operations`, at most `MAX_KEPT` per rule, given the final chain."""
     tally = Tally()
     tally_history(tally, operations, chain)
@@ -180,7 +180,7 @@ def check_history(operations: Iterable[Operation], chain: Sequence[Entry]) -> li
 def tally_history(
     tally: Tally,
     operations: Iterable[Operation],
-    chain: Sequence[Entry],
+    chain: Sequence[UserRow],
     *,
     has_all_writes: bool = True,
     unrecorded: Container[Id] = (),
@@ -216,7 +216,7 @@ def tally_history(
 class Ledger:
     """The chain indexed by id and user, with each entry's first submission and acknowledgement."""
 
-    def __init__(self, chain: Sequence[Entry], tally: Tally) -> None:
+    def __init__(self, chain: Sequence[UserRow], tally: Tally) -> None:
         self.chain = chain
         self.order: dict[Id, int] = {}
         self.rows: dict[str, list[Row]] = {}

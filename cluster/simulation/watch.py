@@ -19,7 +19,7 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
 from bitnexus.cluster.checker.bank import ACCEPTED, Replay, decode_recorded, unsigned
-from bitnexus.cluster.checker.check import Entry, Row, Tally
+from bitnexus.cluster.checker.check import Row, Tally, UserRow
 from bitnexus.cluster.simulation.members_watch import MembershipState, MembersWatch
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import decode_transaction, verify_block
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.raft import Raft
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.effects import Effects
-    from bitnexus.node.outcomes import Receipt
+    from bitnexus.node.outcomes import NodeReceipt
 
 Seen = tuple[object, ...]
 
@@ -77,7 +77,7 @@ class Watch:
         self.committed = [genesis]
         self.on_elected: Callable[[Watched], None] = lambda _machine: None
         self.places: dict[bytes, Place] = {}
-        self.entries: list[Entry] = []
+        self.entries: list[UserRow] = []
         """The committed transactions that clients submitted."""
         self.has_accounts = False
         """True once the switch to the format with accounts is committed."""
@@ -232,7 +232,7 @@ class Watch:
             self.replay.add_record(transaction_id, user)
         self._histories.setdefault(user, []).append(place)
         if is_submitted:
-            self.entries.append(Entry(user, Row(place, transaction_id, request_of(raw))))
+            self.entries.append(UserRow(user, Row(place, transaction_id, request_of(raw))))
 
     def _check_majority_holds(self) -> None:
         """Check that the last committed block, and thus its predecessors, is durable on a majority.
@@ -431,7 +431,7 @@ class Watch:
 
     # Client responses
 
-    def acknowledged(self, machine: Watched, raw: bytes, receipt: Receipt) -> None:
+    def acknowledged(self, machine: Watched, raw: bytes, receipt: NodeReceipt) -> None:
         """Check that a receipt points to a committed transaction with the submitted content.
 
         The node that issues the receipt must also have applied the block.

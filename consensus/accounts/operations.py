@@ -130,7 +130,7 @@ class Movement(_Fields, frozen=True, kw_only=True):
     reference: str | None = None
 
 
-class Transfer(Movement, frozen=True, kw_only=True, tag="transfer"):
+class TransferTerms(Movement, frozen=True, kw_only=True, tag="transfer"):
     """Applies all postings or none. With `hold_s`, it only reserves the debits."""
 
     postings: tuple[Posting, ...]
@@ -176,7 +176,7 @@ class Record(_Fields, frozen=True, tag="record"):
 
 FollowUp = Capture | Void | Expire | Reverse
 RecordTerms = Record | Condition
-Terms = Open | Update | Transfer | FollowUp | RecordTerms
+Terms = Open | Update | TransferTerms | FollowUp | RecordTerms
 
 
 class Operation(_Fields, frozen=True):
@@ -268,9 +268,9 @@ def debited_accounts(postings: Sequence[Posting]) -> list[str]:
     return debited
 
 
-def scope_of(terms: Transfer | FollowUp) -> str:
+def scope_of(terms: TransferTerms | FollowUp) -> str:
     """Return the scope of a transfer. Raises InvalidTransactionError for invalid postings."""
-    if isinstance(terms, Transfer):
+    if isinstance(terms, TransferTerms):
         return debited_accounts(terms.postings)[0]
     return str(UUID(bytes=terms.original))
 
@@ -339,7 +339,7 @@ def check_keys(field: str, keys: Sequence[bytes], limit: int) -> None:
         raise InvalidTransactionError(field, "must list each key once, in order")
 
 
-def _check_movement(terms: Transfer | FollowUp) -> None:
+def _check_movement(terms: TransferTerms | FollowUp) -> None:
     if terms.date is not None and not _is_date(terms.date):
         detail = f"must be a date such as 2026-03-31, not {terms.date!r:.40}"
         raise InvalidTransactionError("date", detail)
@@ -347,7 +347,7 @@ def _check_movement(terms: Transfer | FollowUp) -> None:
         check_text("memo", terms.memo, MAX_MEMO_BYTES)
     if terms.reference is not None:
         check_text("reference", terms.reference, MAX_REFERENCE_BYTES)
-    if isinstance(terms, Transfer):
+    if isinstance(terms, TransferTerms):
         if terms.hold_s is not None and not 1 <= terms.hold_s <= MAX_HOLD_S:
             raise InvalidTransactionError("hold_s", f"must be from 1 to {MAX_HOLD_S} seconds")
         if terms.if_version:

@@ -21,7 +21,7 @@ from bitnexus.consensus.accounts.operations import (
     RecordTerms,
     Reverse,
     Signers,
-    Transfer,
+    TransferTerms,
     Void,
     decode_operation,
 )
@@ -168,13 +168,13 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
             return TransferStatus.DECLINED
         if isinstance(terms, Void | Expire):
             return TransferStatus.VOIDED if isinstance(terms, Void) else TransferStatus.EXPIRED
-        is_hold = isinstance(terms, Transfer) and terms.hold_s is not None
+        is_hold = isinstance(terms, TransferTerms) and terms.hold_s is not None
         return TransferStatus.HELD if is_hold else TransferStatus.POSTED
 
     @property
     def postings(self) -> tuple[Posting, ...]:
         """The postings as requested, or the net postings of a capture or a reversal."""
-        if isinstance(self.operation.terms, Transfer):
+        if isinstance(self.operation.terms, TransferTerms):
             return self.operation.terms.postings
         return tuple(
             Posting(

@@ -22,7 +22,7 @@ from bitnexus.consensus.accounts.operations import (
     Open,
     Record,
     Reverse,
-    Transfer,
+    TransferTerms,
     Update,
     Void,
 )
@@ -81,7 +81,7 @@ class Declined(Exception):  # noqa: N818 - a decline is an outcome, not an error
 def decide(operation: Operation, books: Books, now_us: int) -> Sequence[Result]:
     """Return the results of a valid operation in a block of time `now_us`. Raises Declined."""
     match terms := operation.terms:
-        case Transfer():
+        case TransferTerms():
             return _transfer(operation, terms, books, now_us)
         case Open():
             return _open(operation.user_id, terms, books)
@@ -151,7 +151,9 @@ def _update(operation: Operation, terms: Update, books: Books) -> Sequence[Resul
 # Transfers
 
 
-def _transfer(operation: Operation, terms: Transfer, books: Books, now_us: int) -> Sequence[Result]:
+def _transfer(
+    operation: Operation, terms: TransferTerms, books: Books, now_us: int
+) -> Sequence[Result]:
     """Post a transfer, or reserve its debits if it is a hold."""
     changes = _net(terms.postings, books)
     _check_debits_signed(changes, operation)

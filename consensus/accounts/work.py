@@ -10,7 +10,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.accounts.operations import Transfer
+from bitnexus.consensus.accounts.operations import TransferTerms
 
 if TYPE_CHECKING:
     from bitnexus.consensus.accounts.operations import Operation
@@ -49,7 +49,7 @@ class Budget:
 def accounts_named(operation: Operation) -> int:
     """Count the postings and the version conditions of an operation."""
     terms = operation.terms
-    return len(terms.postings) + len(terms.if_version) if isinstance(terms, Transfer) else 0
+    return len(terms.postings) + len(terms.if_version) if isinstance(terms, TransferTerms) else 0
 
 
 def work_us(operation: Operation, accounts: int) -> int:

@@ -38,7 +38,7 @@ RECOVERY_KEY_FORMAT: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class MembershipEntry:
     """A membership, the index at which it takes effect, and the cluster's incarnation."""
 
     index: int
@@ -57,10 +57,10 @@ class Roster:
     def __init__(self, genesis: Block, changes: Iterable[Block] = ()) -> None:
         """Build the history from the ordered roster changes. Raises InvalidBlockError."""
         first = Membership.of_genesis(genesis_of(genesis))
-        self._entries: list[Entry] = []
+        self._entries: list[MembershipEntry] = []
         self._formats = [(0, FORMAT_VERSION)]
         """Each chain format with the index of the block that switched to it."""
-        self._add(Entry(0, first, genesis.hash, {}))
+        self._add(MembershipEntry(0, first, genesis.hash, {}))
         for block in changes:
             self.verify(block)
             self.append(block)
@@ -203,7 +203,9 @@ class Roster:
             if member.public_key not in recorded.membership.keys
         }
         former = {**self._entries[-1].former, **gone}
-        self._add(Entry(block.index, recorded.membership, incarnation, former, key, change))
+        self._add(
+            MembershipEntry(block.index, recorded.membership, incarnation, former, key, change)
+        )
         return True
 
     def truncate_from(self, index: int) -> None:
@@ -214,7 +216,7 @@ class Roster:
         del self._entries[kept + 1 :]
         self._add(self._entries.pop())
 
-    def _add(self, entry: Entry) -> None:
+    def _add(self, entry: MembershipEntry) -> None:
         self._entries.append(entry)
         self.latest = entry.membership  # in effect even if uncommitted
         self.latest_index = entry.index  # 0 for genesis
@@ -234,7 +236,7 @@ class Roster:
         return position
 
 
-def _recovery_keys(entry: Entry) -> frozenset[bytes]:
+def _recovery_keys(entry: MembershipEntry) -> frozenset[bytes]:
     return frozenset(() if entry.recovery_key is None else (entry.recovery_key,))
 
 
@@ -244,7 +246,7 @@ def _check_format(change: Change | RecoveryKeyChange, chain_format: int) -> None
         raise ChangeError(ChangeRefusal.INVALID, detail)
 
 
-def _refuse_used_key(change: Change | RecoveryKeyChange, entry: Entry) -> None:
+def _refuse_used_key(change: Change | RecoveryKeyChange, entry: MembershipEntry) -> None:
     """Reject a previously used key, because a new node has no record of that key's votes.
 
     The recovery key must not be a member's key either, because it is kept offline.

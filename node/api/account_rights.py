@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.consensus.accounts.operations import (
     FollowUp,
     Open,
-    Transfer,
+    TransferTerms,
     Update,
     decode_operation,
 )
@@ -79,7 +79,7 @@ def _require_accounts(name: str, scope: Users, operation: Operation, path: str) 
     """Check the accounts that an operation changes, debits or compares with a version."""
     terms = operation.terms
     named = [] if isinstance(terms, FollowUp) else [operation.user_id]
-    if isinstance(terms, Transfer):
+    if isinstance(terms, TransferTerms):
         # Netting would let a customer list a credit to another account and cancel it again.
         named = [one.account for one in terms.postings if one.amount.startswith("-")]
         named += [account for account, _ in terms.if_version]

@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from bitnexus.node.access import ApiClient, Users
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.limits.fair_scheduling import FairSemaphore
-    from bitnexus.node.outcomes import Receipt, ReceiptStatus
+    from bitnexus.node.outcomes import NodeReceipt, ReceiptStatus
     from bitnexus.node.proofs.shapes import AnyProof
     from bitnexus.node.runtime.node import Node
     from bitnexus.node.witness.submitter import WitnessedHead
@@ -680,7 +680,7 @@ def _cosigning_timeout(request: ApiRequest) -> float | None:
 
 async def find_provable(
     api: ApiContext, request: ApiRequest
-) -> tuple[Receipt, bytes | None, WitnessedHead]:
+) -> tuple[NodeReceipt, bytes | None, WitnessedHead]:
     """Return the receipt and the decision of the id in the path, and the head for its proof."""
     began_s = time.monotonic()
     identifier = read_id(request.path)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
         ClusterStatus,
         HealthSummary,
         HistoryRow,
-        Receipt,
+        NodeReceipt,
         ReceiptStatus,
     )
     from bitnexus.node.runtime.account_views import Scope
@@ -76,19 +76,19 @@ def receipt_shape(receipt: _ReceiptFields) -> shapes.Receipt:
     )
 
 
-def receipt_bodies(receipts: Sequence[Receipt]) -> list[bytes]:
+def receipt_bodies(receipts: Sequence[NodeReceipt]) -> list[bytes]:
     """Encode each receipt as its own response body, in the format of `shapes.Receipt`."""
     return "".join(_receipt_parts(receipts, after="\n")).encode("ascii").splitlines()
 
 
-def receipts_body(receipts: Sequence[Receipt]) -> bytes:
+def receipts_body(receipts: Sequence[NodeReceipt]) -> bytes:
     """Encode a batch's receipts as one response body, in the format of `shapes.BatchAnswer`."""
     parts = ['{"receipts":[', *_receipt_parts(receipts, after=",")]
     parts[-1] = parts[-1].removesuffix(",") + "]}"
     return "".join(parts).encode("ascii")
 
 
-def _receipt_parts(receipts: Sequence[Receipt], *, after: str) -> list[str]:
+def _receipt_parts(receipts: Sequence[NodeReceipt], *, after: str) -> list[str]:
     """Return JSON fragments for receipts, reusing the fields that a block's receipts share."""
     parts: list[str] = []
     for block_hash, group in groupby(receipts, attrgetter("block_hash")):

@@ -33,8 +33,7 @@ from bitnexus.node.api.shapes import (
 from bitnexus.node.api.transaction_decoder import read_submission
 from bitnexus.node.input.rules import check_deferred_errors
 from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text
-from bitnexus.node.outcomes import Accepted, Decided, Wait
-from bitnexus.node.outcomes import Receipt as NodeReceipt
+from bitnexus.node.outcomes import Accepted, Decided, NodeReceipt, Wait
 from bitnexus.node.rights import Right
 from bitnexus.node.runtime.account_views import decline_error
 

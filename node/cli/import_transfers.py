@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from bitnexus.node.cli.submit_options import TransfersRequest
     from bitnexus.node.cli.write_options import SigningOptions
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry as Entry
     from bitnexus.node.imports.lookups import Rights
     from bitnexus.node.imports.staging import StagedRow
     from bitnexus.node.imports.tables import Table

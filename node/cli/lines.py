@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from bitnexus.node.api.transaction_decoder import MAX_BODY_BYTES
 from bitnexus.node.cli.files import naming, open_scratch_file
-from bitnexus.node.imports.entries import BATCH_TRANSACTIONS, Entry, Fault, batches, read_entries
+from bitnexus.node.imports.entries import BATCH_TRANSACTIONS, Fault, batches, read_entries
+from bitnexus.node.imports.entries import ImportEntry as Entry
 from bitnexus.node.imports.json_texts import are_lines
 from bitnexus.node.input.uuid7 import new_transaction_ids
 

@@ -56,7 +56,8 @@ from bitnexus.node.client.errors import (
 )
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.client.outcomes import PendingBatch
-from bitnexus.node.imports.entries import Entry, Fault, Spool, batches, read_entries
+from bitnexus.node.imports.entries import Fault, Spool, batches, read_entries
+from bitnexus.node.imports.entries import ImportEntry as Entry
 from bitnexus.node.imports.formats import open_file
 from bitnexus.node.imports.lookups import read_rights
 from bitnexus.node.imports.options import FileOptions, file_options

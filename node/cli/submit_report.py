@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.cli.node_options import ClientOptions
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry as Entry
     from bitnexus.node.imports.lookups import Rights
     from bitnexus.node.imports.preview import Preview
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from bitnexus.node.cli.submit_options import FileRequest
     from bitnexus.node.cli.submit_report import ImportReport
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry as Entry
     from bitnexus.node.imports.staging import StagedRow
     from bitnexus.node.imports.tables import Record, Skipped, Table
 

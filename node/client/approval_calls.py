@@ -86,7 +86,7 @@ class ApprovalCalls(AccountCalls):
     async def _approving_accounts(self, operation: terms.Operation) -> list[Account]:
         """Return the readable accounts whose keys, if they have any, must sign an operation."""
         wanted, names, accounts = operation.terms, [], []
-        if isinstance(wanted, terms.Transfer):
+        if isinstance(wanted, terms.TransferTerms):
             names = terms.debited_accounts(wanted.postings)
         elif isinstance(wanted, terms.Update):
             names = [operation.user_id]

@@ -33,7 +33,7 @@ def route_of(operation: terms.Operation) -> tuple[str, str]:
             return "POST", f"{LEDGER_PATH}accounts"
         case terms.Update():
             return "PATCH", f"{LEDGER_PATH}accounts/{path_segment(operation.user_id)}"
-        case terms.Transfer():
+        case terms.TransferTerms():
             return "POST", f"{LEDGER_PATH}transfers"
         case _:
             return "POST", f"{LEDGER_PATH}transfers/{operation.user_id}/{operation.kind}"
@@ -62,7 +62,7 @@ def body_of(raw: bytes, key: str | None) -> dict[str, Any]:
         case terms.Update():
             body["closed"] = wanted.closed
             kept = {"floor": wanted.floor} if wanted.sets_floor else {}
-        case terms.Transfer():
+        case terms.TransferTerms():
             body["postings"] = list(map(msgspec.structs.asdict, wanted.postings))
             body |= {"hold_s": wanted.hold_s, "if_version": dict(wanted.if_version) or None}
         case terms.Capture():

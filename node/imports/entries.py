@@ -41,7 +41,7 @@ _QUOTES_OF_PLACE: Final = 8
 """The number of quotation marks around `index`, `position`, `timestamp` and its value."""
 
 
-class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class ImportEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An encoded transaction with its line or row number."""
 
     line: int
@@ -69,18 +69,18 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """The encoded transaction without its id."""
         return self.raw[_ID.stop :]
 
-    def with_id(self, identifier: bytes) -> Entry:
+    def with_id(self, identifier: bytes) -> ImportEntry:
         """Return the entry with another id."""
-        return Entry(self.line, self.raw[: _ID.start] + identifier + self.content)
+        return ImportEntry(self.line, self.raw[: _ID.start] + identifier + self.content)
 
     @property
     def user_id(self) -> str:
         """The user of the transaction."""
         return decode_transaction(self.raw).user_id
 
-    def with_key(self, key: str) -> Entry:
+    def with_key(self, key: str) -> ImportEntry:
         """Return the entry with the id that is derived from its user and a key."""
-        return Entry(self.line, self.with_id(id_of_reference(self.user_id, key)).raw, key)
+        return ImportEntry(self.line, self.with_id(id_of_reference(self.user_id, key)).raw, key)
 
     def as_new(self) -> NewTransaction:
         """Return the transaction in the form in which a client submits it."""
@@ -125,7 +125,7 @@ class _Container(msgspec.Struct):
     hash: str = ""
 
 
-def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[Entry] | Fault]:
+def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[ImportEntry] | Fault]:
     """Yield the transactions in groups, in file order, and a `Fault` for each invalid value."""
     texts = iter(texts)
     while part := list(islice(texts, BATCH_TRANSACTIONS)):
@@ -134,7 +134,7 @@ def read_entries(texts: Iterable[Text], id_from: str | None) -> Iterator[list[En
         if id_from is None and len(sound) == len(part):
             plain = read_plain_singles(sound, _no_ids)
         if plain is not None:
-            yield list(map(Entry, [line for line, _ in part], plain))
+            yield list(map(ImportEntry, [line for line, _ in part], plain))
             continue
         yield from _read_each(part, id_from)
 
@@ -164,9 +164,11 @@ class Spool(Generic[_Item]):
             yield self._decoder.decode(self._scratch.read(size))
 
 
-def batches(entries: Iterable[Entry], max_bytes: int = BATCH_BYTES) -> Iterator[list[Entry]]:
+def batches(
+    entries: Iterable[ImportEntry], max_bytes: int = BATCH_BYTES
+) -> Iterator[list[ImportEntry]]:
     """Split entries into batches that fit into one request."""
-    batch: list[Entry] = []
+    batch: list[ImportEntry] = []
     size_bytes = 0
     for entry in entries:
         batch.append(entry)
@@ -178,18 +180,18 @@ def batches(entries: Iterable[Entry], max_bytes: int = BATCH_BYTES) -> Iterator[
         yield batch
 
 
-def contents_without_ids(entries: Sequence[Entry]) -> list[bytes] | None:
+def contents_without_ids(entries: Sequence[ImportEntry]) -> list[bytes] | None:
     """Return the `content` of each entry, or None if any entry has an id."""
     start = _ID.stop
     contents = [one.raw[start:] for one in entries if one.raw[_ID] == _NO_ID]
     return contents if len(contents) == len(entries) else None
 
 
-def with_ids(entries: Sequence[Entry], ids: Iterable[bytes]) -> list[Entry]:
-    """Apply `Entry.with_id` to many entries."""
+def with_ids(entries: Sequence[ImportEntry], ids: Iterable[bytes]) -> list[ImportEntry]:
+    """Apply `ImportEntry.with_id` to many entries."""
     start, stop = _ID.start, _ID.stop
     return [
-        Entry(one.line, one.raw[:start] + identifier + one.raw[stop:])
+        ImportEntry(one.line, one.raw[:start] + identifier + one.raw[stop:])
         for one, identifier in zip(entries, ids, strict=True)
     ]
 
@@ -198,9 +200,9 @@ def _no_ids(count: int) -> list[bytes]:
     return [_NO_ID] * count
 
 
-def _read_each(part: list[Text], id_from: str | None) -> Iterator[list[Entry] | Fault]:
+def _read_each(part: list[Text], id_from: str | None) -> Iterator[list[ImportEntry] | Fault]:
     """Decode values one at a time. This is the slow path for invalid and wrapped transactions."""
-    entries: list[Entry] = []
+    entries: list[ImportEntry] = []
     for line, text in part:
         if isinstance(text, str):
             yield Fault(line, text)
@@ -320,7 +322,7 @@ def _place_in(text: bytes) -> tuple[int, int]:
     return place.index, place.position
 
 
-def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
+def _read_one(line: int, text: bytes, id_from: str | None) -> ImportEntry:
     """Decode one transaction. Raises _FaultError with the message that a node would return."""
     reference = None
     if id_from == "id":
@@ -340,9 +342,9 @@ def _read_one(line: int, text: bytes, id_from: str | None) -> Entry:
         raise _FaultError(
             "$: a file cannot contain `if_last` or `signatures`. To sign, pass --sign"
         )
-    entry = Entry(line, submission.transactions[0])
+    entry = ImportEntry(line, submission.transactions[0])
     if submission.keyed_ids:
-        return Entry(line, entry.raw, _KEYED.decode(text).key)
+        return ImportEntry(line, entry.raw, _KEYED.decode(text).key)
     return entry if reference is None else entry.with_key(reference)
 
 
@@ -369,7 +371,7 @@ def _cut_reference(text: bytes) -> tuple[str | None, bytes]:
     return _reference_text(named.id, "id"), msgspec.json.encode(rest)
 
 
-def _with_reference(entry: Entry, id_from: str | None) -> Entry:
+def _with_reference(entry: ImportEntry, id_from: str | None) -> ImportEntry:
     """Derive the id of an entry from the payload field `id_from`, if that is set."""
     if id_from is None or entry.has_id:
         return entry

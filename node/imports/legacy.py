@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry
     from bitnexus.node.imports.rows import Row, RowSource
     from bitnexus.node.imports.tables import Table
 
@@ -102,7 +102,7 @@ class LegacyTable:
         found = await committed(ledger, [series.identifier(0, 1)]) if rows else {}
         return {rows[0]: min(found)} if found else {}
 
-    def payloads(self, rows: set[int]) -> Iterator[list[Entry]]:
+    def payloads(self, rows: set[int]) -> Iterator[list[ImportEntry]]:
         """Yield the given rows as entries, once for each plausible combination of 0.2 options."""
         chosen = [row for row in self._body() if row[0] in rows]
         for reading in self._readings():
@@ -128,7 +128,7 @@ class LegacyTable:
                 numbers.append(entry.line)
         return numbers, series
 
-    def _entries(self, rows: Iterable[Row], reading: _Reading) -> Iterator[Entry]:
+    def _entries(self, rows: Iterable[Row], reading: _Reading) -> Iterator[ImportEntry]:
         """Yield entries up to the first row that 0.2 rejected, where an older file may end."""
 
         def texts() -> Iterator[tuple[int, bytes]]:

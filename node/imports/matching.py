@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.shapes import HistoryItem, NewTransaction
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry
     from bitnexus.node.imports.staging import StagedRow, Staging
     from bitnexus.node.imports.tables import Table
 
@@ -111,7 +111,7 @@ async def last_copy(
 
 
 async def match_entries(
-    ledger: LedgerClient, entries: Callable[[], Iterator[Entry]], *, may_read: bool
+    ledger: LedgerClient, entries: Callable[[], Iterator[ImportEntry]], *, may_read: bool
 ) -> tuple[set[bytes], set[int]]:
     """Return the entries' ids that are already committed, and the lines that conflict with them."""
     users = Counter(entry.user_id for entry in entries())
@@ -124,7 +124,7 @@ async def match_entries(
     return found, await differing(ledger, known)
 
 
-async def differing(ledger: LedgerClient, entries: Iterable[Entry]) -> set[int]:
+async def differing(ledger: LedgerClient, entries: Iterable[ImportEntry]) -> set[int]:
     """Return the lines whose ids are committed with different content.
 
     The ids must be committed. Submitting them again then records nothing and returns the original

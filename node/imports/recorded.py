@@ -16,7 +16,7 @@ from msgspec import UNSET
 
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.client.errors import AccessError, NoHttpError
-from bitnexus.node.imports.entries import Entry
+from bitnexus.node.imports.entries import ImportEntry
 from bitnexus.node.imports.series import series_key
 from bitnexus.node.input.references import id_of_reference
 
@@ -120,7 +120,7 @@ async def _progress_in(
     return Recorded(state, turn, known + 1, since, is_own=own is not None)
 
 
-async def recent_of(ledger: LedgerClient, samples: Iterable[Entry]) -> list[HistoryItem]:
+async def recent_of(ledger: LedgerClient, samples: Iterable[ImportEntry]) -> list[HistoryItem]:
     """Return the latest transactions of the entries' users, or none if the token may not read."""
     users = {entry.as_new().user_id for entry in samples}
     try:
@@ -133,8 +133,8 @@ async def recent_of(ledger: LedgerClient, samples: Iterable[Entry]) -> list[Hist
 
 
 def find_double(
-    recorded: Sequence[HistoryItem], entries: Iterable[Entry]
-) -> tuple[Entry, HistoryItem] | None:
+    recorded: Sequence[HistoryItem], entries: Iterable[ImportEntry]
+) -> tuple[ImportEntry, HistoryItem] | None:
     """Return the first entry recorded under another id, if at least `_DOUBLES` such entries exist.
 
     Fewer matches can be a coincidence, such as two identical sales.
@@ -143,7 +143,7 @@ def find_double(
     for item in recorded:
         identifier = UUID(item.id).bytes
         by_content.setdefault(_content(item), {})[identifier] = item
-    doubles: list[tuple[Entry, HistoryItem]] = []
+    doubles: list[tuple[ImportEntry, HistoryItem]] = []
     for entry in entries:
         same = by_content.get(entry.content)
         if not same or same.pop(entry.identifier.bytes, None) is not None:
@@ -155,10 +155,10 @@ def find_double(
 
 
 def find_renamed(
-    recorded: Sequence[HistoryItem], samples: Sequence[Entry]
-) -> tuple[Entry, HistoryItem] | None:
+    recorded: Sequence[HistoryItem], samples: Sequence[ImportEntry]
+) -> tuple[ImportEntry, HistoryItem] | None:
     """Return the first entry recorded with different payload keys, if there are several."""
-    renamed: list[tuple[Entry, HistoryItem]] = []
+    renamed: list[tuple[ImportEntry, HistoryItem]] = []
     for entry in samples:
         payload = entry.as_new().payload
         item = next((item for item in recorded if _is_renamed(payload, item.payload)), None)
@@ -182,4 +182,4 @@ def _content(item: HistoryItem) -> bytes:
         kind=item.kind,
         payload=item.payload,
     )
-    return Entry(0, raw).content
+    return ImportEntry(0, raw).content

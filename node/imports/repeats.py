@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry
 
 _BUCKETS: Final = 256
 
@@ -21,7 +21,7 @@ class RepeatedIds:
         self._allow_equal = allow_equal
         self._buckets = [array("q") for _ in range(_BUCKETS)]
 
-    def add(self, entries: Iterable[Entry]) -> None:
+    def add(self, entries: Iterable[ImportEntry]) -> None:
         """Add entries, each of which must have an id."""
         for entry in entries:
             key = hash(entry.id_bytes)

@@ -17,7 +17,7 @@ from bitnexus.node.input.references import uuid8, uuid8s
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry
 
 _KEPT_BYTES: Final = 16
 """Each stored digest is truncated to the size of an id."""
@@ -33,7 +33,7 @@ class Series:
         self._digest = b""
         self._kept = kept
 
-    def add(self, entries: Sequence[Entry]) -> None:
+    def add(self, entries: Sequence[ImportEntry]) -> None:
         """Add the next transactions during the first pass."""
         digests, self._digest = _digests(self._digest, entries)
         self._kept.write(b"".join(digests))
@@ -70,7 +70,7 @@ class Numbering:
         self._turn = turn
         self._place = 0
 
-    def identify(self, entries: Sequence[Entry]) -> Iterator[tuple[list[Entry], bool]]:
+    def identify(self, entries: Sequence[ImportEntry]) -> Iterator[tuple[list[ImportEntry], bool]]:
         """Yield groups of transactions with their ids, and whether the group must be sent alone.
 
         The first and the last transaction with a derived id each form such a group.
@@ -86,7 +86,7 @@ class Numbering:
             yield with_ids(entries, _identifiers(digests, self._turn)), False
             return
         following = iter(digests)
-        between: list[Entry] = []
+        between: list[ImportEntry] = []
         for entry in entries:
             if entry.has_id:
                 between.append(entry)
@@ -110,7 +110,7 @@ def series_key(identifier: bytes) -> str:
     return f"import:{identifier.hex()}"
 
 
-def _digests(digest: bytes, entries: Sequence[Entry]) -> tuple[list[bytes], bytes]:
+def _digests(digest: bytes, entries: Sequence[ImportEntry]) -> tuple[list[bytes], bytes]:
     """Return the running digest at each transaction without an id, and the final digest."""
     digests, sha256 = [], hashlib.sha256
     if (contents := contents_without_ids(entries)) is not None:  # the usual case, in bulk

@@ -22,7 +22,13 @@ import msgspec
 
 from bitnexus.node.imports.amounts import magnitude, split_amount
 from bitnexus.node.imports.dates import split_date
-from bitnexus.node.imports.entries import BATCH_TRANSACTIONS, Entry, Fault, Spool, read_entries
+from bitnexus.node.imports.entries import (
+    BATCH_TRANSACTIONS,
+    Fault,
+    ImportEntry,
+    Spool,
+    read_entries,
+)
 from bitnexus.node.imports.errors import CellError
 from bitnexus.node.imports.repeats import RepeatedIds
 from bitnexus.node.imports.tables import Record, Skipped
@@ -48,14 +54,14 @@ class StagedRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Whether an `id` column or `--id-from` identifies the row, rather than its values."""
 
     @classmethod
-    def of(cls, entry: Entry, *, has_own_id: bool) -> StagedRow:
+    def of(cls, entry: ImportEntry, *, has_own_id: bool) -> StagedRow:
         """Stage a transaction that has its id."""
         return cls(entry.line, entry.raw, entry.key, has_own_id)
 
     @property
-    def entry(self) -> Entry:
+    def entry(self) -> ImportEntry:
         """The transaction to record."""
-        return Entry(self.row, self.raw, self.key)
+        return ImportEntry(self.row, self.raw, self.key)
 
 
 class Staging:
@@ -128,7 +134,7 @@ class Staging:
         self.count += len(staged)
         self._spool.add(staged)
 
-    def _identified(self, entry: Entry, record: Record) -> StagedRow:
+    def _identified(self, entry: ImportEntry, record: Record) -> StagedRow:
         if record.identifier is not None:
             return StagedRow.of(entry.with_id(record.identifier.bytes), has_own_id=True)
         if record.reference is not None:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.account_types import StatementRow, Transfer
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.imports.entries import Entry
+    from bitnexus.node.imports.entries import ImportEntry
     from bitnexus.node.imports.tables import Record, Table
 
 OPENING_MEMO: Final = "Opening balance"
@@ -61,7 +61,7 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     fee_account: str | None = None
 
     @classmethod
-    def of(cls, entry: Entry) -> Row:
+    def of(cls, entry: ImportEntry) -> Row:
         """Decode a row that was staged with `staged_record`."""
         place = {"line": entry.line, "key": series_key(entry.id_bytes)}
         return msgspec.convert(entry.as_new().payload | place, cls)

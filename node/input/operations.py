@@ -29,7 +29,7 @@ from bitnexus.consensus.accounts.operations import (
     Posting,
     Reverse,
     Signers,
-    Transfer,
+    TransferTerms,
     Update,
     Void,
     check_currency,
@@ -170,7 +170,7 @@ def transfer_operation(
         (_typed("if_version", account, str), _typed("if_version", version, int))
         for account, version in (if_version or {}).items()
     ]
-    terms = Transfer(
+    terms = TransferTerms(
         postings=postings,
         hold_s=_optional("hold_s", hold_s, int),
         if_version=tuple(sorted(versions)),

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.decisions import RECORD_MARK, is_decision, records_request
-from bitnexus.node.outcomes import Decided, Outcome, Receipt, Refusal, RefusalReason
+from bitnexus.node.outcomes import Decided, NodeReceipt, Outcome, Refusal, RefusalReason
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -22,11 +22,11 @@ NO_SPACE_RETRY_S: Final = 5
 
 def receipts(
     ids: Iterable[bytes], first: tuple[int, int], block_hash: bytes, timestamp_us: int
-) -> list[Receipt]:
+) -> list[NodeReceipt]:
     """Return receipts for consecutive transactions, starting at `first` (block index, position)."""
     index, position = first
     columns = repeat(index), count(position), repeat(block_hash), repeat(timestamp_us)
-    return list(map(Receipt, ids, *columns))
+    return list(map(NodeReceipt, ids, *columns))
 
 
 def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: int) -> Outcome:
@@ -38,7 +38,7 @@ def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: 
     if not records_request(stored, raw) and content_of(stored) != content_of(raw):
         detail = "a transaction with this id or key is already recorded with different content"
         return Refusal(transaction_id, RefusalReason.CONFLICT, detail)
-    receipt = Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
+    receipt = NodeReceipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
     is_decided = is_decision(stored) and not raw.startswith(RECORD_MARK)
     return Decided(receipt, stored) if is_decided else receipt
 

@@ -23,7 +23,7 @@ from bitnexus.consensus.accounts.operations import (
     Open,
     Posting,
     RecordTerms,
-    Transfer,
+    TransferTerms,
     Update,
     Void,
     check_keys,
@@ -168,12 +168,12 @@ class Disclosed:
             return "recorded" if isinstance(terms, RecordTerms) else "applied"
         if isinstance(terms, Void | Expire):
             return "voided" if isinstance(terms, Void) else "expired"
-        return "held" if isinstance(terms, Transfer) and terms.hold_s is not None else "posted"
+        return "held" if isinstance(terms, TransferTerms) and terms.hold_s is not None else "posted"
 
     @property
     def postings(self) -> tuple[Posting, ...]:
         """The requested postings, or else the change of the only account that is disclosed."""
-        if self.operation is not None and isinstance(self.operation.terms, Transfer):
+        if self.operation is not None and isinstance(self.operation.terms, TransferTerms):
             return self.operation.terms.postings
         if (state := self.state) is None or not state.amount:
             return ()
@@ -186,7 +186,7 @@ class Disclosed:
             return None
         terms = operation.terms
         fields = {"type": terms.__struct_config__.tag, **msgspec.structs.asdict(terms)}
-        if isinstance(terms, Transfer):
+        if isinstance(terms, TransferTerms):
             fields["postings"] = [msgspec.structs.asdict(one) for one in terms.postings]
             fields["if_version"] = dict(terms.if_version) or None
         elif isinstance(terms, Open | Update) and (signers := fields.pop("signers")):
@@ -385,7 +385,7 @@ def _part(field: str, text: str, hashes: Collection[bytes]) -> bytes:
 def _read_operation(raw: bytes) -> Operation:
     operation = decode_operation(raw)
     check_payload(bytes(operation.payload))
-    postings = operation.terms.postings if isinstance(operation.terms, Transfer) else ()
+    postings = operation.terms.postings if isinstance(operation.terms, TransferTerms) else ()
     if not all(_AMOUNT.fullmatch(one.amount) for one in postings):
         raise InvalidTransactionError("postings", "has an invalid amount")
     if operation_bytes(operation) != raw:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.consensus.accounts.operations import Transfer, decode_operation
+from bitnexus.consensus.accounts.operations import TransferTerms, decode_operation
 from bitnexus.consensus.accounts.results import AccountState, DeclineFacts, decode_result
 from bitnexus.consensus.decisions import SALT_BYTES, decode_stored
 from bitnexus.consensus.hashing import leaf_hashes, parents_of
@@ -48,7 +48,7 @@ class BlockTree:
         request, *results = decode_stored(self._transactions[position]).parts
         if with_operation and scope is not None:
             terms = decode_operation(request[SALT_BYTES:]).terms
-            versions = terms.if_version if isinstance(terms, Transfer) else ()
+            versions = terms.if_version if isinstance(terms, TransferTerms) else ()
             with_operation = all(name in scope for name, _ in versions)
         return Disclosure(
             position=position,

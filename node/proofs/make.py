@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.access import Users
-    from bitnexus.node.outcomes import Receipt
+    from bitnexus.node.outcomes import NodeReceipt
     from bitnexus.storage.chain.contract import Chain
     from bitnexus.storage.index.recent import Place
 
@@ -115,7 +115,7 @@ class ProofBuilder:
         note = self._heads.get(size)
         return await self._in_thread(partial(self._head, size)) if note is None else note
 
-    async def transaction(self, receipt: Receipt, size: int) -> Proof:
+    async def transaction(self, receipt: NodeReceipt, size: int) -> Proof:
         """Return a proof that the receipt's transaction is in the first `size` blocks.
 
         Raises the same errors as `head`, and UnprovenError if this node was not a member at that
@@ -125,7 +125,7 @@ class ProofBuilder:
         return await self._in_thread(partial(self._prove, receipt, size))
 
     async def decision(
-        self, receipt: Receipt, size: int, account: str | None, *, scope: Users | None
+        self, receipt: NodeReceipt, size: int, account: str | None, *, scope: Users | None
     ) -> DecisionProof:
         """Return the proof of a decision (see `BlockTree.disclose`). Raises like `transaction`."""
         assert receipt.index < size, "the head must cover the decision's block"
@@ -171,7 +171,7 @@ class ProofBuilder:
                 self._heads.popitem(last=False)
         return note
 
-    def _prove(self, receipt: Receipt, size: int) -> Proof:
+    def _prove(self, receipt: NodeReceipt, size: int) -> Proof:
         changes = self._changes(size)
         block = self._chain.block(receipt.index)
         return Proof(
@@ -188,7 +188,7 @@ class ProofBuilder:
         )
 
     def _prove_decision(
-        self, receipt: Receipt, size: int, account: str | None, scope: Users | None
+        self, receipt: NodeReceipt, size: int, account: str | None, scope: Users | None
     ) -> DecisionProof:
         changes = self._changes(size)
         block = self._chain.block(receipt.index)

@@ -22,7 +22,7 @@ from bitnexus.consensus.accounts.operations import FollowUp, Movement
 from bitnexus.consensus.accounts.results import TransferStatus, decode_decision
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored, is_decision
 from bitnexus.node.input.times import Moment
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.runtime.account_views import (
     Original,
     Recorded,
@@ -444,7 +444,7 @@ class AccountReader:
                 if row is None or decision is None or subject not in subjects_of(decision):
                     what = f"the index lists {place} for {describe(subject)}, which is not there"
                     raise self._queries.index_mismatch(what)
-                receipt = Receipt(id_of(raw), *place, row.block_hash, row.timestamp_us)
+                receipt = NodeReceipt(id_of(raw), *place, row.block_hash, row.timestamp_us)
                 yield Recorded(receipt, decision, len(raw))
 
 
@@ -456,7 +456,7 @@ def credited_accounts(decision: Decision) -> list[str]:
     return list(+changes)
 
 
-async def _decode(receipt: Receipt, raw: bytes) -> Recorded:
+async def _decode(receipt: NodeReceipt, raw: bytes) -> Recorded:
     """Decode a single decision. A large decision gets an event-loop iteration of its own."""
     if len(raw) > _LARGE_BYTES:
         await asyncio.sleep(0)

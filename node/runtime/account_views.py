@@ -17,7 +17,7 @@ from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.account_types import Account, DeclinedError, Entry, Posting, Transfer
 from bitnexus.node.input.times import time_text
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import id_of
 
 if TYPE_CHECKING:
@@ -71,13 +71,13 @@ class Original(msgspec.Struct, frozen=True, gc=False):
 class Recorded(msgspec.Struct, frozen=True, gc=False):
     """A decoded decision and its position. `AccountReader.with_original` sets `original`."""
 
-    receipt: Receipt
+    receipt: NodeReceipt
     decision: Decision
     size_bytes: int
     original: Original | None = None
 
     @classmethod
-    def decode(cls, receipt: Receipt, raw: bytes) -> Recorded:
+    def decode(cls, receipt: NodeReceipt, raw: bytes) -> Recorded:
         """Decode a stored decision."""
         return cls(receipt, decode_decision(raw), len(raw))
 
@@ -90,7 +90,7 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
     def at(cls, block: Block, position: int) -> Recorded:
         """Decode the decision at a position of a block."""
         raw, place = block.transactions[position], (block.index, position)
-        return cls.decode(Receipt(id_of(raw), *place, block.hash, block.timestamp_us), raw)
+        return cls.decode(NodeReceipt(id_of(raw), *place, block.hash, block.timestamp_us), raw)
 
     @property
     def read_bytes(self) -> int:
@@ -260,7 +260,7 @@ def raise_decline(
 def kind_shown(decision: Decision) -> str:
     """Return the operation's kind, or "hold" for a transfer with `hold_s`."""
     terms = decision.operation.terms
-    is_hold = isinstance(terms, operations.Transfer) and terms.hold_s is not None
+    is_hold = isinstance(terms, operations.TransferTerms) and terms.hold_s is not None
     return "hold" if is_hold else decision.operation.kind
 
 

@@ -47,9 +47,9 @@ from bitnexus.node.outcomes import (
     HistoryPart,
     HistoryRow,
     NodeFailedError,
+    NodeReceipt,
     NoLeaderError,
     Outcome,
-    Receipt,
     ReceiptStatus,
     Refusal,
     RefusedError,
@@ -218,7 +218,7 @@ class Node(AccountMethods):
         key: str | None = None,
         if_last: IdLike | Unchanged | None = UNCHANGED,
         timeout_s: float = 10.0,
-    ) -> Receipt:
+    ) -> NodeReceipt:
         """Record one transaction and return its receipt when it is committed.
 
         `key` is an idempotency key. The id is derived from `user_id` and `key`, as it is over HTTP.
@@ -251,7 +251,7 @@ class Node(AccountMethods):
         (outcome,) = await self.submit([raw], wait=Wait.COMMITTED, timeout_s=timeout_s)
         if isinstance(outcome, Refusal):
             raise RefusedError(outcome)
-        assert isinstance(outcome, Receipt), "a committed transaction must have a receipt"
+        assert isinstance(outcome, NodeReceipt), "a committed transaction must have a receipt"
         return outcome
 
     async def submit(

@@ -28,7 +28,7 @@ from bitnexus.consensus.block import HASH_BYTES, TRANSACTION_ID_BYTES
 from bitnexus.node.api.problems import TYPE_PREFIX, refusal_problem
 from bitnexus.node.api.shapes import MAX_TIMEOUT_MS
 from bitnexus.node.api.transaction_decoder import MAX_BODY_BYTES
-from bitnexus.node.outcomes import Accepted, Receipt, Refusal, Wait
+from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -199,7 +199,7 @@ def decode_answers(message: bytes) -> tuple[PortResponse, ...]:
 
 def outcome_fields(outcome: Outcome) -> Fields:
     """Convert a transaction's outcome to its wire form."""
-    if isinstance(outcome, Receipt):
+    if isinstance(outcome, NodeReceipt):
         return (
             _RECEIPT,
             outcome.id,

@@ -29,7 +29,7 @@ from bitnexus.node.api.problems import (
 from bitnexus.node.api.transaction_decoder import check_batch, without_repeats
 from bitnexus.node.input.rules import DeferredError, check_deferred_errors
 from bitnexus.node.input.user_names import are_valid_names, name_fault
-from bitnexus.node.outcomes import Receipt, TransactionState
+from bitnexus.node.outcomes import NodeReceipt, TransactionState
 from bitnexus.node.zmq_port.messages import (
     CLUSTER_ID_LOOK_UP,
     INCARNATIONS_LOOK_UP,
@@ -155,7 +155,9 @@ async def look_up(node: Node, request: LookUp) -> list[Fields]:
         return [await _transaction_status(node, request)]
     hashes = node.incarnations if request.id == INCARNATIONS_LOOK_UP else (node.cluster_id,)
     return [
-        outcome_fields(Receipt(id=request.id, index=0, position=0, block_hash=one, timestamp_us=0))
+        outcome_fields(
+            NodeReceipt(id=request.id, index=0, position=0, block_hash=one, timestamp_us=0)
+        )
         for one in hashes
     ]
 

@@ -17,7 +17,7 @@ from bitnexus.cluster.local.supervisor import node_command
 from bitnexus.consensus import leadership, quorum
 from bitnexus.consensus.accounts import rules
 from bitnexus.consensus.accounts.blocks import decide_block
-from bitnexus.consensus.accounts.operations import Signature, Transfer, decode_operation
+from bitnexus.consensus.accounts.operations import Signature, TransferTerms, decode_operation
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.accounts.signatures import maybe_signed, signed_bytes
 from bitnexus.consensus.decisions import ACCEPTED, decode_stored
@@ -95,7 +95,7 @@ def payments(operations):
     """Yields the signed transfers between two accounts, other than those of the thief."""
     for operation in operations:
         terms = operation.terms
-        is_simple = isinstance(terms, Transfer) and len(terms.postings) == 2
+        is_simple = isinstance(terms, TransferTerms) and len(terms.postings) == 2
         if is_simple and operation.signatures and THIEF not in {p.account for p in terms.postings}:
             yield operation
 

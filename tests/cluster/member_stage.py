@@ -21,7 +21,7 @@ from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, free_ports
 
 if TYPE_CHECKING:
-    from bitnexus.node.outcomes import Receipt
+    from bitnexus.node.outcomes import NodeReceipt
 
 TIMEOUT_S = 20.0
 CHANGE_S = 5.0
@@ -212,7 +212,7 @@ class Load:
 
     town: Town
     workers: int = 4
-    receipts: dict[bytes, Receipt] = field(default_factory=dict)
+    receipts: dict[bytes, NodeReceipt] = field(default_factory=dict)
     _tasks: list[asyncio.Task[None]] = field(default_factory=list)
     _stopped: bool = False
 

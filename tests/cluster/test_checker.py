@@ -6,9 +6,9 @@ import pytest
 
 from bitnexus.cluster.checker.check import (
     NEVER_US,
-    Entry,
     Read,
     Row,
+    UserRow,
     Write,
     WriteOutcome,
     check_history,
@@ -22,7 +22,7 @@ def row(number, content=""):
 
 def chain(*numbers, user="ada"):
     """Committed transactions of one user."""
-    return [Entry(user, row(number)) for number in numbers]
+    return [UserRow(user, row(number)) for number in numbers]
 
 
 def write(number, start, end=NEVER_US, outcome=WriteOutcome.ACKNOWLEDGED):
@@ -70,7 +70,7 @@ def test_a_lawful_history_passes():
         ([write(1, 0, 10)], [], "acknowledged means present"),
         (
             [write(1, 0, 10), write(2, 0, 10)],
-            [Entry("ada", row(1)), Entry("ada", Row((3, 0), b"\2", b"\2"))],
+            [UserRow("ada", row(1)), UserRow("ada", Row((3, 0), b"\2", b"\2"))],
             "acknowledged stays as it was",
         ),
         (
@@ -123,7 +123,7 @@ def test_a_long_history_is_checked_quickly():
     for number in range(count):
         wanted, user = number.to_bytes(16, "big"), f"user{number % 500}"
         one = Row((number, 0), wanted, wanted)
-        committed.append(Entry(user, one))
+        committed.append(UserRow(user, one))
         start = number * 10
         operations.append(
             Write(

@@ -5,19 +5,19 @@ import pytest
 from bitnexus.cluster.checker.check import (
     MAX_KEPT,
     CommitObservation,
-    Entry,
     Lookup,
     Read,
     Row,
     Rule,
     Tally,
+    UserRow,
     Write,
     WriteOutcome,
     check_history,
     tally_history,
 )
 
-CHAIN = [Entry("ada", Row((number, 0), f"id-{number}", "same")) for number in (1, 2, 3)]
+CHAIN = [UserRow("ada", Row((number, 0), f"id-{number}", "same")) for number in (1, 2, 3)]
 
 
 def write(number, start, end, *, client=1):

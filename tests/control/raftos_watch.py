@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from types import SimpleNamespace
 
-from bitnexus.cluster.checker.check import Entry, Row, check_history
+from bitnexus.cluster.checker.check import Row, UserRow, check_history
 from bitnexus.consensus.invariants import Snapshot, check_cluster, check_state, check_step
 from bitnexus.consensus.ready import Role
 
@@ -185,4 +185,4 @@ class Watch:
 
 def entry_of(index, name, value):
     """Return a log entry in the form of the history checker."""
-    return Entry("everybody", Row((index, 0), name.encode(), value.encode()))
+    return UserRow("everybody", Row((index, 0), name.encode(), value.encode()))

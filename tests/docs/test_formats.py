@@ -19,7 +19,7 @@ from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
 from bitnexus.node.client_keys import parse_key
 from bitnexus.node.identity import curve_public_z85
 from bitnexus.node.offline.backup import BackupManifest
-from bitnexus.node.outcomes import Receipt, RefusalReason, Wait
+from bitnexus.node.outcomes import NodeReceipt, RefusalReason, Wait
 from bitnexus.node.proofs.shapes import Consistency, Disclosure, Proof, StatementPage
 from bitnexus.node.proofs.signed_head import key_id, origin_of
 from bitnexus.node.zmq_port.limits import PortLimits
@@ -56,7 +56,7 @@ def vectors_in(document):
 def messages():
     raw = bytes.fromhex(TRANSACTIONS["transactions"][0]["bytes"])
     sealed = CHAIN["blocks"][2]
-    receipt = Receipt(
+    receipt = NodeReceipt(
         id=block.transaction_id(raw),
         index=2,
         position=0,

@@ -27,8 +27,8 @@ from bitnexus.node.outcomes import (
     HistoryPart,
     HistoryRow,
     MemberStatus,
+    NodeReceipt,
     NoLeaderError,
-    Receipt,
     ReceiptStatus,
     Refusal,
     RefusalReason,
@@ -214,7 +214,7 @@ class FakeNode:
         self._tip = tip_after(self._tip, block)
         self.applied_blocks.news.set()
         for position, raw in enumerate(transactions):
-            receipt = Receipt(
+            receipt = NodeReceipt(
                 transaction_id(raw), block.index, position, block.hash, block.timestamp_us
             )
             self._receipts[receipt.id] = (receipt, raw)

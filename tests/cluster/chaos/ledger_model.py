@@ -29,7 +29,7 @@ from bitnexus.cluster.chaos.history import (
     Postgres,
     Proof,
     Read,
-    Receipt,
+    ReceiptRead,
     Row,
     Status,
     Transfer,
@@ -140,7 +140,7 @@ class Model:
         if kind < 0.8:
             line = self.plan_read(asked)
         elif kind < 0.86 and self.sent:
-            line = Receipt(id=draw.choice(list(self.sent)), **asked)
+            line = ReceiptRead(id=draw.choice(list(self.sent)), **asked)
         elif kind < 0.9:
             line = Events(**asked)
         elif kind < 0.94:
@@ -204,7 +204,7 @@ class Model:
         match line:
             case Read():
                 return self.answer_read(line)
-            case Receipt():
+            case ReceiptRead():
                 place = self.places.get(line.id)
                 return replace(line, status="committed" if place else "unknown", place=place)
             case Events():

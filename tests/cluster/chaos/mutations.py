@@ -16,7 +16,7 @@ from bitnexus.cluster.chaos.history import (
     Operation,
     Outcome,
     Read,
-    Receipt,
+    ReceiptRead,
     Row,
     Write,
 )
@@ -182,7 +182,7 @@ FIELDS = (
     (
         "an_id_stands_elsewhere",
         Rule.LOOKUP,
-        Receipt,
+        ReceiptRead,
         lambda line: line.place,
         {"place": next_place},
     ),
@@ -308,7 +308,7 @@ def an_id_is_forgotten(lines, random):
     return change(
         lines,
         random,
-        Receipt,
+        ReceiptRead,
         lambda line: line.place and known.get(line.id, line.start_us) < line.start_us,
         place=None,
         status="unknown",

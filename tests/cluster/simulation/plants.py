@@ -18,7 +18,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.quorum import majority_index
 from bitnexus.consensus.ready import HardState, Outgoing
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import Place, ids_of
 
 # Messages sent before their state is durable
@@ -419,7 +419,7 @@ def drops_rows_early(self, index):
 
 def receipt_ignores_content(transaction_id, _raw, block, position):
     """A known id gets its receipt even if the content differs."""
-    return Receipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
+    return NodeReceipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
 
 
 def settles_ignoring_content(right):
@@ -429,7 +429,7 @@ def settles_ignoring_content(right):
         for position, transaction_id in enumerate(ids):
             entry = self._find(transaction_id)
             for waiter in entry.waiters if entry is not None else ():
-                receipt = Receipt(
+                receipt = NodeReceipt(
                     transaction_id, block.index, position, block.hash, block.timestamp_us
                 )
                 waiter.submission.settle(waiter.slot, receipt)
@@ -475,7 +475,7 @@ def settles_by_index(right):
         for position, transaction_id in enumerate(noted):
             entry = self._pending._find(transaction_id)
             for waiter in entry.waiters if entry is not None else ():
-                receipt = Receipt(
+                receipt = NodeReceipt(
                     transaction_id, block.index, position, block.hash, block.timestamp_us
                 )
                 waiter.submission.settle(waiter.slot, receipt)

@@ -15,7 +15,7 @@ from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.cluster.simulation.world import World, genesis_of, keys_of
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.proofs.signed_head import ED25519, note_of, origin_of, parse_head
@@ -50,7 +50,7 @@ async def history(*partners):
             stop=lambda: all(one.running.applied_index >= size for one in present),
         )
 
-    first = Receipt(transaction_id(world.genesis.transactions[0]), 0, 0, CLUSTER_ID, 0)
+    first = NodeReceipt(transaction_id(world.genesis.transactions[0]), 0, 0, CLUSTER_ID, 0)
     signatures = {}
     for machine in present:
         builder = ProofBuilder(

@@ -15,7 +15,7 @@ from bitnexus.consensus.accounts.operations import (
     Posting,
     Signature,
     Signers,
-    Transfer,
+    TransferTerms,
     check_operation,
 )
 from bitnexus.consensus.accounts.results import AccountState, encode_result
@@ -213,7 +213,7 @@ def test_the_library_refuses_each_invalid_field(change):
         **booking,
     ):
         postings = Posting("a", f"-{amount}", currency), Posting(target, credit or amount, currency)
-        terms = Transfer(postings=postings, **booking)
+        terms = TransferTerms(postings=postings, **booking)
         return ENCODER.encode(
             (bytes(16), scope, "transfer", payload, terms, [(key, bytes(64)) for key in keys])
         )

@@ -27,7 +27,7 @@ from bitnexus.node.outcomes import (
     MemberHealth,
     MemberState,
     NodeFailedError,
-    Receipt,
+    NodeReceipt,
     VerdictState,
 )
 from bitnexus.node.runtime import queries as reading
@@ -383,7 +383,7 @@ def test_receipts_are_written_as_they_are_encoded(blocks, rows):
     receipts = []
     for identifier, chosen, position in rows:
         index, block_hash, timestamp_us = blocks[chosen % len(blocks)]
-        receipts.append(Receipt(identifier, index, position, block_hash, timestamp_us))
+        receipts.append(NodeReceipt(identifier, index, position, block_hash, timestamp_us))
     answer = BatchAnswer(receipts=[receipt_shape(one) for one in receipts])
     assert encode_json(answer) == receipts_body(receipts)
     assert list(map(encode_json, answer.receipts)) == receipt_bodies(receipts)

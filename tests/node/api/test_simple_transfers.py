@@ -17,7 +17,7 @@ from bitnexus.node.api.operation_decoder import read_operation
 from bitnexus.node.api.simple_transfers import posted_bodies, read_simple_batch, read_simple_singles
 from bitnexus.node.input.account_requests import NewTransfer, encode_transfer
 from bitnexus.node.input.operations import open_operation, simple_postings, transfer_operation
-from bitnexus.node.outcomes import Decided, Receipt
+from bitnexus.node.outcomes import Decided, NodeReceipt
 from bitnexus.node.runtime.account_views import Recorded, account_view, transfer_view
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.test_fast_path import SEEDS, decided, make_books, make_requests
@@ -156,7 +156,9 @@ def test_both_ways_build_the_same_response(seed):
     random = Random(seed)
     transactions, _ = decided(make_requests(random), make_books(random))
     outcomes = [
-        Decided(Receipt(raw[3:19], at // 9, at % 9, bytes([at // 9]) * 32, at // 9 * 10**11), raw)
+        Decided(
+            NodeReceipt(raw[3:19], at // 9, at % 9, bytes([at // 9]) * 32, at // 9 * 10**11), raw
+        )
         for at, raw in enumerate(filter(is_decision, transactions))
     ]
     pairs = [pair for pair in zip(outcomes, posted_bodies(outcomes), strict=True) if pair[1]]
@@ -173,7 +175,7 @@ def test_both_ways_escape_every_character_alike():
     postings = simple_postings("a", text, "1", "EUR")
     request = transfer_operation(postings, memo=text, reference=text, metadata={text: text})
     (raw,), _ = decided([request], books)
-    outcome = Decided(Receipt(raw[3:19], 7, 1_999, bytes(32), 0), raw)
+    outcome = Decided(NodeReceipt(raw[3:19], 7, 1_999, bytes(32), 0), raw)
     assert [encode_exact(transfer_view(Recorded.of(outcome), None))] == posted_bodies([outcome])
 
 

@@ -10,7 +10,7 @@ from nacl.signing import SigningKey
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import Genesis, dump_genesis, genesis_of
 from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.proofs.signed_head import parse_head
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import START_US, FakeNode
@@ -98,7 +98,7 @@ def make_node(*numbers, cluster="test"):
     node = FakeNode(cluster)
     genesis = node.blocks[0]
     known_id = transaction_id(genesis.transactions[0])
-    receipt = Receipt(known_id, 0, 0, genesis.hash, genesis.timestamp_us)
+    receipt = NodeReceipt(known_id, 0, 0, genesis.hash, genesis.timestamp_us)
     node._receipts[known_id] = (receipt, genesis.transactions[0])
     for number in numbers:
         node.seal([raw_of(number)])

@@ -22,7 +22,7 @@ from bitnexus.node.http.connection import (
     UNREAD_TIMEOUT_S,
 )
 from bitnexus.node.input.uuid7 import new_transaction_id
-from bitnexus.node.outcomes import Receipt, Refusal, RefusalReason
+from bitnexus.node.outcomes import NodeReceipt, Refusal, RefusalReason
 from tests.node.api_fixture import api_stage, stage
 from tests.node.http_line import (
     GOOD,
@@ -239,7 +239,7 @@ async def test_late_outcome_of_a_failed_call_does_not_answer_another_request(sta
     stage.node.gate = asyncio.Event()
     line.end.data_received(submit())
     (answer_late,) = late
-    answer_late(0, [Receipt(bytes(16), 666, 0, bytes(32), 0)])
+    answer_late(0, [NodeReceipt(bytes(16), 666, 0, bytes(32), 0)])
     stage.node.gate.set()
     answer = await line.answer()
     assert answer.startswith(b"HTTP/1.1 201 ")
@@ -249,7 +249,7 @@ async def test_late_outcome_of_a_failed_call_does_not_answer_another_request(sta
 
 @pytest.mark.asyncio
 async def test_node_may_respond_before_begin_submit_returns(stage, monkeypatch):
-    receipt = Receipt(bytes(16), 1, 0, bytes(32), 0)
+    receipt = NodeReceipt(bytes(16), 1, 0, bytes(32), 0)
 
     def begin(*_, on_settled, **__):
         on_settled(0, [receipt])

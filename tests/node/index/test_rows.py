@@ -11,7 +11,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.node.outcomes import (
     HistoryRow,
-    Receipt,
+    NodeReceipt,
     ReceiptStatus,
     Selection,
     TransactionState,
@@ -124,7 +124,9 @@ def expected_answers(blocks):
         for position in range(0, LARGE, TURN)
     ]
     first = blocks[0]
-    receipt = Receipt(transaction_id(first.transactions[0]), 1, 0, first.hash, first.timestamp_us)
+    receipt = NodeReceipt(
+        transaction_id(first.transactions[0]), 1, 0, first.hash, first.timestamp_us
+    )
     return rows, ReceiptStatus(TransactionState.COMMITTED, receipt)
 
 

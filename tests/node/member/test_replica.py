@@ -14,7 +14,7 @@ from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import RESEND_US, SEALS_PER_PUMP
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS
-from bitnexus.node.outcomes import Accepted, Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 
@@ -36,7 +36,9 @@ def test_receipt_names_the_place_in_the_chain(network, leader):
     for replica in network.running:
         block = network.chain_of(replica)[-1]
         places = enumerate(ids(1, 2))
-        expected = [Receipt(i, block.index, n, block.hash, block.timestamp_us) for n, i in places]
+        expected = [
+            NodeReceipt(i, block.index, n, block.hash, block.timestamp_us) for n, i in places
+        ]
         assert expected == outcomes
 
 
@@ -61,7 +63,7 @@ def test_concurrent_calls_get_their_own_outcomes(network, leader, monkeypatch):
     leader.submit(*calls)
     network.settle()
     assert [ids(2, 1, 5, 2)] == looked_up
-    receipts = [[one.id for one in answer if isinstance(one, Receipt)] for answer in answers]
+    receipts = [[one.id for one in answer if isinstance(one, NodeReceipt)] for answer in answers]
     assert [ids(2, 1), [], ids(5, 2)] == receipts
     assert [RefusalReason.UNKNOWN] * 2 == refusal_reasons(answers[1])
     assert ids(1, 2, 5) == network.committed_ids(leader)
@@ -100,7 +102,7 @@ def test_a_member_whose_clients_are_answered_does_not_wake_to_resend(network, le
         outcomes = network.submit(replica, transaction(number))
         assert replica._resends.due_us < NEVER_US
         network.run_for(100_000)
-        assert isinstance(outcomes[0], Receipt)
+        assert isinstance(outcomes[0], NodeReceipt)
         assert replica._resends.due_us == NEVER_US
 
 
@@ -113,9 +115,9 @@ def test_a_lost_forward_is_resent_though_a_later_one_was_answered(network):
     network.held = lambda _message: False
     later = network.submit(follower, transaction(2))
     network.run_for(100_000)
-    assert ([], [Receipt]) == (lost, list(map(type, later)))
+    assert ([], [NodeReceipt]) == (lost, list(map(type, later)))
     network.run_for(RESEND_US)
-    assert isinstance(lost[0], Receipt)
+    assert isinstance(lost[0], NodeReceipt)
 
 
 def test_a_batch_shares_its_block_with_one_that_was_being_decoded(network, leader):
@@ -139,7 +141,7 @@ def test_conflict_with_an_uncommitted_transaction_waits_for_its_outcome(network,
     assert ([], []) == (first, second)
     network.held = lambda _message: False
     network.run_for(RESEND_US)
-    assert isinstance(first[0], Receipt)
+    assert isinstance(first[0], NodeReceipt)
     assert [RefusalReason.CONFLICT] == refusal_reasons(second)
 
 
@@ -161,7 +163,7 @@ def test_transaction_survives_the_leader_that_took_it(network, leader):
     network.held = lambda _message: False
     network.elect()
     network.run_for(100_000)
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], NodeReceipt)
     assert ids(1) == network.committed_ids(network.leader)
 
 
@@ -174,7 +176,7 @@ def test_deposed_leader_offers_its_clients_transactions_to_the_next(network):
     assert [] == outcomes
     network.heal()
     network.run_for(3_000_000)
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], NodeReceipt)
     assert ids(1) == network.committed_ids(network.leader)
 
 
@@ -218,7 +220,7 @@ def test_expired_submission_is_unknown_and_may_still_commit(network, leader):
     network.run_for(RESEND_US)
     again = network.submit(network.leader, transaction(1))
     network.settle()
-    assert isinstance(again[0], Receipt)
+    assert isinstance(again[0], NodeReceipt)
     assert ids(1) == network.committed_ids(network.leader)
 
 
@@ -232,7 +234,7 @@ def test_expiry_of_one_caller_leaves_the_others_waiting(network, leader):
     assert [] == late
     network.heal()
     network.run_for(RESEND_US)
-    assert isinstance(late[0], Receipt)
+    assert isinstance(late[0], NodeReceipt)
     assert 0 == leader.load.waiting
 
 
@@ -270,7 +272,7 @@ def test_forward_to_a_leader_whose_disk_just_filled_is_committed_by_the_next(net
     outcomes = network.submit(network.followers()[0], transaction(1))
     network.settle()
     network.run_for(500_000)
-    assert [Receipt] == list(map(type, outcomes))
+    assert [NodeReceipt] == list(map(type, outcomes))
     assert network.leader is not leader
 
 
@@ -297,7 +299,7 @@ def test_refusal_of_a_second_offer_is_not_final(network, leader):
     assert [] == outcomes
     network.held = lambda _message: False
     network.run_for(4 * RESEND_US)
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], NodeReceipt)
 
 
 def test_late_refusal_does_not_answer_a_later_call(network, leader):
@@ -315,7 +317,7 @@ def test_late_refusal_does_not_answer_a_later_call(network, leader):
     )
     assert [] == outcomes
     network.settle()
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], NodeReceipt)
 
 
 def test_accepted_transaction_outlives_a_full_leader(network, leader):
@@ -383,7 +385,7 @@ def test_retry_of_an_old_transaction_is_read_outside_the_loop(network, leader):
     assert [] == outcomes
     first.settle(block)
     second.settle(None)
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], NodeReceipt)
     assert [RefusalReason.UNKNOWN] == refusal_reasons(outcomes)
 
 
@@ -407,7 +409,7 @@ def test_slow_index_holds_the_sealing_back(monkeypatch):
     assert [] == later
     leader.flushed(leader.applied_index)
     network.settle()
-    assert isinstance(later[0], Receipt)
+    assert isinstance(later[0], NodeReceipt)
 
 
 def test_lost_forward_is_sent_again(network):
@@ -418,7 +420,7 @@ def test_lost_forward_is_sent_again(network):
     network.settle()
     network.held = lambda _message: False
     network.run_for(RESEND_US + 100_000)
-    assert isinstance(outcomes[0], Receipt)
+    assert isinstance(outcomes[0], NodeReceipt)
 
 
 def test_leader_drops_invalid_forwards(network, leader):

@@ -22,7 +22,7 @@ from bitnexus.node.input.operations import (
 )
 from bitnexus.node.member import books
 from bitnexus.node.member.mempool import QueueLimits
-from bitnexus.node.outcomes import Decided, Receipt, RefusalReason
+from bitnexus.node.outcomes import Decided, NodeReceipt, RefusalReason
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import ACCOUNT
@@ -249,7 +249,7 @@ def test_a_record_does_not_overtake_a_conditional_record_of_its_user(bank):
         )
 
     found = bank.decide(after(1, None), transaction(2), after(3, 2), after(4, 2))
-    assert isinstance(found.pop(1), Receipt)
+    assert isinstance(found.pop(1), NodeReceipt)
     assert found == ["ok", "ok", "condition_failed"]
     bank.restart_all()
     assert bank.decide(after(5, 4), after(6, 3)) == ["condition_failed", "ok"]

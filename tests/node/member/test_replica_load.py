@@ -5,7 +5,7 @@ import pytest
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, transaction_id
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import WAITERS_PER_ID, Submission
-from bitnexus.node.outcomes import Accepted, Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 
@@ -38,7 +38,7 @@ def test_calls_that_wait_for_one_id_are_bounded(network):
     replica.expire(first)
     retry = network.submit(replica, transaction(1))
     network.elect()
-    assert [Receipt] == [type(one) for one in retry]
+    assert [NodeReceipt] == [type(one) for one in retry]
 
 
 def test_one_call_may_name_an_id_more_often_than_others_may_wait_for_it(network):
@@ -46,7 +46,7 @@ def test_one_call_may_name_an_id_more_often_than_others_may_wait_for_it(network)
     outcomes = network.submit(network.running[0], *[transaction(1)] * (2 * WAITERS_PER_ID))
     network.elect()
     assert 2 * WAITERS_PER_ID == len(outcomes)
-    assert {Receipt} == {type(one) for one in outcomes}
+    assert {NodeReceipt} == {type(one) for one in outcomes}
 
 
 def test_concurrent_new_calls_with_one_id_record_it_once(network, leader):
@@ -58,7 +58,9 @@ def test_concurrent_new_calls_with_one_id_record_it_once(network, leader):
         )
     )
     network.settle()
-    assert [[Receipt], [Receipt], [Receipt]] == [[type(one) for one in each] for each in answers]
+    assert [[NodeReceipt], [NodeReceipt], [NodeReceipt]] == [
+        [type(one) for one in each] for each in answers
+    ]
     assert answers[0] == answers[2]
     assert [transaction_id(transaction(number)) for number in (1, 2)] == network.committed_ids(
         leader
@@ -84,6 +86,6 @@ def test_abandoned_call_is_not_recorded_and_the_other_calls_complete(
     network.settle()
     unknown = heard.pop(1)
     assert isinstance(unknown, Refusal)
-    assert {Receipt} == {type(one) for one in heard.values()}
+    assert {NodeReceipt} == {type(one) for one in heard.values()}
     assert count - 1 == len(heard) == len(network.committed_ids(leader))
     assert {batch} == set(ended)

@@ -8,7 +8,7 @@ from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.messages import Append
 from bitnexus.node.input.operations import update_operation
 from bitnexus.node.member import signature_checks
-from bitnexus.node.outcomes import Receipt, RefusalReason
+from bitnexus.node.outcomes import NodeReceipt, RefusalReason
 from tests.consensus.accounts.signers import key_of, signed
 from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts
 from tests.node.replica_network import transaction
@@ -67,7 +67,7 @@ def test_a_retry_is_compared_without_its_signatures(bank, raw, is_signed_first):
     bank.run_for(200_000)
     assert len({getattr(outcome, "receipt", outcome) for (outcome,) in calls}) == 1
     (unsigned,) = calls[copies.index(raw)]
-    assert isinstance(unsigned, Receipt) == (raw == transaction(1))
+    assert isinstance(unsigned, NodeReceipt) == (raw == transaction(1))
 
 
 def test_a_signed_retry_with_other_content_is_a_conflict(bank):

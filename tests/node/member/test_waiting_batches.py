@@ -6,7 +6,7 @@ from random import Random
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission, Waiter
-from bitnexus.node.outcomes import Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.storage.index.recent import ids_of
 from tests.storage.builders import Author
 
@@ -51,7 +51,7 @@ def test_a_batch_is_settled_over_two_blocks():
     waiting.settle_block(second, ids_of(second))
     expected = [(first, 1), (first, 2), (second, 0), (second, 1), (second, 2)]
     assert [
-        Receipt(uuid.UUID(int=number).bytes, block.index, place, block.hash, block.timestamp_us)
+        NodeReceipt(uuid.UUID(int=number).bytes, block.index, place, block.hash, block.timestamp_us)
         for number, (block, place) in enumerate(expected, 1)
     ] == caller.outcomes
     assert (1, 0, 0, False) == (
@@ -72,7 +72,7 @@ def test_interleaved_batches_are_settled_in_any_order():
         block = seal(*map(transaction, numbers))
         waiting.settle_block(block, ids_of(block))
         places = [
-            [one.position for one in caller.outcomes if isinstance(one, Receipt)]
+            [one.position for one in caller.outcomes if isinstance(one, NodeReceipt)]
             for caller in callers
         ]
         assert [numbers.index(number) for number in range(1, 8)] == places[0]
@@ -86,7 +86,7 @@ def test_conflict_affects_only_its_own_transaction_in_a_batch():
     block = seal(transaction(1), transaction(2, payload=7), transaction(3))
     waiting.settle_block(block, ids_of(block))
     first, second, third = caller.outcomes
-    assert isinstance(first, Receipt)
+    assert isinstance(first, NodeReceipt)
     assert (RefusalReason.CONFLICT, 2) == (second.reason, third.position)
 
 
@@ -97,7 +97,9 @@ def test_calls_with_one_transaction_are_settled_by_its_content():
     block = seal(transaction(2, payload=7), transaction(1))
     waiting.settle_block(block, ids_of(block))
     (receipt,), (refusal,) = (caller.outcomes for caller in callers)
-    assert Receipt(transaction(1)[3:19], block.index, 1, block.hash, block.timestamp_us) == receipt
+    assert (
+        NodeReceipt(transaction(1)[3:19], block.index, 1, block.hash, block.timestamp_us) == receipt
+    )
     assert RefusalReason.CONFLICT is refusal.reason
     assert all(caller.ends for caller in callers)
     assert (0, 0) == (len(waiting), waiting.size_bytes)
@@ -112,7 +114,7 @@ def test_second_caller_for_an_id_of_a_batch_gets_its_outcome():
     block = seal(*map(transaction, (1, 2, 3)))
     waiting.settle_block(block, ids_of(block))
     assert caller.outcomes[1:2] == heard
-    assert [0, 1, 2] == [one.position for one in caller.outcomes if isinstance(one, Receipt)]
+    assert [0, 1, 2] == [one.position for one in caller.outcomes if isinstance(one, NodeReceipt)]
     assert (0, 0) == (len(waiting), waiting.size_bytes)
 
 
@@ -142,7 +144,7 @@ def test_each_run_of_a_batch_is_reported_in_one_callback():
     waiting, heard = PendingSubmissions(), []
 
     def hear(slot, outcomes):
-        heard.append((slot, [one.position for one in outcomes if isinstance(one, Receipt)]))
+        heard.append((slot, [one.position for one in outcomes if isinstance(one, NodeReceipt)]))
 
     raws = [transaction(number) for number in range(1, 6)]
     batch = Submission(raws, wait=Wait.COMMITTED, on_settled=hear)
@@ -172,7 +174,7 @@ def test_slots_of_a_batch_expire_independently():
     block = seal(transaction(3), transaction(1))
     waiting.settle_block(block, ids_of(block))
     unknown = [slot for slot, one in heard.items() if isinstance(one, Refusal)]
-    places = {slot: one.position for slot, one in heard.items() if isinstance(one, Receipt)}
+    places = {slot: one.position for slot, one in heard.items() if isinstance(one, NodeReceipt)}
     assert ([0, 1], {2: 1, 3: 0}) == (unknown, places)
     assert (0, 0, False) == (len(waiting), waiting.size_bytes, batch.is_held)
 

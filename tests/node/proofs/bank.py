@@ -28,7 +28,7 @@ from bitnexus.node.input.operations import (
     transfer_operation,
     update_operation,
 )
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.proofs.make import ProofBuilder, StatementQuery
 from bitnexus.storage.index.recent import Place
 from tests.browser.proof_cases import KEYS, START_US, Chain, encode
@@ -99,7 +99,7 @@ class Bank:
 
     def receipt(self, name):
         return next(
-            Receipt(self.ids[name], block.index, position, block.hash, block.timestamp_us)
+            NodeReceipt(self.ids[name], block.index, position, block.hash, block.timestamp_us)
             for block in self.blocks
             for position, raw in enumerate(block.transactions)
             if transaction_id(raw) == self.ids[name]

@@ -17,7 +17,7 @@ from nacl.signing import SigningKey, VerifyKey
 from bitnexus.consensus import block as block_module
 from bitnexus.consensus.block import MAX_TIMESTAMP_US, Sealer, encode_transaction, tip_after
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.outcomes import Receipt
+from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.proofs.shapes import Consistency
 from bitnexus.node.proofs.signed_head import Head, HeadError, key_id, origin_of, parse_head
 from bitnexus.node.proofs.verify import ProofError, check_consistency, verify_proof
@@ -366,7 +366,7 @@ async def test_a_time_that_no_block_may_have_is_refused():
     block = node._sealer.seal(node._tip, term=1, transactions=[raw], wall_us=MAX_TIMESTAMP_US + 1)
     node.blocks.append(block)
     node._tip = tip_after(node._tip, block)
-    receipt = Receipt(raw[3:19], block.index, 0, block.hash, block.timestamp_us)
+    receipt = NodeReceipt(raw[3:19], block.index, 0, block.hash, block.timestamp_us)
     proof = json.loads(msgspec.json.encode(await node.proving.transaction(receipt, 7)))
     expected = f"block.header: the timestamp {block.timestamp_us} is out of range"
     assert expected == refusal_of(proof)
@@ -421,7 +421,7 @@ async def test_transaction_of_block_0_can_be_proved():
     """By its hash alone, for nobody signs it: a signature there is somebody's addition."""
     node = await make_node()
     genesis = node.blocks[0]
-    receipt = Receipt(genesis.transactions[0][3:19], 0, 0, genesis.hash, genesis.timestamp_us)
+    receipt = NodeReceipt(genesis.transactions[0][3:19], 0, 0, genesis.hash, genesis.timestamp_us)
     proof = json.loads(msgspec.json.encode(await node.proving.transaction(receipt, 6)))
     assert (0, "genesis") == (
         verify_proof(json.dumps(proof)).index,

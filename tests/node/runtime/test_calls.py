@@ -8,7 +8,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
-from bitnexus.node.outcomes import Accepted, Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.node.runtime.calls import SubmissionTracker
 
 pytestmark = pytest.mark.asyncio
@@ -77,11 +77,11 @@ async def test_calls_with_the_same_deadline_share_a_timer():
     desk.begin(2, timeout_s=0)
     desk.begin(3, timeout_s=0)
     desk.begin(4)
-    answered.settle(0, Receipt(answered.ids[0], 1, 0, bytes(32), 0))
+    answered.settle(0, NodeReceipt(answered.ids[0], 1, 0, bytes(32), 0))
     desk.waiting.expire(answered)
     desk.answered.clear()
     await desk.answered.wait()
-    assert [[Receipt], [RefusalReason.UNKNOWN], [RefusalReason.UNKNOWN]] == [
+    assert [[NodeReceipt], [RefusalReason.UNKNOWN], [RefusalReason.UNKNOWN]] == [
         reasons(one) for one in desk.answers
     ]
     assert desk.expired == len(["the second", "the third"])
@@ -126,11 +126,11 @@ async def test_ending_all_calls_ends_each_open_call_once():
     answered = desk.begin(1)
     accepted = desk.begin(2, wait=Wait.ACCEPTED)
     desk.begin(3)
-    receipt = Receipt(answered.ids[0], 1, 0, bytes(32), 0)
+    receipt = NodeReceipt(answered.ids[0], 1, 0, bytes(32), 0)
     answered.settle(0, receipt)
     desk.waiting.expire(answered)
     desk.calls.end_all()
-    assert [[Accepted], [Receipt], [RefusalReason.UNKNOWN]] == [
+    assert [[Accepted], [NodeReceipt], [RefusalReason.UNKNOWN]] == [
         reasons(one) for one in desk.answers
     ]
     assert accepted.is_held is False

@@ -19,7 +19,7 @@ from bitnexus.node.cli.run import exit_code_of
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
 from bitnexus.node.index.process_handle import IndexDiskFailedError, Indexer
 from bitnexus.node.input.uuid7 import new_transaction_id
-from bitnexus.node.outcomes import NodeFailedError, Receipt, Refusal, RefusalReason
+from bitnexus.node.outcomes import NodeFailedError, NodeReceipt, Refusal, RefusalReason
 from bitnexus.node.runtime.disk_space import AHEAD_BYTES, RESUME_BYTES
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.startup_repair.at_start import prepare_restart
@@ -62,7 +62,7 @@ async def fill(node):
                 assert RefusalReason.NO_SPACE is outcome.reason
                 assert outcome.retry_after_s is not None
                 return receipts
-            assert isinstance(outcome, Receipt)
+            assert isinstance(outcome, NodeReceipt)
             receipts.append(outcome)
 
 
@@ -117,7 +117,7 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
             assert node.failed is None
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, [limited(one, max_map_bytes=0) for one in folders])
-        receipts += [one for one in await submit(nodes[0], 3) if isinstance(one, Receipt)]
+        receipts += [one for one in await submit(nodes[0], 3) if isinstance(one, NodeReceipt)]
         assert [False] * 3 == list(map(is_out_of_space, nodes))
         for node in nodes:
             await assert_recorded(node, receipts)
@@ -138,7 +138,7 @@ async def test_full_node_reloads_a_larger_limit(tmp_path):
         }
         (config.data_dir / NODE_FILE).write_text(dump_toml(settings))
         await until(lambda: node.alarms == ())
-        receipts = [one for one in await submit(node, 3) if isinstance(one, Receipt)]
+        receipts = [one for one in await submit(node, 3) if isinstance(one, NodeReceipt)]
         assert 3 == len(receipts)
         await assert_recorded(node, receipts)
 
@@ -196,7 +196,7 @@ async def fill_and_recover(nodes, victim):
     ballast = Ballast(victim.config.data_dir)
     others = [node for node in nodes if node is not victim]
     ballast.fill(but_bytes=RESERVE_BYTES // 2)
-    receipts = [one for one in await submit(others[0], 16) if isinstance(one, Receipt)]
+    receipts = [one for one in await submit(others[0], 16) if isinstance(one, NodeReceipt)]
     assert 16 == len(receipts)
     await until(lambda: is_out_of_space(victim) and leading(others) is not None)
     (refusal,) = await submit(victim, 1)
@@ -204,7 +204,7 @@ async def fill_and_recover(nodes, victim):
     await until(lambda: victim.status().leader is not None)
     ballast.remove()
     await until(lambda: not is_out_of_space(victim))
-    receipts += [one for one in await submit(victim, 1) if isinstance(one, Receipt)]
+    receipts += [one for one in await submit(victim, 1) if isinstance(one, NodeReceipt)]
     assert 17 == len(receipts)
     assert [None] * 3 == [node.failed for node in nodes]
     return receipts
@@ -230,7 +230,7 @@ async def test_reads_work_while_the_index_disk_is_full_and_the_index_catches_up(
     """Applied but unindexed transactions are served from memory, even after a restart."""
     config = onto(disks[0], cluster_folders(tmp_path, 1)[0])
     async with Node(config) as node:
-        receipts = [one for one in await submit(node, 4) if isinstance(one, Receipt)]
+        receipts = [one for one in await submit(node, 4) if isinstance(one, NodeReceipt)]
         ballast = Ballast(disks[0])
         ballast.fill(but_bytes=400 << 10)
         await until(lambda: is_out_of_space(node))
@@ -263,7 +263,7 @@ async def test_unindexed_transactions_in_memory_are_bounded(tmp_path, monkeypatc
     assert ExitCode.DISK_FAILED is exit_code_of(e.value)
     monkeypatch.setattr("bitnexus.node.startup_repair.at_start.HELD_TRANSACTIONS", known)
     async with Node(full) as node:
-        await assert_recorded(node, [one for one in receipts if isinstance(one, Receipt)])
+        await assert_recorded(node, [one for one in receipts if isinstance(one, NodeReceipt)])
 
 
 async def test_index_that_is_stuck_despite_free_space_does_not_prevent_a_start(
