@@ -188,7 +188,10 @@ class Columns:
         # Amounts are not all zero, dates or account numbers. The likeliest column comes first.
         numeric = [at for at in numeric if any(map(_may_be_amount, self._cells(at)))] or numeric
         numeric.sort(
-            key=lambda at: [not any(map(one, self._cells(at))) for one in (_is_negative, is_money)]
+            key=lambda at: [
+                *(not any(map(one, self._cells(at))) for one in (_is_negative, is_money)),
+                not all(map(_may_be_amount, self._cells(at))),  # A fee is often zero.
+            ]
         )
         candidates = [*named, *numeric]
         self._ask("amount", candidates, " For two columns, pass `--debit COLUMN --credit COLUMN`.")
@@ -279,8 +282,10 @@ class Columns:
             is_known = not (SETTLED_WORDS | UNSETTLED_WORDS).isdisjoint(words)
             return is_known or not words or (name != "info" and bool(long_words))
         is_unsettled = 2 * sum(word in UNSETTLED_WORDS for word in words) >= len(words) > 0
-        is_settled = not SETTLED_WORDS.isdisjoint(long_words) and len(set(words)) <= _MAX_STATUSES
-        return is_unsettled or is_settled
+        # Among other short codes, `OK` is a status only if most rows have it.
+        settled = sum(word in SETTLED_WORDS for word in words)
+        is_settled = settled > 0 and (bool(long_words) or 2 * settled > len(words))
+        return is_unsettled or (is_settled and len(set(words)) <= _MAX_STATUSES)
 
     def _assign(self, role: str, candidates: list[int]) -> None:
         if candidates and getattr(self._options, role) is None:

@@ -56,6 +56,6 @@ async def match_former_readings(
             text = f"{transfer.date} | {amount} (block {transfer.index})"
             if amount != row.amount:
                 matches.known.pop(row.line, None)
-                text += ", read with other options. `--undo` with those options reverses it"
+                text += ", read with other options. To reverse it, add `--undo` to that import"
             found = matches.known if amount == row.amount else matches.conflicts
             found[row.line] = Match(UUID(transfer.id).bytes, text)

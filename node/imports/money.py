@@ -106,7 +106,8 @@ class MoneyColumns:
         """Return the signed amount and the currency of a row. Raises CellError or TableError."""
         filled = self.amount_cells(cells)
         if not filled:
-            raise CellError(f"{' / '.join(map(self._columns.name, self._roles))} is empty")
+            names = " / ".join(map(self._columns.name, self._roles))
+            raise CellError(f"{names} is empty. Correct it, or pass `--skip-rows ROWS`")
         total = Decimal(0)
         codes = set()
         for role, cell in filled:

@@ -87,7 +87,8 @@ CREDIT_WORDS: Final = frozenset(
 VALUE_DATE_NAMES: Final = frozenset(
     _words(
         "value date, value dt, Wertstellung, Wertstellungsdatum, Valuta, Valutadatum, rentedatum,"
-        "date de valeur, date valeur, fecha valor, data valuta, data valor, data waluty"
+        "date de valeur, date valeur, fecha valor, data valuta, data valor, data waluty,"
+        "F. valor, fecha de valor, arvopäivä, rentedato, valutadag"
     )
 )
 """The date from which interest is calculated. It is never a rival of the booking date."""
@@ -110,6 +111,7 @@ _SUMMARY_LABEL: Final = re.compile(
     r"(?P<balance>((opening|closing|beginning|starting|ending|previous|final)balance"
     r"|balance(brought|carried)?forward|balance[bc]f|(anfangs|end|schluss|begin|eind)saldo"
     r"|(alter|neuer)(kontostand|saldo)|(ancien|nouveau)solde|solde(initial|final)"
+    r"|tages(end)?saldo|saldo(do|del)dia"
     r"|saldo(inicial|iniziale|final|finale|anterior))((asof|on|at|am|vom|au)?[0-9]+|asof.*)?)"
     r"|(?P<total>(grand|sub)?totals?(amount|debits|credits|for.*)?|sum|turnover|balance|saldo"
     r"|(statement|account|period|monthly|daily|net)totals?"

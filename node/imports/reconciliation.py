@@ -156,7 +156,9 @@ class Reconciliation:
         if not (can_open and self._ends_with(closing, moved)):
             raise TableError(
                 f"the file ends with a balance of {closing:f}, but {self.name} would have "
-                f"{expected:f}. Import the missing periods first, or correct the account"
+                f"{expected:f}. Import the missing periods first, or correct the account. If it "
+                f"lacks its opening balance, use `bitnexus transfer --memo {OPENING_MEMO!r} --date "
+                "DATE`"
             )
         self._check_unmarked_opening(closing)
         if self.source is None:

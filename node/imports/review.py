@@ -17,12 +17,13 @@ from bitnexus.node.imports.amounts import currency_code, split_amount
 from bitnexus.node.imports.balances import BalanceCheck, rounded
 from bitnexus.node.imports.dates import DateColumn, split_date
 from bitnexus.node.imports.errors import CellError, QuestionError
-from bitnexus.node.imports.header import is_serial_number, split_unit
+from bitnexus.node.imports.header import is_money, is_serial_number, split_unit
 from bitnexus.node.imports.money import fee_sign
 from bitnexus.node.imports.names import (
     CREDIT_WORDS,
     SETTLED_WORDS,
     UNSETTLED_WORDS,
+    USUAL_NAMES,
     VALUE_DATE_NAMES,
     fold,
     listed,
@@ -46,6 +47,7 @@ _HEAD_ROWS: Final = 1_000
 _FEW_VALUES: Final = 20
 _SHOWN: Final = 8
 _MIN_SERIALS: Final = 3
+_MAX_PLACEHOLDERS: Final = 2
 _CODE: Final = re.compile(r" *(?:0+[1-9]|.*[^\W\d])")
 """Matches a number with leading zeros or with a letter."""
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
@@ -107,7 +109,7 @@ class Review:
         self._numbers = {
             at: [arithmetic.number(cells[at], money.mark) for cells in self._rows]
             for at in columns.unassigned()
-            if self._is_mostly(at, split_amount) and at != columns.roles.get("id_from")
+            if self._is_numeric(at) and at != columns.roles.get("id_from")
         }
         dated = [
             at for at in columns.date_candidates() if 2 * len(self._cells(at)) >= len(self._rows)
@@ -242,14 +244,18 @@ class Review:
             return
         into, out = sum(one > 0 for one in self._values), sum(one < 0 for one in self._values)
         is_card = into >= out and any(_CARD.search(fold(name)) for name in columns.names)
-        if not into or not (is_card or (into > 2 * out and not self._checked)):
+        candidates = self._direction_columns()
+        if into and (is_card or (into > 2 * out and not self._checked)):
+            finding = "Most amounts are positive" if out else "No amount is negative"
+        elif candidates := list(filter(self._contradicts_signs, candidates)):
+            finding = "A positive amount is labeled as money out"
+        else:
             return
-        finding = "Most amounts are positive" if out else "No amount is negative"
         text = (
             f"{finding}, so the direction is unclear. Pass `--unsigned credit` if positive amounts "
             "are money in, or `--unsigned debit` if they are money out, as on a card statement."
         )
-        for at in self._direction_columns():
+        for at in candidates[:2]:
             text += (
                 f" If column {columns.names[at]!r} ({_quoted(self._distinct(at))}) gives the "
                 f"direction, pass `--sign-column {self._word(at)}` and list the values for money "
@@ -261,12 +267,20 @@ class Review:
             self._ask(text, unsigned="credit")
 
     def _direction_columns(self) -> list[int]:
-        """Return the text columns with the fewest different values, but at least two."""
+        """Return the text columns that have few different values, the fewest first."""
         columns = self._columns
         texts = [at for at in columns.unassigned() if not self._is_mostly(at, split_date)]
         texts = [at for at in texts if len(self._cells(at)) == len(self._rows)]
         sizes = {at: len(self._distinct(at)) for at in texts if at not in self._numbers}
-        return sorted((at for at in sizes if 1 < sizes[at] <= _SHOWN), key=sizes.__getitem__)[:2]
+        most = min(_SHOWN, max(2, len(self._rows) - 1))  # Ids and descriptions do not repeat.
+        return sorted((at for at in sizes if 1 < sizes[at] <= most), key=sizes.__getitem__)
+
+    def _contradicts_signs(self, at: int) -> bool:
+        """Return whether a column labels an unconfirmed positive amount as money out."""
+        if self._checked or self._options.sign is not None:
+            return False
+        rows = zip(self._rows, self._values, strict=True)
+        return any(value > 0 and fold(cells[at]) in USUAL_NAMES["debit"] for cells, value in rows)
 
     def _review_status(self) -> None:
         columns, options, at = self._columns, self._options, self._columns.status_at
@@ -317,6 +331,15 @@ class Review:
                 ignore_columns=",".join(ignored),
             )
 
+    def _is_numeric(self, at: int) -> bool:
+        """Return whether a column has mostly numbers, or amounts among placeholders like `n/a`."""
+        if self._is_mostly(at, split_amount):
+            return True
+        values = self._distinct(at)
+        words = [one for one in values if not is_money(one)]
+        has_digits = any(map(str.isdigit, "".join(words)))
+        return len(words) < len(values) and len(words) <= _MAX_PLACEHOLDERS and not has_digits
+
     def _is_amount(self, at: int) -> bool:
         """Return whether a numeric column holds amounts, rather than codes or serial numbers."""
         cells, values = self._cells(at), self._numbers[at]
@@ -341,7 +364,7 @@ class Review:
             rows = zip(self._rows, self._numbers[at], self._amounts, strict=True)
             if all(
                 _currency_in(cells[side], is_amount=side == at) not in {None, amount.currency}
-                and (side == at or self._columns.usual[at] != "fee")
+                and ((side == at and amount.currency) or self._columns.usual[at] != "fee")
                 and (
                     amount.currency
                     or len(self._cells(side)) < len(self._rows)

@@ -375,7 +375,8 @@ class Table:
         lacks_user = not self.columns.value("user", cells).strip()
         if labels and (lacks_date or lacks_amount or lacks_user):
             # A payment to a company named Total is not a summary, even if its date is mistyped.
-            return None if lacks_date and any(map(str.isdigit, day)) else "a total"
+            is_mistyped = any(map(str.isdigit, day)) and day.strip() not in labels.values()
+            return None if lacks_date and is_mistyped else "a total"
         is_damaged = resembles_transaction(cells) or _JOINED_CELLS.search(cells[0][:1000])
         return _TEXT_ROW if lacks_date and lacks_amount and not is_damaged else None
 

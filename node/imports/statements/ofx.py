@@ -150,9 +150,10 @@ def _with_signs(
 def _closing(statement: Element, entries: list[BankEntry]) -> tuple[Decimal | None, str | None]:
     """Return the balance after the last entry, or a warning if it belongs to another day."""
     amount, time = _text(statement, "LEDGERBAL/BALAMT"), _text(statement, "LEDGERBAL/DTASOF")
-    if not amount or not entries:
+    if not amount:
         return None, None
-    day, last = time.replace("-", "")[:8], max(one.day for one in entries).replace("-", "")
+    day = time.replace("-", "")[:8]
+    last = max((one.day.replace("-", "") for one in entries), default=day)
     end = _text(statement, "BANKTRANLIST/DTEND").replace("-", "")[:8]
     if last <= day <= max(end, last):
         return parse_amount(amount, "<BALAMT>"), None

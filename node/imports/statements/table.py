@@ -73,7 +73,8 @@ class StatementTable(Table):
         self._format, self._statements = name, statements
         entries = [one for part in statements for one in _oldest_first(part.entries)]
         self._entries = sorted(entries, key=lambda one: one.day)
-        self._opening = None if options.balance == NO_COLUMN else _checked_opening(statements)
+        self._is_check_wanted = options.balance != NO_COLUMN
+        self._opening = _checked_opening(statements) if self._is_check_wanted else None
         currency = statements[0].currency and CONSTANT + statements[0].currency
         if currency and (options.currency or currency).upper() != currency:
             raise TableError(f"the statement is in {currency[1:]}. Omit --currency")
@@ -113,6 +114,11 @@ class StatementTable(Table):
                 yield outcome._replace(cells=cells, payload=payload)
             else:
                 yield outcome
+        if self._opening is None and self._is_check_wanted:
+            missing = "usable balance" if self._entries else "booked entries"
+            self.totals.check = f"not run, because the file has no {missing}"
+        if not self._entries and (last := self._statements[-1]).closing is not None:
+            self.totals.closing = f"{last.closing:f} {last.currency}".strip()
         pending = (text for one in self._statements for text in one.pending)
         for row, text in enumerate(pending, len(self._entries) + 1):
             yield Skipped(row, f"not booked yet: {text:.100}")

@@ -53,6 +53,10 @@ UNDERSTOOD = {
         "-8 -1",
     ),
     "address": (table("Amount,State,Info", "-8,CA,first", "-1,NY,second"), "-8 -1"),
+    "region": (table("Amount,Region", "-8,OK", "-1,TX"), "-8 -1"),
+    "labels that agree": (table("Amount,Flow", "-8,Money out", "1,Money in"), "-8 1"),
+    "daily balance": (table("Amount,Text", "-8,Pix", "92,Saldo do dia", "-1,Luz"), "-8 -1"),
+    "balance in the date column": (table("Amount", "-8") + "Solde au 15/03/2026,92\n", "-8"),
     "no fees": (table("Amount,Fee", "-8,0.00", "-1,"), "-8 -1"),
     "codes": (table("Amount,MCC,No", "-8.50,5411,1", "-1.00,5812,2"), "-8.50 -1.00"),
     "repeated amount": (table("Amount,Total", "-8.00,8.00", "-1.00,1.00"), "-8.00 -1.00"),
@@ -89,6 +93,11 @@ QUESTIONS = {
         "--unsigned debit",
         "-8 -8",
     ),
+    "direction column with corrections": (
+        table("Amount,Flow", "8,Money out", "-1,Money out", "10,Money in"),
+        "--sign-column Flow --debit-values moneyout --unsigned debit",
+        "-8 1 10",
+    ),
     "only money in": (table("Amount", "8", "10"), "--unsigned credit", "8 10"),
     "card": (table("Amount", "8", "1", "2", "-11"), "--unsigned debit", "-8 -1 -2 11"),
     "card with a balance": (
@@ -107,6 +116,13 @@ QUESTIONS = {
         "-1 -3",
     ),
     "unnamed status": (table("Amount,Result", "-1,Paid", "-2,Returned"), "--unsettled skip", "-1"),
+    "short status": (
+        table("Amount,Result", "-1,OK", "-2,Payment failed", "-3,Returned"),
+        "--unsettled skip",
+        "-1",
+    ),
+    "short statuses": (table("Amount,R", "-1,OK", "-2,KO", "-3,OK"), "--unsettled skip", "-1 -3"),
+    "row without an amount": (table("Amount,Text", "-8,Tea", ",Note"), "--skip-rows 3", "-8"),
     "status that leaves the balance": (
         table("Amount,Status,Balance", "-1,Klar,9", "-2,Klar,7", "-3,Väntar,"),
         "--settled-values Klar --unsettled skip",
@@ -199,12 +215,20 @@ def test_balance_shows_the_booking_date(step, preview):
         (table("Amount,Status", "-1,Klar"), "--unsettled skip", "no row is a transaction"),
         (table("Amount,T", "1,Ut", "2,In"), "--sign-column T --debit-values Out", "money in: 'Ut'"),
         (table("Amount,D/C", "1,D", "2,C", "3,/"), "--debit-values D", "to mean money in: '/'"),
+        (table("Amount,Costs", "-1,n/a", "-9,2.50", "-2,free"), "", "no role: 'Costs'"),
+        (table("Amount,Fee", "-1,", "-9,2.50 EUR"), "", "no role: 'Fee'"),
+        (table("Charge,Sent", "0.00,20.00", "1.50,30.00"), "", "no role: 'Charge'"),
         (table("Amount", "-1"), "--fee-account fees", "needs a column of fees"),
     ],
 )
 def test_contradiction_is_refused(text, options, words, preview):
     result = preview(text, options)
     assert (ExitCode.INPUT, True) == (result.code, words in result.error), result.stderr
+
+
+def test_ids_are_not_offered_as_the_direction(preview):
+    error = preview(table("Amount,Id,Art", "1,a,Ut", "2,b,In", "3,c,Ut")).error
+    assert ("--sign-column Art" in error, "--sign-column Id" in error) == (True, False)
 
 
 def test_whole_numbers_can_be_a_balance(preview):

@@ -69,7 +69,10 @@ def test_a_file_with_the_newest_entry_first_is_read_oldest_first(write):
 
 @every_format
 def test_a_statement_without_entries_has_no_rows(write):
-    assert [] == values(write([]))
+    table = opened(write([]))
+    assert [] == list(table.read())
+    assert "1000.00 KWD" == table.totals.closing
+    assert "not run, because the file has no booked entries" == table.totals.check
 
 
 @every_format
