@@ -34,11 +34,13 @@ def test_every_optional_field_has_an_example():
     assert names == {*PAYMENT, *OPTIONAL, "id", "postings", "signatures"}
 
 
+@pytest.mark.parametrize("other", [{}, {"metadata": 1}], ids=["c", "python"])
 @pytest.mark.parametrize("name", OPTIONAL)
-def test_all_paths_encode_a_field_alike(name):
-    field = {name: OPTIONAL[name]}
+def test_all_paths_encode_a_field_alike(name, other):
+    """The C library leaves a transfer with metadata to the Python fast path."""
+    field = other | {name: OPTIONAL[name]}
     body, prepared = json.dumps(PAYMENT | field).encode(), prepare(**field)
-    assert prepared.raw != prepare().raw
+    assert prepared.raw != prepare(**other).raw
     assert prepared.raw == encode_transfer(msgspec.json.decode(body, type=NewTransfer))
     assert prepared.raw == Prepared.from_json(prepared.to_json()).raw
     assert read_simple_singles([body]) in (None, [prepared.raw])
