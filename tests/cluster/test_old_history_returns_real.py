@@ -109,7 +109,7 @@ def reconcile(bank, directory, *, abandoned, kept_url):
     script = re.search(r"(?s)## Reconcile.*?```sh\n(.*?)```", GUIDE.read_text())[1]
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     env = os.environ | bank.env | {"PATH": path, "ABANDONED": str(abandoned), "NODE": kept_url}
-    subprocess.run(["sh", "-ec", script], cwd=directory, env=env, check=True)
+    subprocess.run(["sh", "-c", script], cwd=directory, env=env, check=True)
     return list(map(json.loads, (directory / "only-abandoned.jsonl").read_text().splitlines()))
 
 
@@ -130,6 +130,9 @@ def test_old_majority_stops_is_reported_and_is_reconciled(tmp_path):
             ledger.transfer("bank", "shop", "3", "EUR", key="reused")
             with pytest.raises(DeclinedError):
                 ledger.transfer("ada", "cafe", "100", "EUR", key="declined later")
+        with pytest.raises(subprocess.CalledProcessError):
+            reconcile(bank, tmp_path, abandoned=tmp_path / "mistyped", kept_url=bank.urls[0])
+        assert not (tmp_path / "only-abandoned.jsonl").exists()
         listed = reconcile(bank, tmp_path, abandoned=bank.folder / "node2", kept_url=bank.urls[0])
         assert {str(reused.id), str(lost.id)} == {line["id"] for line in listed}
 
