@@ -20,7 +20,8 @@ def key_or_file(value: str, option: str) -> str:
     except ValueError as error:
         if "-----BEGIN" in value:  # the caller might print a private key
             raise CommandError(f"{option} {error}", ExitCode.USAGE) from None
-        if not os.path.exists(value):  # noqa: PTH110 - Path raises for a name that is too long
+        exists = os.path.exists(value)  # noqa: PTH110 - Path raises for a name that is too long
+        if not exists and not value.endswith((".pem", ".der", ".pub")):
             return value
     with naming(file := Path(value)), file.open("rb") as stream:
         content = stream.read(MAX_TEXT_BYTES + 1)

@@ -196,6 +196,10 @@ def _check_newcomer(new: NewMember, listed: MemberList, old: str) -> None:
         message = f"{old} is not a member. To add a member, run `bitnexus member add --file`"
         raise CommandError(message, ExitCode.NOT_FOUND)
     for one in listed.members:
+        if (one.name, one.public_key) == (new.name, new.public_key):
+            what = f"{new.name} is already a member with this key. Nothing was changed"
+            advice = "Either the replacement is complete, or the file belongs to the old node"
+            raise CommandError(f"{what}. {advice}", ExitCode.CHANGE_REFUSED)
         if one.public_key == new.public_key:
             what = f"{new.name} has the same key as {one.name}; a new node needs a new key"
             raise CommandError(f"{what} (`bitnexus node init`)", ExitCode.CHANGE_REFUSED)

@@ -254,6 +254,12 @@ def test_a_new_node_may_take_the_name_and_the_place_of_the_old_one(stage):
             ExitCode.CHANGE_REFUSED,
             "node4 has the same key as node2",
         ),
+        (
+            "node2",
+            {"name": "node2", "public_key": NODE2.public_key.hex()},
+            ExitCode.CHANGE_REFUSED,
+            "node2 is already a member with this key",
+        ),
     ],
 )
 def test_nothing_is_removed_for_one_that_cannot_be_added(stage, old, changes, code, words):

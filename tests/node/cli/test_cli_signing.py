@@ -73,6 +73,11 @@ def test_keys_are_read_from_pem_and_der_files(served, command, keys):
         for file in ("a.pub", "b.der", "a.pem")
     ]
     assert [0, ExitCode.VERIFY_FAILED, ExitCode.USAGE] == verdicts
+    missing = run("account", "update", ada, "--keys", "missing.pub")
+    assert (ExitCode.INPUT, "missing.pub: No such file or directory") == (
+        missing.code,
+        missing.error,
+    )
 
 
 def test_imports_are_signed(served, command, keys):
