@@ -1,124 +1,177 @@
-"""The complete `bitnexus` command: adds the cluster commands to those of `node.cli.app`."""
+"""The table of the `bitnexus` commands, in the order of `--help`. See `TableGroup`."""
 
 from __future__ import annotations
 
-import asyncio
-import sys
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Final
 
 import typer
 
-from bitnexus.cluster.cli.bench import bench_app
-from bitnexus.cluster.cli.chaos import chaos_app
-from bitnexus.cluster.cli.cluster import cluster_app
-from bitnexus.cluster.cli.options import SimulateOptions, UpOptions
-from bitnexus.node.cli.app import app
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.node_options import JsonOption, with_options
+from bitnexus.node import VERSION
+from bitnexus.node.cli.group import CommandTable, IndexCommand, NamesCommand, TableGroup
 
-if TYPE_CHECKING:
-    from bitnexus.cluster.local.supervisor import ClusterOptions
+COMMANDS: Final[CommandTable] = {
+    "Start": {
+        "cluster.cli.up:up_command": (
+            "Start a local cluster with PostgreSQL checkpoints and run it until Ctrl-C."
+        ),
+        "cluster.cli.cluster:cluster_app": "Set up, upgrade and restore a secured cluster.",
+        "cluster.cli.app:node_app": "Set up and run one node of a cluster.",
+        "cluster.cli.completion:completion_command": (
+            "Print a shell completion script, to be loaded from the shell's startup file."
+        ),
+    },
+    "Accounts": {
+        "node.cli.accounts:account_app": "Open, show, change and close accounts.",
+        "node.cli.transfers:transfer": (
+            "Move money between accounts, or show a transfer by its ID or by --reference."
+        ),
+        "node.cli.transfers:capture": "Post the money that a hold has reserved.",
+        "node.cli.transfers:void": "Release the money that a hold has reserved.",
+        "node.cli.transfers:reverse": "Undo a posted transfer by recording its opposite postings.",
+        "node.cli.accounts:balance": "Show an account's balance, now or in the past.",
+        "node.cli.statement:statement": (
+            "Write the statement of an account or of a user's records, as a table, CSV or .xlsx."
+        ),
+        "node.cli.accounts:trial_balance": (
+            "Show all balances, grouped by the :-separated parts of the names, and their sums."
+        ),
+        "node.cli.journal:journal": (
+            "Export all accounts and transfers as an hledger journal, with balance assertions."
+        ),
+        "node.cli.import_command:import_command": (
+            "Import a list of transfers, or the bank statement of an account, oldest row first."
+        ),
+        "node.cli.signing:key_app": "Manage keys that sign writes.",
+        "node.cli.signing:prepared_app": "Sign and submit a write that --prepare saved.",
+    },
+    "Proofs and audits": {
+        "node.cli.proof:proof_app": (
+            "Get a transaction's inclusion proof, or verify a proof offline."
+        ),
+        "node.cli.proof:head_app": (
+            "Save the signed head of the chain, and verify later that history was not rewritten."
+        ),
+        "node.cli.verify:verify_command": (
+            "Verify a chain block by block: every hash, Merkle root and signature."
+        ),
+        "node.cli.export:export_command": (
+            "Export the committed chain as JSON Lines, one line per block or transaction."
+        ),
+        "node.cli.ledger:block": (
+            "Show a committed block: its header, hash, signature, records, transfers and accounts."
+        ),
+        "node.cli.witness:witness_app": (
+            "Run an outside witness, which cosigns only heads that extend the previous head."
+        ),
+    },
+    "Operations": {
+        "node.cli.status:status_command": (
+            "Show the role, replication progress and alarms of every node."
+        ),
+        "node.cli.doctor:doctor_command": (
+            "Diagnose a node, its host and its cluster. Exits with 0 if it finds no problem."
+        ),
+        "node.cli.backup:backup_command": (
+            "Back up and verify the committed blocks of a running or stopped node."
+        ),
+        "node.cli.member:member_app": "List and change the members of a cluster.",
+        "node.cli.member:transfer_leadership": (
+            "Transfer leadership to another voter, for example before maintenance."
+        ),
+        "node.cli.checkpoint:checkpoint_app": "Manage the copy of the chain in PostgreSQL.",
+        "node.cli.token:token_app": "Manage API tokens.",
+        "node.cli.token:client_key_app": "Manage keys for the ZeroMQ client port.",
+    },
+    "Plain records": {
+        "node.cli.ledger:submit": "Record one transaction or import a file, and show the result.",
+        "node.cli.ledger:transaction": (
+            "Show one committed transaction, by its id or by --user and --key."
+        ),
+        "node.cli.ledger:transactions": "Show the transactions of a user, newest first.",
+        "node.cli.statement:totals": (
+            "Show the exact totals of a user's amounts by kind and currency."
+        ),
+        "node.cli.statement:users": (
+            "List the user ids, one per line. --json prints one object per line."
+        ),
+        "node.cli.ledger:receipt": (
+            "Show whether a transaction is committed, and its position in the chain."
+        ),
+    },
+    "Testing": {
+        "cluster.cli.simulate_command:simulate_command": (
+            "Simulate clusters in virtual time with seeded faults, checking invariants after each "
+            "event."
+        ),
+        "cluster.cli.chaos:chaos_app": (
+            "Inject faults into a cluster and check the results that its clients received."
+        ),
+        "cluster.cli.bench:bench_app": (
+            "Benchmark the ledger, and measure this machine's limits in the same run."
+        ),
+    },
+}
+NODE_COMMANDS: Final[CommandTable] = {
+    "Commands": {
+        "node.cli.node_setup:init_command": (
+            "Create a node's data directory, with a secret key, node.toml and member.json."
+        ),
+        "node.cli.node_setup:genesis_command": (
+            "Create the genesis file of a new cluster. Copy it into each node's data directory."
+        ),
+        "node.cli.node_run:run_command": (
+            "Run a node until SIGTERM or Ctrl-C. Logs key=value lines to stderr."
+        ),
+        "node.cli.wait:wait_command": (
+            "Wait until a node on this machine is ready, for as long as it makes progress."
+        ),
+        "node.cli.node_setup:rejoin_command": (
+            "Refresh a node's member list if the members' addresses changed while it was offline."
+        ),
+        "node.cli.recover:recover_command": (
+            "Force a single-node cluster from a stopped node after permanent quorum loss."
+        ),
+    },
+}
 
-__all__ = ["app", "main"]
 
-app.add_typer(bench_app, name="bench", rich_help_panel="A local cluster")
-app.add_typer(chaos_app, name="chaos", rich_help_panel="A local cluster")
-app.add_typer(cluster_app, name="cluster", rich_help_panel="Node setup")
-
-
-@app.command(rich_help_panel="A local cluster")
-@with_options()
-def up(*, options: UpOptions) -> None:
-    """Start a local cluster with PostgreSQL checkpoints and run it until Ctrl-C.
-
-    Running it again with the same data directory resumes the same chain. A node that exits is
-    restarted. The number of nodes and their addresses are fixed when the directory is created.
-    """
-    from bitnexus.cluster.local.directory import Shape
-    from bitnexus.cluster.local.supervisor import ClusterOptions
-
-    shape = Shape(nodes=options.nodes, http_host=options.http_host, http_port=options.http_port)
-    cluster = ClusterOptions(
-        data_dir=options.data_dir,
-        shape=shape,
-        postgres=_checked_postgres(options.postgres),
-        restart=not options.no_restart,
-        insecure_http=options.insecure_http,
-        cors_origins=tuple(options.cors_origin or ()),
-        heartbeat_ms=options.heartbeat_ms,
-        client_port=options.client_port,
+class _RootGroup(TableGroup):
+    table = COMMANDS
+    classes = {"block": IndexCommand} | dict.fromkeys(
+        ("transfer", "capture", "void", "reverse", "balance", "statement", "trial-balance"),
+        NamesCommand,
     )
-    raise typer.Exit(_run(cluster, as_json=options.as_json, is_demo=options.demo))
 
 
-@app.command(rich_help_panel="A local cluster")
-@with_options()
-def simulate(*, options: SimulateOptions) -> None:
-    """Simulate clusters in virtual time with seeded faults, checking invariants after each event.
-
-    The same seed produces the same run. If a run violates an invariant, the command minimizes the
-    first failing run, writes its trace, prints a replay command and exits with code 1. KIND is a
-    fault name as shown in the summary. A scenario sets the nodes, clients, duration and fault
-    schedule. --profile can add random faults to it.
-    """
-    from bitnexus.cluster.cli.simulate import run_simulate
-
-    raise typer.Exit(run_simulate(options))
+class _NodeGroup(TableGroup):
+    table = NODE_COMMANDS
 
 
-@app.command(rich_help_panel="A local cluster")
-def completion(
-    shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The target shell.")],
+app = typer.Typer(
+    cls=_RootGroup, no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False
+)
+node_app = typer.Typer(
+    cls=_NodeGroup, no_args_is_help=True, help="Set up and run one node of a cluster."
+)
+
+
+def _show_version(asked: bool) -> None:  # noqa: FBT001 - typer's callback signature
+    if asked:
+        typer.echo(f"bitnexus {VERSION}")
+        raise typer.Exit
+
+
+@app.callback()
+def bitnexus(
     *,
-    as_json: JsonOption = False,
+    version: Annotated[
+        bool,
+        typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
+    ] = False,
 ) -> None:
-    """Print a shell completion script, to be loaded from the shell's startup file.
-
-    The script lists all commands and options, so completing a word does not start a process.
-    """
-    from bitnexus.cluster.cli.completion import completion_script
-    from bitnexus.node.cli.output import write_json
-
-    script = completion_script(shell, typer.main.get_command(app))
-    if as_json:
-        write_json({"shell": shell, "script": script})
-    else:
-        sys.stdout.write(script)
-
-
-def main() -> None:
-    app(prog_name="bitnexus")
-
-
-def _run(options: ClusterOptions, *, as_json: bool, is_demo: bool) -> ExitCode:
-    from bitnexus.cluster.cli.up import Reporter, run_up
-    from bitnexus.cluster.errors import ClusterError
-
-    try:
-        return asyncio.run(run_up(options, Reporter(sys.stdout, as_json=as_json), is_demo=is_demo))
-    except ClusterError as error:
-        for line in error.details:
-            typer.echo(line, err=True)
-        raise
-
-
-def _checked_postgres(value: str) -> str:
-    """Return `value` if it is `embedded`, `none` or a valid libpq connection string."""
-    from bitnexus.storage.postgres.connection import (
-        ConnectionStringError,
-        parameters_of,
-    )
-
-    if value in {"embedded", "none"}:
-        return value
-    try:
-        parameters_of(value)
-    except ConnectionStringError as error:
-        raise CommandError(
-            f"--postgres must be embedded, none or a connection string: {error}", ExitCode.USAGE
-        ) from error
-    return value
+    """BitNexus Ledger: a replicated double-entry ledger. Every command accepts --json."""
+    assert not version, "--version must be handled before this callback runs"
 
 
 if __name__ == "__main__":
-    main()
+    app(prog_name="bitnexus")

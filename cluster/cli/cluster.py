@@ -11,10 +11,11 @@ from typing import Annotated
 
 import typer
 
-from bitnexus.node.cli.app import IgnorePostgresOption, InsistOption
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.node_options import (
     ClientOptions,
+    IgnorePostgresOption,
+    InsistOption,
     JsonOption,
     ReadReplicaOption,
     with_options,

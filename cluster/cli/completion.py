@@ -5,10 +5,16 @@ The scripts are static. They only compare the typed words, never execute them, a
 
 from __future__ import annotations
 
+import sys
 from enum import Enum
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Literal, NamedTuple, get_args, get_origin
+from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, get_args, get_origin
+
+import typer
+
+from bitnexus.node.cli.node_options import JsonOption
+from bitnexus.node.cli.output import write_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,6 +43,23 @@ class _Place(NamedTuple):
             choices = _choices(option.takes)
             if choices or (self.commands and option.takes is not None):
                 yield quote(f"{self.path} {option.text}"), " ".join(choices)
+
+
+def completion_command(
+    context: typer.Context,
+    shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The target shell.")],
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Print a shell completion script, to be loaded from the shell's startup file.
+
+    The script lists all commands and options, so completing a word does not start a process.
+    """
+    script = completion_script(shell, context.find_root().command)
+    if as_json:
+        write_json({"shell": shell, "script": script})
+    else:
+        sys.stdout.write(script)
 
 
 def completion_script(shell: str, root: Command) -> str:

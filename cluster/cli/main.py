@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import gc
 import signal
-import sys
 
 _COLLECTED_OBJECTS = 50_000
 """Garbage is collected rarely, because modules and file imports create few reference cycles."""
@@ -21,14 +20,8 @@ def main() -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     gc.set_threshold(_COLLECTED_OBJECTS)
     atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
-    from bitnexus.node.cli.app import app
-    from bitnexus.node.cli.group import with_single_command
+    from bitnexus.cluster.cli.app import app
 
-    run = with_single_command(app, sys.argv[1:])
-    if run is None:  # a cluster command, --help or a usage error
-        from bitnexus.cluster.cli.app import app as whole
-
-        run = with_single_command(whole, sys.argv[1:]) or whole
     if handles_sigint:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    run(prog_name="bitnexus")
+    app(prog_name="bitnexus")

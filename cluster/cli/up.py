@@ -1,4 +1,4 @@
-"""Implementation of `bitnexus up`: output and signal handling around `LocalCluster`.
+"""`bitnexus up`: output and signal handling around `LocalCluster`.
 
 The output is text (coloured on a terminal) or JSON lines.
 """
@@ -15,20 +15,28 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TextIO
 
+import typer
 from rich.console import Console
 from rich.text import Text
 
+from bitnexus.cluster.cli.options import UpOptions
+from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo import check_directory, run_demo
-from bitnexus.cluster.local.supervisor import NO_MEMBER, LocalCluster
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.cli.node_options import DEFAULT_NODES
+from bitnexus.cluster.local.directory import Shape
+from bitnexus.cluster.local.supervisor import NO_MEMBER, ClusterOptions, LocalCluster
+from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.node_options import DEFAULT_NODES, with_options
 from bitnexus.node.cli.output import counted
-from bitnexus.storage.postgres.connection import without_passwords
+from bitnexus.storage.postgres.connection import (
+    ConnectionStringError,
+    parameters_of,
+    without_passwords,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from bitnexus.cluster.local.supervisor import ClusterOptions, ClusterView
+    from bitnexus.cluster.local.supervisor import ClusterView
 
 _EXAMPLE: Final = '{"user_id": "alice", "kind": "order", "payload": {"item": "tea"}}'
 
@@ -79,6 +87,49 @@ class Reporter:
             devnull = os.open(os.devnull, os.O_WRONLY)
             os.dup2(devnull, self._stream.fileno())
             os.close(devnull)
+
+
+@with_options()
+def up_command(*, options: UpOptions) -> None:
+    """Start a local cluster with PostgreSQL checkpoints and run it until Ctrl-C.
+
+    Running it again with the same data directory resumes the same chain. A node that exits is
+    restarted. The number of nodes and their addresses are fixed when the directory is created.
+    """
+    shape = Shape(nodes=options.nodes, http_host=options.http_host, http_port=options.http_port)
+    cluster = ClusterOptions(
+        data_dir=options.data_dir,
+        shape=shape,
+        postgres=_checked_postgres(options.postgres),
+        restart=not options.no_restart,
+        insecure_http=options.insecure_http,
+        cors_origins=tuple(options.cors_origin or ()),
+        heartbeat_ms=options.heartbeat_ms,
+        client_port=options.client_port,
+    )
+    raise typer.Exit(_run(cluster, as_json=options.as_json, is_demo=options.demo))
+
+
+def _run(options: ClusterOptions, *, as_json: bool, is_demo: bool) -> ExitCode:
+    try:
+        return asyncio.run(run_up(options, Reporter(sys.stdout, as_json=as_json), is_demo=is_demo))
+    except ClusterError as error:
+        for line in error.details:
+            typer.echo(line, err=True)
+        raise
+
+
+def _checked_postgres(value: str) -> str:
+    """Return `value` if it is `embedded`, `none` or a valid libpq connection string."""
+    if value in {"embedded", "none"}:
+        return value
+    try:
+        parameters_of(value)
+    except ConnectionStringError as error:
+        raise CommandError(
+            f"--postgres must be embedded, none or a connection string: {error}", ExitCode.USAGE
+        ) from error
+    return value
 
 
 async def run_up(options: ClusterOptions, reporter: Reporter, *, is_demo: bool = False) -> ExitCode:

@@ -27,9 +27,8 @@ from bitnexus.cluster.new.directories import (
 from bitnexus.cluster.new.joining import INDIRECT_PREFIXES, inherited_settings, place_node
 from bitnexus.node.bootstrap import MEMBER_FILE
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.cli.export import warn
 from bitnexus.node.cli.init import NewNode, cluster_id, refuse_taken
-from bitnexus.node.cli.output import print_line, write_json
+from bitnexus.node.cli.output import print_line, warn, write_json
 from bitnexus.node.cli.repository import checked_location
 from bitnexus.node.cli.restore import open_source
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket

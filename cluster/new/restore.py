@@ -12,8 +12,7 @@ from bitnexus.cluster.new.commands import backup_settings, check_postgres
 from bitnexus.cluster.new.directories import copy_host, make_cluster
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.cli.export import warn
-from bitnexus.node.cli.output import print_line, write_json
+from bitnexus.node.cli.output import print_line, warn, write_json
 from bitnexus.node.cli.recover import (
     RecoveryRequest,
     load_recovery_key,

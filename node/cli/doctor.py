@@ -13,9 +13,11 @@ from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from enum import StrEnum, unique
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
+import typer
 
 from bitnexus.consensus import compiled
 from bitnexus.consensus.membership.members import GenesisError
@@ -27,16 +29,12 @@ from bitnexus.node.bootstrap import load_bootstrap, lost_chain
 from bitnexus.node.cli.doctor_settings import differences
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.local_node import NoResponseError, certifies, get
+from bitnexus.node.cli.node_options import JsonOption, TimeoutOption
 from bitnexus.node.cli.output import counted, print_result
 from bitnexus.node.cli.status import format_advice
 from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
 from bitnexus.node.client.retrying import check_token
-from bitnexus.node.config import (
-    NODE_FILE,
-    ConfigError,
-    load_config,
-    split_address,
-)
+from bitnexus.node.config import NODE_FILE, ConfigError, load_config, split_address
 from bitnexus.node.file_modes import open_files
 from bitnexus.node.http.credentials import read_clients
 from bitnexus.node.http.listener import ListenError, listen
@@ -57,7 +55,6 @@ from bitnexus.storage.lmdb.free_space import free_bytes_at
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
-    from pathlib import Path
 
     from bitnexus.node.access import ApiClient
     from bitnexus.node.bootstrap import Bootstrap
@@ -89,6 +86,20 @@ class CheckResult:
     check: str
     state: Severity
     text: str
+
+
+def doctor_command(
+    data_dir: Annotated[Path, typer.Argument(help="The node's data directory.")] = Path(),
+    *,
+    timeout: TimeoutOption = 5.0,
+    as_json: JsonOption = False,
+) -> None:
+    """Diagnose a node, its host and its cluster. Exits with 0 if it finds no problem.
+
+    Checks the configuration, file permissions, certificate, disk, ports, limits, versions and the
+    cluster health that the node reports. Changes nothing.
+    """
+    raise typer.Exit(show_findings(examine(data_dir, timeout_s=timeout), as_json=as_json))
 
 
 def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:

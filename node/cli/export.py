@@ -1,39 +1,28 @@
-"""`bitnexus export` and `bitnexus backup`: copy the committed chain to a file or directory."""
+"""`bitnexus export`: copies the committed chain to a file."""
 
 from __future__ import annotations
 
 import asyncio
-import sys
 from contextlib import closing, contextmanager
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import typer
 
 from bitnexus.consensus.block import InvalidBlockError, check_content
-from bitnexus.node.api.serializers import time_text
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, error_text
-from bitnexus.node.cli.output import counted, print_result, progress_bar
+from bitnexus.node.cli.node_options import JsonOption, TimeoutOption, node_urls
+from bitnexus.node.cli.output import counted, print_result, progress_bar, warn
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
-from bitnexus.node.files.staged import require_empty_directory
 from bitnexus.node.identity import IdentityError, load_identity
 from bitnexus.node.offline.audit import rebuild_block
-from bitnexus.node.offline.backup import (
-    LAST_PART,
-    committed_index,
-    head_at,
-    is_backup,
-    make_backup,
-    open_to_read,
-)
-from bitnexus.node.offline.chain_builder import ChainRefusedError, roster_of
+from bitnexus.node.offline.backup import committed_index, is_backup, open_to_read
 from bitnexus.node.offline.export import ExportError, StoredSource, What, export
 from bitnexus.node.offline.export_proof import proof_path
-from bitnexus.node.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.node.offline.freshness import wait_until_current
-from bitnexus.node.printable import printable
 from bitnexus.storage.errors import StoreMissingError
 
 if TYPE_CHECKING:
@@ -82,6 +71,62 @@ class NodeSource:
         """Close the connections."""
         self._runner.run(self._ledger.aclose())
         self._runner.close()
+
+
+def export_command(
+    *,
+    data_dir: Annotated[
+        Path | None,
+        typer.Option(help="A node's data directory, or a backup. The node may be running."),
+    ] = None,
+    node: Annotated[
+        str | None,
+        typer.Option(
+            "--node",
+            metavar="URL",
+            help="Export from a running node instead. The cluster must have a leader.",
+        ),
+    ] = None,
+    timeout: TimeoutOption = 10.0,
+    what: Annotated[
+        Literal["blocks", "transactions"], typer.Option(help="The record type to export.")
+    ] = "transactions",
+    output: Annotated[
+        Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
+    ],
+    resume: Annotated[
+        bool, typer.Option("--resume", help="Continue an earlier export to the same file.")
+    ] = False,
+    uncommitted: Annotated[
+        bool,
+        typer.Option(
+            "--uncommitted",
+            help="Also export the last blocks of --data-dir, whose commit it has not recorded.",
+        ),
+    ] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Export the committed chain as JSON Lines, one line per block or transaction.
+
+    A resumed export produces the same bytes as an uninterrupted one.
+    """
+    if data_dir is not None and node is None:
+        where: Path | str = data_dir
+    elif node is not None and data_dir is None:
+        (where,) = node_urls([node])
+    else:
+        raise CommandError("specify exactly one of --data-dir and --node", ExitCode.USAGE)
+    if uncommitted and (node is not None or resume):
+        raise CommandError("--uncommitted cannot be used with --node or --resume", ExitCode.USAGE)
+    export_chain(
+        where,
+        output,
+        what=what,
+        may_resume=resume,
+        has_uncommitted=uncommitted,
+        timeout_s=timeout,
+        as_json=as_json,
+    )
 
 
 @contextmanager
@@ -142,7 +187,7 @@ def export_chain(
                 on_block=lambda index: move(index + 1),
                 secret=secret,
                 signed_head=source.signed_head if isinstance(source, NodeSource) else None,
-                on_duplicate=_warn_of_duplicate,
+                on_duplicate=warn_of_duplicate,
             )
     except FileExistsError as error:
         there = error.filename or output
@@ -165,12 +210,8 @@ def export_chain(
     )
 
 
-def warn(text: str) -> None:
-    """Write a warning on stderr."""
-    sys.stderr.write(f"warning: {printable(text)}\n")
-
-
-def _warn_of_duplicate(error: DuplicateIdError) -> None:
+def warn_of_duplicate(error: DuplicateIdError) -> None:
+    """Warn that the copied chain contains a transaction id twice."""
     warn(
         f"block {error.index}: {error}. The copy is complete, but it fails `bitnexus verify`, and"
         " no node can be restored from it"
@@ -212,49 +253,3 @@ def _encoded(detail: BlockDetail) -> Block:
     if block.hash.hex() != detail.hash:
         raise ExportError(f"block {detail.index} from the node does not match its hash")
     return block
-
-
-def check_recovery_key(chain: ChainStore) -> str | None:
-    """Return the chain's recovery key in hex, or print a warning if it has none."""
-    key = roster_of(chain).recovery_key
-    if key is None:
-        warn(NO_RECOVERY_KEY)
-    return None if key is None else key.hex()
-
-
-@cleaning_up()
-def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
-    """Create a backup and print a summary. A failure never leaves a valid-looking backup."""
-    require_empty_directory(output, last=LAST_PART)
-    created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-    try:
-        with chain_in(data_dir) as chain:
-            stale = None if is_backup(data_dir) else wait_until_current(chain, data_dir)
-            head = head_at(chain, committed_index(chain, data_dir))
-            sealed = time_text(chain.tip(head.index).timestamp_us)
-            with progress_bar("back up", total=head.index + 1) as move:
-                manifest = make_backup(
-                    chain,
-                    head,
-                    output,
-                    created=created,
-                    on_block=lambda index: move(index + 1),
-                    on_duplicate=_warn_of_duplicate,
-                )
-            recovery_key = check_recovery_key(chain)
-    except ChainRefusedError as error:
-        raise CommandError(f"the chain failed verification: {error}", ExitCode.CORRUPT) from error
-    size_bytes = sum(file.bytes for file in manifest.files)
-    held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
-    warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
-    if warning:
-        warn(warning)
-    document = {"folder": str(output.absolute()), "manifest": manifest}
-    print_result(
-        document | {"last_block_time": sealed, "warning": warning, "recovery_key": recovery_key},
-        f"{output} contains the cluster {manifest.cluster!r} through block {manifest.through}, "
-        f"{manifest.hash}",
-        f"      {held}; every block was verified",
-        f"      its last block was sealed at {sealed}",
-        as_json=as_json,
-    )

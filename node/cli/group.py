@@ -1,4 +1,4 @@
-"""The typer command group that turns every error into one line on stderr and an exit code."""
+"""The typer command groups, which load commands on demand and report each error in one line."""
 
 from __future__ import annotations
 
@@ -7,21 +7,25 @@ import io
 import os
 import re
 import sys
+from collections.abc import Iterator, Mapping
 from copy import copy
 from functools import partial
+from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
 
 import typer
 from typer.core import TyperCommand, TyperGroup
-from typer.main import get_command_name
+from typer.main import get_group
 
 from bitnexus.node.cli.errors import NO_INDEX, CommandError, ExitCode, known_errors, print_error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
-    from typer.models import CommandInfo
+
+CommandTable: TypeAlias = dict[str, dict[str, str]]
+"""Maps each help panel to its commands, and each command (`module:attribute`) to its summary."""
 
 _NEGATIVE: Final = re.compile(r"-[0-9]+")
 _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
@@ -29,31 +33,6 @@ _REMOTE: Final = re.compile(r"[^/:]+:[/~]|[^/:]+@[^/:]+:(?![0-9])")
 """An scp target: `host:/path` or `user@host:path`. A name with a time of day does not match."""
 _DASH_MEANS: Final = {("submit", "file"): Path("-"), ("statement", "output"): None}
 """Maps each path parameter that accepts `-` (a standard stream) to the value passed instead."""
-
-
-def with_single_command(app: typer.Typer, words: Sequence[str]) -> typer.Typer | None:
-    """Return a copy of `app` with only the command that `words` selects, or None if unknown.
-
-    typer builds every registered command, which takes longer than most commands run.
-    """
-    if not words:
-        return None
-    commands = [one for one in app.registered_commands if words[0] == _name_of(one)]
-    groups = [copy(one) for one in app.registered_groups if words[0] == one.name]
-    for group in groups:
-        assert group.typer_instance is not None, "a registered group must have a typer instance"
-        group.typer_instance = (
-            with_single_command(group.typer_instance, words[1:]) or group.typer_instance
-        )
-    if not commands and not groups:
-        return None
-    alone = copy(app)
-    alone.registered_commands, alone.registered_groups = commands, groups
-    return alone
-
-
-def _name_of(command: CommandInfo) -> str:
-    return command.name or get_command_name(getattr(command.callback, "__name__", ""))
 
 
 class IndexCommand(TyperCommand):
@@ -203,3 +182,57 @@ class OneLineGroup(TyperGroup):
             print_error("aborted")
             sys.exit(ExitCode.INTERRUPTED)
         sys.exit(code if isinstance(code, int) else ExitCode.OK)
+
+
+class TableGroup(OneLineGroup):
+    """A group that imports a command's module only when that command is used.
+
+    An attribute in `table` is a function or a `typer.Typer`. The command has the attribute's name,
+    with dashes and without a final `_command` or `_app`.
+    """
+
+    table: ClassVar[CommandTable]
+    classes: ClassVar[Mapping[str, type[TyperCommand]]] = {}
+    """The commands that parse their arguments in a special way, by name."""
+
+    def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - the base's signature
+        super().__init__(**settings)
+        self.commands = _LazyCommands(self.table, self.classes)  # type: ignore[assignment] # only read
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - the base's signature
+        """List the commands with the table's summaries, without importing them."""
+        listing = copy(self)
+        listing.commands = {
+            _name_of(target): TyperCommand(_name_of(target), help=summary, rich_help_panel=panel)
+            for panel, summaries in self.table.items()
+            for target, summary in summaries.items()
+        }
+        TyperGroup.format_help(listing, ctx, formatter)
+
+
+class _LazyCommands(Mapping[str, Any]):
+    """The commands of a table by name. Each lookup imports and builds one command."""
+
+    def __init__(self, table: CommandTable, classes: Mapping[str, type[TyperCommand]]) -> None:
+        self._targets = {_name_of(target): target for panel in table.values() for target in panel}
+        self._classes = classes
+
+    def __getitem__(self, name: str) -> Any:  # noqa: ANN401 - typer's class is private
+        module, _, attribute = self._targets[name].partition(":")
+        command = getattr(import_module(f"bitnexus.{module}"), attribute)
+        parent = typer.Typer()
+        if isinstance(command, typer.Typer):
+            parent.add_typer(command, name=name)
+        else:
+            parent.command(name, cls=self._classes.get(name))(command)
+        return get_group(parent).commands[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._targets)
+
+    def __len__(self) -> int:
+        return len(self._targets)
+
+
+def _name_of(target: str) -> str:
+    return re.sub(r".*:|_(command|app)$", "", target).replace("_", "-")

@@ -1,4 +1,4 @@
-"""`bitnexus node init`, `node genesis` and `node rejoin`: set up nodes on separate machines.
+"""Creates a node's data directory and a cluster's genesis file.
 
 An access file, certificate or TLS key with a relative path is copied into the data directory, so
 that the directory can be moved. An absolute path is stored unchanged, for files that a tool such as
@@ -39,7 +39,7 @@ from bitnexus.node.bootstrap import (
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import reading, write_new
 from bitnexus.node.cli.node_options import NodeOptions
-from bitnexus.node.cli.output import print_line, write_json
+from bitnexus.node.cli.output import print_line, warn, write_json
 from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
@@ -320,8 +320,6 @@ def print_created(
     """Print what was created and the next steps."""
     file = new.data_dir / MEMBER_FILE
     if cluster is not None and cluster.status is not None and cluster.status.backup is not None:
-        from bitnexus.node.cli.export import warn
-
         warn(
             f"{member.name} lacks the cluster's backup_repository, so backups stop while it is the "
             f"leader. Set it in {new.data_dir / NODE_FILE}"

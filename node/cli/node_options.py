@@ -72,6 +72,22 @@ JoinOption = Annotated[
 ]
 
 
+InsistOption = Annotated[
+    bool,
+    typer.Option(
+        "--although-they-answer",
+        help="Recover even if other members respond. This can cause split brain.",
+    ),
+]
+IgnorePostgresOption = Annotated[
+    bool,
+    typer.Option(
+        "--ignore-postgres",
+        help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
+    ),
+]
+
+
 def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callable[..., Value]]:
     """Expand each dataclass parameter of a command into one option per field.
 

@@ -22,6 +22,7 @@ from bitnexus.node.printable import printable
 if TYPE_CHECKING:
     from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Sequence
 
+
 _PROGRESS_STEPS: Final = 500
 """The maximum number of updates of a progress bar. Drawing costs more than one step of work."""
 _UNKNOWN_STRIDE: Final = 1_000
@@ -53,6 +54,11 @@ def print_line(line: str) -> None:
 def print_note(line: str) -> None:
     """Print a hint on stderr, so that it does not mix with the output that programs read."""
     sys.stderr.write(f"note: {printable(line)}\n")
+
+
+def warn(text: str) -> None:
+    """Write a warning on stderr."""
+    sys.stderr.write(f"warning: {printable(text)}\n")
 
 
 def print_result(document: object, *lines: str, as_json: bool) -> None:

@@ -9,15 +9,19 @@ import shlex
 import tempfile
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from typing import IO, TYPE_CHECKING
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Annotated
+
+import typer
 
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.bootstrap import load_bootstrap, remembers
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
-from bitnexus.node.cli.export import warn
 from bitnexus.node.cli.files import naming
-from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
+from bitnexus.node.cli.node_options import IgnorePostgresOption, InsistOption, JsonOption
+from bitnexus.node.cli.output import counted, print_line, progress_bar, warn, write_json
+from bitnexus.node.cli.repository import LOCATION, UntilOption
 from bitnexus.node.cli.restore import (
     BackupSource,
     open_source,
@@ -52,7 +56,6 @@ from bitnexus.storage.errors import StoreMissingError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
-    from pathlib import Path
 
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Genesis, Member
@@ -92,6 +95,55 @@ class RecoveryRequest:
     """True to skip the newer blocks in the configured PostgreSQL."""
     recovery_key: Path | None = None
     """The file with the recovery key, for a node that is not a member."""
+
+
+def recover_command(
+    *,
+    data_dir: Annotated[Path, typer.Option(help="The data directory of the surviving node.")],
+    unsafe: Annotated[
+        bool,
+        typer.Option(
+            "--unsafe",
+            help="Required. Accept that transactions stored only on other nodes are lost.",
+        ),
+    ] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Perform the recovery. Without it, only show the plan.")
+    ] = False,
+    from_backup: Annotated[
+        str | None,
+        typer.Option(metavar=LOCATION, help="Replace the node's lost chain with this backup."),
+    ] = None,
+    until: UntilOption = None,
+    recovery_key: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Recover as a new node, with the recovery key."),
+    ] = None,
+    insist: InsistOption = False,
+    ignore_postgres: IgnorePostgresOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Force a single-node cluster from a stopped node after permanent quorum loss.
+
+    Committed transactions may be lost, so use this only if the other nodes will never run again.
+    Among the surviving nodes of the newest incarnation, choose the node whose last block has the
+    highest term. Break a tie by the longest chain. Newer blocks in the node's PostgreSQL are
+    verified and appended first. Without --yes, nothing is changed.
+    """
+    if not unsafe:
+        detail = "recovery may lose committed transactions. Read docs/operating.md"
+        raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
+    if until is not None and from_backup is None:
+        raise CommandError("--until requires --from-backup", ExitCode.USAGE)
+    request = RecoveryRequest(
+        is_confirmed=yes,
+        ignores_responding=insist,
+        backup=from_backup,
+        ignores_postgres=ignore_postgres,
+        until=until,
+        recovery_key=recovery_key,
+    )
+    recover_node(data_dir, request, as_json=as_json)
 
 
 @cleaning_up()

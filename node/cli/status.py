@@ -11,17 +11,14 @@ import sys
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Annotated, Final, NoReturn
+
+import typer
 
 from bitnexus.node.api.shapes import Verdict
 from bitnexus.node.cli.calls import open_client
-from bitnexus.node.cli.errors import (
-    CommandError,
-    ExitCode,
-    command_error,
-    error_text,
-    print_error,
-)
+from bitnexus.node.cli.errors import CommandError, ExitCode, command_error, error_text, print_error
+from bitnexus.node.cli.node_options import ClientOptions, with_options
 from bitnexus.node.cli.output import TextTable, counted, print_line, print_table, write_json
 from bitnexus.node.client.errors import (
     AccessError,
@@ -38,7 +35,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from bitnexus.node.api.shapes import Checkpoint, Cluster, MemberState
-    from bitnexus.node.cli.node_options import ClientOptions
 
 WATCH_S: Final = 1.0
 ROUNDS: Final = 3
@@ -175,6 +171,18 @@ class StatusSnapshot:
     def _error(self, http: str) -> LedgerClientError | str:
         """Return the error for the member with this HTTP address, or an empty string."""
         return self.errors.get(url_of(http).partition("://")[2], "")
+
+
+@with_options(timeout=2.0)
+def status_command(
+    *,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")
+    ] = False,
+    nodes: ClientOptions,
+) -> None:
+    """Show the role, replication progress and alarms of every node."""
+    raise typer.Exit(show_status(nodes, watch=watch))
 
 
 def format_advice(cluster: Cluster) -> str | None:

@@ -7,15 +7,26 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
 
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.allocator import keep_freed_memory
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.files import read_genesis
+from bitnexus.node.cli.node_options import JsonOption, NodeOption, TimeoutOption, node_urls
 from bitnexus.node.cli.output import counted, print_line, print_table, progress_bar, write_json
+from bitnexus.node.cli.proof import known_cluster
+from bitnexus.node.cli.repository import BackupOfOption, VerifiedRepositoryOption
+from bitnexus.node.cli.restore import open_backup
+from bitnexus.node.cli.verify_export import verify_export
+from bitnexus.node.cli.verify_nodes import verify_nodes
+from bitnexus.node.cli.verify_repository import verify_repository
+from bitnexus.node.cli.verify_result import VerifyResult, walk
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,
@@ -24,12 +35,7 @@ from bitnexus.node.config import (
     load_config,
 )
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.offline.audit import (
-    AuditFailure,
-    MemberChange,
-    audit_index,
-    audit_store,
-)
+from bitnexus.node.offline.audit import AuditFailure, audit_index, audit_store
 from bitnexus.node.offline.backup import MANIFEST_MISMATCH, head_at, is_backup, open_to_read
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
@@ -41,31 +47,87 @@ from bitnexus.storage.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from pathlib import Path
+    from collections.abc import Sequence
 
     from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.offline.audit import Step
     from bitnexus.node.offline.chain_builder import ChainEnd
 
 _NUMBERS: Final = "blocks transactions"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class VerifyResult:
-    """The result of verifying one subject. Blocks 0 to `through` are valid."""
+def verify_command(  # noqa: PLR0913 - one argument per option
+    *,
+    data_dir: Annotated[
+        Path | None,
+        typer.Option(help="Verify the chain in this data directory. The node may be running."),
+    ] = None,
+    node: NodeOption = None,
+    postgres: Annotated[
+        str | None,
+        typer.Option(metavar="DSN", help="With --data-dir: compare PostgreSQL with that chain."),
+    ] = None,
+    genesis: Annotated[
+        Path | None, typer.Option(help="The genesis file to trust. (default: the node's own)")
+    ] = None,
+    export_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--export", metavar="FILE", help="Verify an export offline against FILE.proof."
+        ),
+    ] = None,
+    cluster_id: Annotated[
+        str | None,
+        typer.Option(metavar="HEX", help="The expected cluster id of an export or a repository."),
+    ] = None,
+    repository: VerifiedRepositoryOption = None,
+    backup_of: BackupOfOption = None,
+    timeout: TimeoutOption = 10.0,
+    as_json: JsonOption = False,
+) -> None:
+    """Verify a chain block by block: every hash, Merkle root and signature.
 
-    subject: str
-    """What was verified: `chain`, `index`, `repository`, `node` or `postgres`."""
-    where: str
-    through: int = -1
-    transactions: int = 0
-    note: str = ""
-    finding: AuditFailure | None = None
-    changes: tuple[MemberChange, ...] = ()
-    """The membership changes in the valid blocks."""
-    cluster_records: int = 0
-    """The number of internal transactions: the genesis and each membership change."""
+    --data-dir checks a chain on disk and its index. Without any source, the chains that the nodes
+    serve over HTTP are checked. Stops at the first invalid block and exits with code 19.
+    """
+    if (export_file, repository, backup_of) != (None, None, None):
+        if data_dir is not None or node or postgres is not None:
+            option = "--export" if export_file else "--backup-of" if backup_of else "--repository"
+            detail = f"{option} cannot be combined with --data-dir, --node or --postgres"
+            raise CommandError(detail, ExitCode.USAGE)
+        known = known_cluster(genesis, cluster_id)
+        _verify_copy(export_file, repository, backup_of, cluster_id=known, as_json=as_json)
+        return
+    if cluster_id is not None:
+        raise CommandError("--cluster-id requires --export or --repository", ExitCode.USAGE)
+    if data_dir is None and postgres is not None:
+        raise CommandError("--postgres requires --data-dir", ExitCode.USAGE)
+    verdicts = verify_all(
+        data_dir=data_dir,
+        urls=node_urls(node) if node or data_dir is None else [],
+        postgres_dsn=postgres,
+        genesis_file=genesis,
+        timeout_s=timeout,
+    )
+    show_verdicts(verdicts, as_json=as_json)
+
+
+def _verify_copy(
+    export_file: Path | None,
+    repository: str | None,
+    backup_of: Path | None,
+    *,
+    cluster_id: bytes | None,
+    as_json: bool,
+) -> None:
+    """Verify an export or a backup repository, and print the result."""
+    if export_file is None:
+        verdict = verify_repository(repository, data_dir=backup_of, cluster_id=cluster_id)
+    elif repository is None and backup_of is None:
+        verdict = verify_export(export_file, cluster_id=cluster_id)
+    else:
+        detail = "--export cannot be combined with --repository or --backup-of"
+        raise CommandError(detail, ExitCode.USAGE)
+    show_verdicts([verdict], as_json=as_json)
 
 
 @cleaning_up()
@@ -83,8 +145,6 @@ def verify_all(
         keep_freed_memory()
         verdicts += verify_directory(data_dir, genesis_file=genesis_file, postgres_dsn=postgres_dsn)
     if urls and not any(verdict.finding for verdict in verdicts):
-        from bitnexus.node.cli.verify_nodes import verify_nodes
-
         genesis = None if genesis_file is None else read_genesis(genesis_file)
         verdicts += asyncio.run(verify_nodes(urls, genesis=genesis, timeout_s=timeout_s))
     return verdicts
@@ -146,8 +206,6 @@ def verify_directory(
     """
     head = None
     if is_backup(data_dir):
-        from bitnexus.node.cli.restore import open_backup
-
         head = open_backup(data_dir).head
     if genesis_file is None and (data_dir / NODE_FILE).exists():
         genesis_file = load_config(data_dir).genesis_file
@@ -207,29 +265,6 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> VerifyResult:
             return walk("index", nothing.where, audit_index(chain, index), total=total)
         except (DamagedBlockError, DamagedStoreError) as error:
             raise CommandError(str(error), ExitCode.VERIFY_FAILED) from error
-
-
-def walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> VerifyResult:
-    """Run an audit with a progress bar for `total` blocks, and return its result."""
-    through, transactions, finding = -1, 0, None
-    changes: list[MemberChange] = []
-    with progress_bar(f"verify {subject}", total=total) as move:
-        for step in steps:
-            finding = step.finding
-            if finding is None:
-                through = step.index
-                transactions += step.transactions
-                changes += [] if step.change is None else [step.change]
-                move(min(step.index + 1, total))
-    return VerifyResult(
-        subject=subject,
-        where=where,
-        through=through,
-        transactions=transactions,
-        finding=finding,
-        changes=tuple(changes),
-        cluster_records=1 + len(changes) if subject != "index" and through >= 0 else 0,
-    )
 
 
 async def _verify_postgres(chain: ChainStore, dsn: str) -> VerifyResult:

@@ -7,10 +7,8 @@ from typing import TYPE_CHECKING
 
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.cli.output import progress_bar
-from bitnexus.node.cli.verify import VerifyResult
-from bitnexus.node.offline.audit import (
-    AuditFailure,
-)
+from bitnexus.node.cli.verify_result import VerifyResult
+from bitnexus.node.offline.audit import AuditFailure
 from bitnexus.node.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.node.offline.export_proof import ExportProofError, proof_path
 

@@ -10,15 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.output import progress_bar
-from bitnexus.node.cli.verify import VerifyResult
+from bitnexus.node.cli.verify_result import VerifyResult
 from bitnexus.node.client.errors import AccessError, NotFoundError, RejectedError
 from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.offline.audit import (
-    AuditFailure,
-    ChainAuditor,
-    check_served_block,
-)
+from bitnexus.node.offline.audit import AuditFailure, ChainAuditor, check_served_block
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence

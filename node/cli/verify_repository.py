@@ -10,7 +10,7 @@ from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.cli.export import chain_in
 from bitnexus.node.cli.output import counted
 from bitnexus.node.cli.repository import checked_location
-from bitnexus.node.cli.verify import walk
+from bitnexus.node.cli.verify_result import walk
 from bitnexus.node.config import NODE_FILE, load_config
 from bitnexus.node.offline.backup import committed_index
 from bitnexus.node.offline.repository_source import audit_repository, contents_of
@@ -20,7 +20,7 @@ from bitnexus.node.repository.writer import newest_block
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from bitnexus.node.cli.verify import VerifyResult
+    from bitnexus.node.cli.verify_result import VerifyResult
 
 
 @cleaning_up()

@@ -9,21 +9,46 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
+import typer
 
 from bitnexus.node.api.shapes import Problem
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.local_node import NoResponseError, get
+from bitnexus.node.cli.node_options import JsonOption
+from bitnexus.node.cli.output import print_result
+from bitnexus.node.config import load_config
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from bitnexus.node.config import NodeConfig
 
 POLL_S: Final = 0.25
 _REQUEST_TIMEOUT_S: Final = 2.0
+
+
+def wait_command(
+    *,
+    data_dir: Annotated[Path, typer.Option(help="The node's data directory.")] = Path(),
+    live: Annotated[
+        bool, typer.Option("--live", help="Wait only until the node responds (/livez).")
+    ] = False,
+    stall_timeout: Annotated[
+        float,
+        typer.Option(metavar="SECONDS", min=0.001, help="Fail after this time without progress."),
+    ] = 120.0,
+    as_json: JsonOption = False,
+) -> None:
+    """Wait until a node on this machine is ready, for as long as it makes progress.
+
+    Rebuilding the index or catching up can take hours. Every write to the chain or the index counts
+    as progress.
+    """
+    config, state = load_config(data_dir), "live" if live else "ready"
+    wait_for_node(config, f"/{state}z", stall_s=stall_timeout)
+    print_result({"node": config.name, state: True}, f"{config.name} is {state}", as_json=as_json)
 
 
 def wait_for_node(config: NodeConfig, path: str, *, stall_s: float) -> None:

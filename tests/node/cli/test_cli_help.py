@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import typer.main
 
-from bitnexus.cluster.cli.app import app
+from bitnexus.cluster.cli.app import COMMANDS, NODE_COMMANDS, app
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
 from tests.node.cli_stage import run, serving
@@ -64,6 +64,22 @@ def test_every_command_is_documented(path):
     options = {option for parameter in ALL[path].params for option in parameter.opts}
     shared = {"--json", "--node", "--timeout"}
     assert set() == {one for one in options if one.startswith("--")} - shared - words
+
+
+@pytest.mark.parametrize(("path", "table"), [((), COMMANDS), (("node",), NODE_COMMANDS)])
+def test_the_table_has_the_first_paragraph_of_each_help_text(path, table):
+    group = typer.main.get_command(app)
+    for name in path:
+        group = group.commands[name]
+    paragraphs = [" ".join(one.help.split("\n\n")[0].split()) for one in group.commands.values()]
+    assert paragraphs == [summary for panel in table.values() for summary in panel.values()]
+
+
+def test_help_starts_with_up_and_accounts():
+    shown = run("--help", env={"TERM": "dumb"}).stdout
+    panels = ["Start", "Accounts", "Proofs and audits", "Operations", "Plain records", "Testing"]
+    assert ["Options", *panels] == re.findall(r"╭─ (.+?) ─", shown)
+    assert re.search(r"╭─ Start .*\n│ up ", shown)
 
 
 def test_the_version_is_that_of_the_project():

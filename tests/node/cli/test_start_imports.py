@@ -19,6 +19,12 @@ sys.argv += ["--node", "http://{NOWHERE}", "--timeout", "0.01"]
 try: command.main()
 except SystemExit: pass
 """
+HELP = """
+import sys, bitnexus.cluster.cli.main as command
+sys.argv[1:] = ["--help"]
+try: command.main()
+except SystemExit: pass
+"""
 STATUS_OF_NOWHERE = """
 import sys, bitnexus.cluster.cli.main as command
 sys.argv[1:] = ["status", "--node", "nowhere"]
@@ -62,10 +68,11 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
             },
         ),
         (SUBMIT_TO_NOWHERE, {"nacl", "ctypes", "bitnexus.consensus.block", "bitnexus.storage"}),
+        (HELP, {"bitnexus.node.cli.node_options", "asyncio", "pydantic"}),
         ("import bitnexus.node.cli.status", {"httpx", "nacl", "rich", "pydantic"}),
         (
             STATUS_OF_NOWHERE,
-            {"bitnexus.cluster.cli.app", "httpx", "nacl", "rich", "pydantic"},
+            {"bitnexus.node.cli.accounts", "httpx", "nacl", "rich", "pydantic"},
         ),
     ],
 )
