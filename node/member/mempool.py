@@ -69,10 +69,14 @@ class Mempool:
         """Return True if none of these ids is queued."""
         return fresh.keys().isdisjoint(self._queue.keys())
 
-    def add_all(self, fresh: dict[bytes, bytes], size_bytes: int) -> None:
-        """Queue transactions. The caller has checked that they fit and that their ids are new."""
+    def add_all(self, fresh: dict[bytes, bytes]) -> bool:
+        """Queue transactions with new ids. Return False, and queue none, unless all of them fit."""
+        size_bytes = sum(map(len, fresh.values()))
+        if not self.has_room(size_bytes, len(fresh)):
+            return False
         self._queue.update(fresh)
         self.size_bytes += size_bytes
+        return True
 
     def has_room(self, size_bytes: int, count: int = 1) -> bool:
         """Return True if `count` more transactions with a total of `size_bytes` fit.

@@ -302,9 +302,8 @@ class Replica:
             return False
         if self._leadership is not None:
             is_new = self._dedup.unapplied.isdisjoint(fresh) and self._mempool.is_disjoint(fresh)
-            if not is_new or not self._mempool.has_room(size_bytes, count):
+            if not is_new or not self._mempool.add_all(fresh):
                 return False
-            self._mempool.add_all(fresh, size_bytes)
         elif self._leader is not None:
             self._forward_queue.add(fresh)
         self._pending.add_whole(calls, size_bytes, is_queued=self._leadership is not None)
@@ -631,9 +630,7 @@ class Replica:
             new = part
             if not (self._dedup.unapplied.isdisjoint(part) and self._mempool.is_disjoint(part)):
                 new = {one: raw for one, raw in part.items() if not self._dedup.is_in_flight(one)}
-            size_bytes = sum(map(len, new.values()))
-            if self._mempool.has_room(size_bytes, len(new)):
-                self._mempool.add_all(new, size_bytes)
+            self._mempool.add_all(new)  # a batch that does not fit is sent again later
 
     def _on_forward(self, source: MemberId, forward: Forward) -> None:
         """Queue a follower's new transactions, and send a refusal for those that do not fit.
@@ -658,11 +655,11 @@ class Replica:
         log = self.raft.log
         has_accounts = log.roster.format_at(log.last_index) >= ACCOUNTS_FORMAT
         valid = valid_transactions(news, self.dropped, has_accounts=has_accounts)
-        refuses_all = is_disk_full or (
-            forward.is_ordered
-            and not self._mempool.has_room(sum(len(raw) for _, raw in valid), len(valid))
-        )
-        refused = [one for one, raw in valid if refuses_all or not self._offer_one(one, raw)]
+        if is_disk_full or forward.is_ordered:
+            is_queued = not is_disk_full and self._mempool.add_all(dict(valid))
+            refused = [] if is_queued else [one for one, _ in valid]
+        else:
+            refused = [one for one, raw in valid if not self._offer_one(one, raw)]
         if refused:
             refusal = ForwardRefusal(forward.number, tuple(refused), is_disk_full)
             self._envelopes.append(Envelope(source, Channel.CONTROL, refusal))

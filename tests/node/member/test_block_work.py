@@ -193,6 +193,15 @@ def test_a_queue_with_a_second_of_work_accepts_only_small_requests(wide_bank, mo
     assert bank.decide(transfer_operation(WIDE)) == ["ok"]
 
 
+def test_a_forwarded_batch_that_crosses_the_limit_of_work_is_queued_whole(wide_bank, monkeypatch):
+    bank = wide_bank
+    monkeypatch.setattr(mempool, "MAX_QUEUED_BLOCKS", 1)
+    assert bank.decide(*(transfer_operation(WIDE) for _ in range(6))) == ["ok"] * 6
+    deposits = [pay("bank", "ada", "1", memo="x" * mempool.SMALL_BYTES) for _ in range(20)]
+    batch = (*deposits, pay("ada", "shop", "20"))
+    assert bank.decide(*batch, at=bank.followers()[0]) == ["ok"] * len(batch)
+
+
 def test_large_metadata_ends_a_block(bank):
     before = bank.leader.applied_index
     holds = [pay("bank", "ada", "1", hold_s=60, metadata=[[]] * 60_000) for _ in range(4)]
