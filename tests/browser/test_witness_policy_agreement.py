@@ -39,3 +39,6 @@ def test_checker_applies_the_witnesses_of_a_policy_file(checker):
     file["buffer"] = file["buffer"][:-1] + b', "witnesses": []}'
     checker.get_by_label("policy file").set_input_files(file)
     expect(checker.get_by_text("p.json has a field more than once.")).to_be_visible()
+    file["buffer"] = payment().encode()
+    checker.get_by_label("policy file").set_input_files(file)
+    expect(checker.get_by_text("p.json is a proof, not a policy.")).to_be_visible()
