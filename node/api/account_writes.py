@@ -44,11 +44,12 @@ from bitnexus.node.input.account_requests import (
     encode_transfer,
 )
 from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import Decided, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import Decided, LedgerError, Refusal, RefusalReason, Wait
 from bitnexus.node.runtime.account_views import Recorded, decline_error, transfer_view
+from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.outcomes import Outcome
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.node import Node
 
 _Body = TypeVar("_Body", bound=Write)
+_Result = TypeVar("_Result")
 _OK: Final = 200
 _CREATED: Final = 201
 
@@ -85,7 +87,7 @@ async def record_follow_up(
     encode = partial(encode_follow_up, action, read_id(request.path))
     request = msgspec.structs.replace(request, body=request.body or b"{}")
     outcome = await _decide(api, request, NewCapture if action == "capture" else Booking, encode)
-    recorded = await api.node.books.with_original(Recorded.of(outcome))
+    recorded = await _read_after(outcome, api.node.books.with_original(Recorded.of(outcome)))
     return _decided_reply(api.node, recorded, request.client.users)
 
 
@@ -200,9 +202,22 @@ async def _account_reply(api: ApiContext, outcome: Decided, changed_status: int)
     decision = Recorded.of(outcome).decision
     if decision.reason is not None:
         raise decline_error(decision)
-    account = await api.node.books.account(decision.operation.user_id)
+    account = await _read_after(outcome, api.node.books.account(decision.operation.user_id))
     assert account is not None, "an outcome is reported after its block is applied"
     return Reply(changed_status if decision.results else _OK, encode_exact(account))
+
+
+async def _read_after(outcome: Decided, read: Awaitable[_Result]) -> _Result:
+    """Await a read for the response to a committed write.
+
+    A failed read is normally reported as `unavailable`, which means that nothing was recorded.
+    """
+    try:
+        return await read
+    except (LedgerError, DamagedBlockError) as error:
+        detail = f"the write is committed, but a read for its response failed: {error}"
+        refusal = Refusal(outcome.id, RefusalReason.UNKNOWN, f"{detail}; retry with the same id")
+        raise ProblemError(refusal_problem(refusal)) from error
 
 
 def _batch_result(outcome: Outcome, scope: Scope) -> msgspec.Raw:

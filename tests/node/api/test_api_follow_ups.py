@@ -13,6 +13,7 @@ from bitnexus.node.api.serializers import verifiable_block
 from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.input.account_requests import NewTransfer
 from bitnexus.node.runtime import account_reads
+from bitnexus.storage.errors import DamagedBlockError
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
@@ -141,3 +142,25 @@ async def test_a_search_rejects_the_cursor_of_another_reference(books):
     after = (await books.read("transfers", reference="c", limit=1))["next"]
     for query in ({"reference": "d", "after": after}, {"reference": "c", "after": f"{after}9"}):
         problem_of(await books.get("transfers", **query), 400, "invalid-request")
+
+
+@pytest.mark.parametrize("read", ["with_original", "account"])
+async def test_a_failed_read_after_the_commit_is_not_reported_as_a_refusal(
+    books, monkeypatch, read
+):
+    _, ada, shop = await books.open()
+    paid, operation_id = await books.node.transfer(ada, shop, "1", "EUR"), str(uuid4())
+    path, body = {
+        "with_original": (f"transfers/{paid.id}/reverse", {}),
+        "account": ("accounts", {"account": operation_id, "currency": "EUR"}),
+    }[read]
+
+    async def damaged(*_):
+        raise DamagedBlockError(1, "checksum mismatch")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(books.node.books), read, damaged)
+        problem = (await books.post(path, {"id": operation_id, **body})).json()
+    assert ("urn:bitnexus:problem:unknown", operation_id) == (problem["type"], problem.get("id"))
+    assert "committed" == (await books.read(f"receipts/{operation_id}"))["status"]
+    assert 201 == (await books.post(path, {"id": operation_id, **body})).status_code
