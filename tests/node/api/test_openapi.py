@@ -2,19 +2,24 @@
 
 import json
 
+import httpx
 import pytest
+import pytest_asyncio
 from nacl.signing import SigningKey
 from openapi_schema_validator import OAS31Validator
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
+from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.routes import BATCH_ROUTE, ROUTES, SUBMIT_ROUTE
 from bitnexus.node.outcomes import Refusal, RefusalReason, UnknownChangeError
 from tests.node.api_fixture import TRANSACTIONS, stage
+from tests.node.books_stage import pay, served_books
 
 __all__ = ["stage"]
 
+LEDGER = "/api/v1/ledger/"
 BATCHES = BATCH_ROUTE.path
 MEMBERS = "/api/v1/cluster/members"
 TOTALS = "/api/v1/ledger/totals"
@@ -110,24 +115,117 @@ CALLS = [
     ("GET", "/api/v1/access", "/api/v1/access", b"", 200),
     ("GET", "/livez", "/livez", b"", 200),
     ("GET", "/readyz", "/readyz", b"", 200),
+    ("GET", "/api/v1/ledger/head", "/api/v1/ledger/head", b"", 200),
+    ("GET", "/api/v1/ledger/events", "/api/v1/ledger/events", b"", 200),
+    ("GET", "/metrics", "/metrics", b"", 200),
+    ("GET", "/openapi.json", "/openapi.json", b"", 200),
+    ("GET", "/", "/", b"", 200),
+    ("GET", "/checker.html", "/checker.html", b"", 200),
+    ("GET", "/web/{name}", f"/web/{min(load_explorer().files)}", b"", 200),
 ]
+
+
+def check_response(document, method, path, response):
+    """Check that the status and media type are documented, and validate a JSON body."""
+    listed = document["paths"][path][method.lower()]["responses"][str(response.status_code)]
+    media_type = response.headers["content-type"].partition(";")[0]
+    content = {name.partition(";")[0]: one for name, one in listed["content"].items()}
+    assert content.keys() & {media_type, "*/*"}
+    if media_type.endswith("json"):
+        schema = {**content[media_type]["schema"], "components": document["components"]}
+        OAS31Validator(schema).validate(response.json())
+    return listed
 
 
 @pytest.mark.parametrize(("method", "path", "target", "body", "status"), CALLS)
 @pytest.mark.asyncio
 async def test_answers_are_as_the_document_says(stage, method, path, target, body, status):
-    """The status is listed, and the JSON fits the schema listed for it."""
     stage.node.refusals[b"mallory"] = Refusal(b"", RefusalReason.CONFLICT, "for a test")
     if method == "GET":
         await stage.post(GOOD)
     headers = {"content-type": "application/json"} if body else {}
-    response = await stage.http.request(method, target, content=body, headers=headers)
+    async with stage.http.stream(method, target, content=body, headers=headers) as response:
+        if response.headers["content-type"].partition(";")[0] != "text/event-stream":
+            await response.aread()
     assert status == response.status_code
-    document = await document_of(stage)
-    content = document["paths"][path][method.lower()]["responses"][str(status)]["content"]
-    schema = content[response.headers["content-type"]]["schema"]
-    # References are looked up in the document.
-    OAS31Validator({**schema, "components": document["components"]}).validate(response.json())
+    check_response(await document_of(stage), method, path, response)
+
+
+HOLD = pay("ada", "shop", "5", hold_s=600)
+DETAILS = {"memo": "Tea", "reference": "order-1", "date": "2026-01-31", "metadata": {"a": [1]}}
+TOO_MUCH = pay("ada", "shop", "1000")
+ACCOUNT_CALLS = [
+    ("POST", "accounts", "accounts", {"account": "eve", "currency": "EUR"}, 201),
+    ("POST", "accounts", "accounts", {"account": "ada", "currency": "EUR"}, 200),
+    ("POST", "accounts", "accounts", {"account": "ada", "currency": "JPY"}, 409),
+    ("POST", "accounts", "accounts", {}, 422),
+    ("GET", "accounts", "accounts?limit=2", None, 200),
+    ("GET", "accounts/{account}", "accounts/ada", None, 200),
+    ("GET", "accounts/{account}", "accounts/ada?at=2100-01-01&by=date", None, 200),
+    ("GET", "accounts/{account}", "accounts/ghost", None, 404),
+    ("PATCH", "accounts/{account}", "accounts/shop", {"floor": None}, 200),
+    ("PATCH", "accounts/{account}", "accounts/ada", {"closed": True}, 409),
+    ("GET", "accounts/{account}/entries", "accounts/ada/entries", None, 200),
+    ("GET", "accounts/{account}/statement", "accounts/ada/statement", None, 200),
+    ("GET", "accounts/{account}/statement", "accounts/ada/statement?from=x", None, 400),
+    ("GET", "accounts/{account}/proof", "accounts/ada/proof", None, 200),
+    ("GET", "accounts/{account}/holds", "accounts/ada/holds", None, 200),
+    ("GET", "accounts/{account}/balances", "accounts/ada/balances", None, 200),
+    ("GET", "activity", "activity", None, 200),
+    ("POST", "transfers", "transfers", pay("ada", "shop", "1", **DETAILS), 201),
+    ("POST", "transfers", "transfers", HOLD, 201),
+    ("POST", "transfers", "transfers", TOO_MUCH, 409),
+    ("POST", "transfers", "transfers", {}, 422),
+    ("POST", "transfers/batch", "transfers/batch", {"transfers": [HOLD, TOO_MUCH]}, 200),
+    ("GET", "transfers", "transfers?reference=order-1", None, 200),
+    ("GET", "transfers/{id}", "transfers/{posted}", None, 200),
+    ("GET", "transfers/{id}", "transfers/{captured}", None, 200),
+    ("GET", "transfers/{id}", f"transfers/{ID}", None, 404),
+    ("POST", "transfers/{id}/capture", "transfers/{to_capture}/capture", {"amount": "2"}, 201),
+    ("POST", "transfers/{id}/capture", "transfers/{captured}/capture", {}, 409),
+    ("POST", "transfers/{id}/void", "transfers/{to_void}/void", {}, 201),
+    ("POST", "transfers/{id}/reverse", "transfers/{posted}/reverse", {}, 201),
+    ("GET", "trial-balance", "trial-balance", None, 200),
+    ("GET", "transactions-by-id/{id}", "transactions-by-id/{posted}", None, 404),
+    ("GET", "transactions-by-key/{user_id}", "transactions-by-key/ada?key=k", None, 200),
+    ("GET", "proofs/{id}/decision", "proofs/{posted}/decision", None, 200),
+    ("GET", "proofs/{id}/decision", "proofs/{posted}/decision?account=ada", None, 200),
+    ("GET", "blocks", "blocks", None, 200),
+]
+"""The calls that need a real node. Paths and targets are relative to `LEDGER`."""
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def ledger(tmp_path_factory):
+    """A cluster with accounts and decisions, the ids that `ACCOUNT_CALLS` use, and the document."""
+    async with served_books(tmp_path_factory.mktemp("books")) as books:
+
+        async def created(path, body):
+            response = await books.post(path, body)
+            assert 201 == response.status_code, response.text
+            return response.json().get("id")
+
+        await created("accounts", {"account": "bank", "currency": "EUR", "floor": None})
+        for name in ("ada", "shop"):
+            await created("accounts", {"account": name, "currency": "EUR"})
+        await created("transactions", {"user_id": "ada", "kind": "k", "payload": 1, "key": "k"})
+        await created("transfers", pay("bank", "ada", "100"))
+        ids = {"posted": await created("transfers", pay("ada", "shop", "1", **DETAILS))}
+        for name in ("held", "captured", "to_capture", "to_void"):
+            ids[name] = await created("transfers", HOLD)
+        await created(f"transfers/{ids['captured']}/capture", {"amount": "2"})
+        assert 409 == (await books.post("transfers", TOO_MUCH)).status_code
+        yield books, ids, await books.read(books.http.base_url.join("/openapi.json"))
+
+
+@pytest.mark.parametrize(("method", "path", "target", "body", "status"), ACCOUNT_CALLS)
+@pytest.mark.asyncio(loop_scope="module")
+async def test_account_responses_match_the_document(ledger, method, path, target, body, status):
+    books, ids, document = ledger
+    url = httpx.URL(target.format(**ids))
+    response = await books.send(method, url.path, body, **url.params)
+    assert status == response.status_code, response.text
+    check_response(document, method, LEDGER + path, response)
 
 
 CHANGES = [
@@ -145,17 +243,30 @@ FAULTS = [
     (ChangeError(ChangeRefusal.INVALID, "for a test"), 422),
     (UnknownChangeError("for a test"), 503),
 ]
+CHANGE_CASES = [
+    (method, path, target, body, fault, fault_status or status)
+    for method, path, target, body, status in CHANGES
+    for fault, fault_status in FAULTS
+    if (path, fault_status) != (MEMBERS, 404)  # adding a member never reports an unknown member
+]
 
 
-@pytest.mark.parametrize(("method", "path", "target", "body", "status"), CHANGES)
-@pytest.mark.parametrize(("fault", "fault_status"), FAULTS)
+def test_every_route_has_a_successful_call():
+    calls = [
+        *CALLS,
+        *CHANGES,
+        *((verb, LEDGER + path, *rest) for verb, path, *rest in ACCOUNT_CALLS),
+    ]
+    called = {(method, path) for method, path, _, _, status in calls if status < 300}
+    assert {(route.method, route.path) for route in ROUTES} == called
+
+
+@pytest.mark.parametrize(("method", "path", "target", "body", "fault", "status"), CHANGE_CASES)
 @pytest.mark.asyncio
 async def test_changes_are_answered_as_the_document_says(
-    stage, method, path, target, body, status, fault, fault_status
+    stage, method, path, target, body, fault, status
 ):
-    """Made, sent on to the leader, refused, or of unknown fate; with the headers it lists."""
-    if (path, fault_status) == (MEMBERS, 404):
-        return  # whoever is added is unknown
+    """Covers success, a redirect, refusals and an unknown outcome, and their required headers."""
     learners = frozenset({NODE2.public_key}) if path.endswith("promote") else frozenset()
     stage.node.membership = Membership((stage.node.member, NODE2), learners)
     if fault is not None:
@@ -163,13 +274,10 @@ async def test_changes_are_answered_as_the_document_says(
         stage.node.leader = "node2"
     headers = {"content-type": "application/json"} if body else {}
     response = await stage.http.request(method, target, content=body, headers=headers)
-    assert (fault_status or status) == response.status_code
-    document = await document_of(stage)
-    listed = document["paths"][path][method.lower()]["responses"][str(response.status_code)]
-    schema = listed["content"][response.headers["content-type"]]["schema"]
-    OAS31Validator({**schema, "components": document["components"]}).validate(response.json())
+    assert status == response.status_code
+    listed = check_response(await document_of(stage), method, path, response)
     required = {name for name, one in listed.get("headers", {}).items() if one.get("required")}
-    assert ({"Location"} if fault_status == 307 else set()) == required
+    assert ({"Location"} if status == 307 else set()) == required
     assert all(name in response.headers for name in required)
 
 
