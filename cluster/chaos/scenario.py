@@ -55,8 +55,10 @@ _LOCATED: Final = re.compile(r"^(?P<detail>.*) - at `\$\.?(?P<key>[^`]*)`$", re.
 _FIELD: Final = re.compile(r"^Object (contains unknown|missing required) field `(.*)`")
 
 WorkloadKind = Literal[
-    "registers", "bank", "accounts", "retries", "events", "large", "hot", "bursts"
+    "registers", "bank", "accounts", "holds", "retries", "events", "large", "hot", "bursts"
 ]
+ACCOUNT_KINDS: Final = frozenset({"accounts", "holds"})
+"""The workloads that need chain format 2."""
 Via = Literal["http", "port", "both"]
 Direction = Literal["out", "in"]
 Positive = Annotated[float, Meta(gt=0)]
@@ -145,12 +147,14 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         return {} if queue is None else {"queue_transactions": queue}
 
 
-DEFAULT_WORKLOADS: Final = (
+RECORD_WORKLOADS: Final = (
     Workload(kind="registers", clients=4, via="both"),
     Workload(kind="bank", clients=2),
     Workload(kind="retries", clients=2, via="both"),
     Workload(kind="events", clients=2),
 )
+HOLD_BURSTS: Final = Workload(kind="holds", clients=1, rate_per_s=0.25)
+DEFAULT_WORKLOADS: Final = (*RECORD_WORKLOADS, Workload(kind="accounts", clients=2), HOLD_BURSTS)
 
 
 class Injection(msgspec.Struct, frozen=True, kw_only=True):

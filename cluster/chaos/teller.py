@@ -1,4 +1,4 @@
-"""Draws the requests of the `accounts` workload, for chaos runs, the simulator and model tests.
+"""Draws the requests of the account workloads, for chaos runs, the simulator and model tests.
 
 A few small accounts and recently used ids make requests collide. Some requests are bound to be
 declined, so that every decline reason occurs. Keys come from a small pool, and each request is
@@ -39,6 +39,11 @@ _LOCKS: Final[dict[str, dict[str, Any]]] = {
 _HUGE: Final = "6" + "0" * 37
 """An amount of yen that overflows an account the second time."""
 _REMEMBERED: Final = 6
+BURST_PAYER: Final = "bank"
+"""The account that a burst of holds debits. It has no floor and no keys, and is never closed."""
+_BURST_PAYEE: Final = "venue"
+_BURST_SIZES: Final = (20, 20, 20, 80, 80, 240)
+"""The larger bursts exceed the leader's shortest expiry slice and its limit per block."""
 
 
 class BankRequest(NamedTuple):
@@ -128,6 +133,22 @@ class Teller:
             request._replace(signatures=tuple(_signature(key, message) for key in keys))
             for request, message in zip(requests, messages, strict=True)
         ]
+
+    def burst_accounts(self) -> list[BankRequest]:
+        """Return the requests that open the accounts of `hold_burst`, which may already exist."""
+        return [
+            BankRequest(self._new_id(), "open", name, ACCOUNTS[BURST_PAYER])
+            for name in (BURST_PAYER, _BURST_PAYEE)
+        ]
+
+    def hold_burst(self, batch_limit: int) -> list[list[BankRequest]]:
+        """Return holds with the same duration, in batches of at most `batch_limit`."""
+        size, hold_s = self._random.choice(_BURST_SIZES), self._random.choice((1, 1, 2))
+        holds = [
+            self._transfer(_postings(BURST_PAYER, _BURST_PAYEE, self._amount()), hold_s=hold_s)
+            for _ in range(size)
+        ]
+        return [holds[start : start + batch_limit] for start in range(0, size, batch_limit)]
 
     def _draw(self) -> list[BankRequest]:
         unopened = [name for name in ACCOUNTS if name not in self.versions]

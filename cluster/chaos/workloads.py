@@ -17,8 +17,8 @@ import msgspec
 
 from bitnexus.cluster.chaos.caller import Caller, Offer
 from bitnexus.cluster.chaos.history import Consistency, Events, Outcome, Transfer
-from bitnexus.cluster.chaos.scenario import BURST
-from bitnexus.cluster.chaos.teller import Teller
+from bitnexus.cluster.chaos.scenario import ACCOUNT_KINDS, BURST
+from bitnexus.cluster.chaos.teller import BURST_PAYER, Teller
 from bitnexus.cluster.checker.bank import ACCEPTED
 from bitnexus.cluster.local.process import wait_for_event
 from bitnexus.consensus.membership.members import genesis_block
@@ -39,6 +39,7 @@ _LOCAL_READS: Final = 0.2
 _ATTEMPTS: Final = 6
 _LARGE_BYTES: Final = (16_000, 60_000)
 _HOT_USERS: Final = 2
+_HOLDS_PER_BATCH: Final = 250
 _ACCOUNTS: Final = 6
 _OPENING: Final = 100
 _BANK: Final = "bank"
@@ -271,8 +272,8 @@ class Accounts(_Worker):
                 self._sent.append(teller.draw())
                 await self._operate(self._sent[-1])
 
-    async def _operate(self, requests: list[BankRequest]) -> None:
-        """Send a request until its outcome is known, sometimes to two nodes at once."""
+    async def _operate(self, requests: list[BankRequest]) -> bool:
+        """Send a request, sometimes to two nodes at once. Return False if all attempts fail."""
 
         async def send(caller: Caller) -> list[Write]:
             # Choose the node inside the task, because a node can be removed before the task starts.
@@ -290,6 +291,29 @@ class Accounts(_Worker):
             self._teller.versions.setdefault(request.subject, 1)
         elif writes[0].verdict == ACCEPTED and request.action == "record":
             self._teller.last[request.subject] = request.id
+        return all(write.outcome is Outcome.OK for write in writes)
+
+
+class Holds(Accounts):
+    """Places bursts of holds that expire together, and reads the account that they debit."""
+
+    def __init__(
+        self, caller: Caller, site: Site, random: Random, *, by_port: bool, teller: Teller
+    ) -> None:
+        super().__init__(caller, site, random, by_port=by_port, teller=teller)
+        queue = site.options.settings.get("queue_transactions")
+        # The leader refuses a batch that does not fit into its queue as a whole.
+        self._batch_limit = _HOLDS_PER_BATCH
+        if isinstance(queue, int):
+            self._batch_limit = min(_HOLDS_PER_BATCH, max(1, queue // 2))
+
+    async def turn(self) -> None:
+        for request in self._teller.burst_accounts():
+            await self._operate([request])
+        for batch in self._teller.hold_burst(self._batch_limit):
+            if not await self._operate(batch):
+                break
+        await self.caller.balance(self.node(), BURST_PAYER)
 
 
 class Follower(_Worker):
@@ -410,9 +434,10 @@ class ClientGroup:
 
     def _clients(self) -> Iterator[tuple[_Worker, float]]:
         kinds = _KINDS | {"bank": partial(Bank, banks=_Banks())}
-        if any(workload.kind == "accounts" for workload in self._scenario.workloads):
+        if any(workload.kind in ACCOUNT_KINDS for workload in self._scenario.workloads):
             teller = Teller(self._random("teller"), genesis_block(self._site.genesis).hash)
             kinds["accounts"] = partial(Accounts, teller=teller)
+            kinds["holds"] = partial(Holds, teller=teller)
         for workload in self._scenario.workloads:
             for place in range(workload.clients):
                 number = len(self._callers)

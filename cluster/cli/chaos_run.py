@@ -30,8 +30,10 @@ from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.report import write_report
 from bitnexus.cluster.chaos.run import Network, Run, RunOptions
 from bitnexus.cluster.chaos.scenario import (
+    ACCOUNT_KINDS,
     BURST,
-    DEFAULT_WORKLOADS,
+    HOLD_BURSTS,
+    RECORD_WORKLOADS,
     Mix,
     Scenario,
     ScenarioError,
@@ -39,6 +41,7 @@ from bitnexus.cluster.chaos.scenario import (
     WorkloadKind,
     find_scenario,
     fitting,
+    names,
 )
 from bitnexus.cluster.chaos.timeline import gather
 from bitnexus.cluster.chaos.words import print_verdict
@@ -67,10 +70,11 @@ EVERYTHING: Final = Scenario(
     story="All kinds of faults, chosen at random, while clients run all workloads.",
     duration_s=60.0,
     workload=[
-        *DEFAULT_WORKLOADS,
+        *RECORD_WORKLOADS,
         Workload(kind="hot"),
         Workload(kind="large", rate_per_s=2.0),
         Workload(kind="accounts", clients=4),
+        HOLD_BURSTS,
     ],
     mix=Mix(gap_s=2.5),
 )
@@ -148,10 +152,12 @@ def _workload(kind: str) -> Workload:
 def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
     """Adapt the scenario to --join or --network. Raise ValueError if that is impossible."""
     if options.join is not None:
-        plain = [one for one in scenario.workload if one.kind != "accounts"]
-        if plain != scenario.workload and (options.scenario or options.workload):
-            detail = "would permanently switch the chain format of a joined cluster"
-            raise ValueError(f"workload: accounts cannot be used with --join, because it {detail}")
+        is_chosen = options.workload or options.scenario not in {None, *names()}
+        for kind in (one.kind for one in scenario.workload if is_chosen):
+            if kind in ACCOUNT_KINDS:
+                why = "it would permanently switch the chain format of a joined cluster"
+                raise ValueError(f"workload: {kind} cannot be used with --join, because {why}")
+        plain = [one for one in scenario.workloads if one.kind not in ACCOUNT_KINDS]
         scenario = msgspec.structs.replace(scenario, postgres=False, workload=plain)
         where = "to a cluster that this command did not start"
         return fitting(scenario, faults_at(options.join), where)
@@ -181,8 +187,8 @@ def _raise_limit(scenario: Scenario) -> None:
 def _output_directory(chosen: Path | None, scenario: Scenario) -> Path:
     """Create the output directory: `chosen`, or the first unused name based on the scenario."""
     name = f"chaos-{scenario.name}-{scenario.seed}"
-    names = chain([name], (f"{name}-{number}" for number in count(2)))
-    out = chosen or next(path for path in map(Path, names) if not path.exists())
+    candidates = chain([name], (f"{name}-{number}" for number in count(2)))
+    out = chosen or next(path for path in map(Path, candidates) if not path.exists())
     try:
         out.mkdir(parents=True, exist_ok=True)
         has_content = bool(names_in(out))

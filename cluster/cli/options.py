@@ -144,10 +144,10 @@ class SimulateOptions:
         ),
     ] = None
     workload: Annotated[
-        Literal["records", "accounts"] | None,
+        Literal["mixed", "records", "accounts"] | None,
         typer.Option(
-            help="Send only plain records, or account operations too. "
-            "(default: from the scenario, or records)"
+            help="Send only plain records, mostly account operations, or a mix of both with bursts "
+            "of expiring holds. (default: from the scenario, or mixed)"
         ),
     ] = None
     without: Annotated[

@@ -49,7 +49,9 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
 
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
-    begin = Scenario(seed) if options.scenario is None else _from_file(options.scenario, seed)
+    begin = Scenario(seed, workload="mixed")
+    if options.scenario is not None:
+        begin = _from_file(options.scenario, seed)
     given: dict[str, Any] = {
         "nodes": options.nodes,
         # Round like a minimized run does, so that its printed --minutes reproduces it exactly.
@@ -149,9 +151,7 @@ def _command(scenario: Scenario) -> str:
     if scenario.source:
         words += ["--scenario", scenario.source]
     words += ["--nodes", str(scenario.nodes), "--profile", scenario.profile]
-    words += ["--clients", str(scenario.clients)]
-    if scenario.workload != "records" or scenario.source:
-        words += ["--workload", scenario.workload]
+    words += ["--clients", str(scenario.clients), "--workload", scenario.workload]
     words += ["--minutes", repr(scenario.seconds / SECONDS_PER_MINUTE)]
     for kind in scenario.without:
         words += ["--without", kind]

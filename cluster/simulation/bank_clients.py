@@ -1,4 +1,4 @@
-"""Simulated clients of the `accounts` workload, which mix operations with plain records.
+"""Simulated clients of the `accounts` and `mixed` workloads.
 
 They request the format switch in the middle of the run. They then send the teller's requests, hedge
 them at a second node, repeat them much later, also with other signatures, and read balances.
@@ -14,7 +14,7 @@ from uuid import UUID
 
 from bitnexus.cluster.chaos.teller import Teller
 from bitnexus.cluster.checker.bank import Balance, BalanceRead
-from bitnexus.cluster.simulation.clients import MAX_TRIES, REMEMBERED, TRAVEL_US, Clients
+from bitnexus.cluster.simulation.clients import MAX_TRIES, REMEMBERED, THINK_S, TRAVEL_US, Clients
 from bitnexus.cluster.simulation.events import WALL_US
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
 from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
@@ -40,16 +40,23 @@ DUE_SOON_US: Final = 200_000
 """Clients prefer holds that are due within this time, so that captures race with expiries."""
 DETACHED: Final = 1_000_000
 """The client number of all calls. No client waits for them, so they pile up during a fault."""
+ACCOUNT_THINK_S: Final = 0.15
+MIXED_ACCOUNT_CLIENTS: Final = 2
+HOLD_BURST_GAP_S: Final = 8.0
+"""The mean time between two bursts of holds."""
+HOLD_BATCH_GAP_US: Final = 5_000
+HOLD_BYTES: Final = 200
+"""An upper bound on the size of a hold in a burst."""
 
 
 class BankClients(Clients):
-    think_s = 0.15
+    """The `accounts` workload. One call in ten is a call of the `records` workload."""
 
-    def __init__(self, world: Cluster) -> None:
+    def __init__(self, world: Cluster, *, switch_within: float = SWITCH_WITHIN) -> None:
         super().__init__(world)
         self._teller = Teller(world.scenario.stream("teller"), world.genesis.hash)
         self._sent: deque[list[BankRequest]] = deque(maxlen=REMEMBERED)
-        switch_s = SWITCH_WITHIN * world.scenario.seconds * self.random.random() ** 3
+        switch_s = switch_within * world.scenario.seconds * self.random.random() ** 3
         self.queue.after(int(switch_s * MICROS_PER_SECOND), self._request_switch)
 
     def _request_switch(self) -> None:
@@ -106,6 +113,9 @@ class BankClients(Clients):
             if isinstance(last, bytes)
         }
 
+    def _think_s(self, _client: int) -> float:
+        return ACCOUNT_THINK_S
+
     def _think(self, client: int) -> None:
         if client != DETACHED:
             super()._think(client)
@@ -133,6 +143,45 @@ class BankClients(Clients):
 
         number = machine.running.read(respond)
         self.queue.after(MICROS_PER_SECOND, partial(self._forget, machine, machine.life, number))
+
+
+class MixedClients(BankClients):
+    """All clients of the `records` workload, plus account clients and bursts of expiring holds."""
+
+    def __init__(self, world: Cluster) -> None:
+        scenario, limits = world.scenario, world.limits
+        self._record_clients = scenario.clients
+        # Scheduled faults begin early, and could delay the switch until the end of the run.
+        super().__init__(world, switch_within=0.0 if scenario.plan else SWITCH_WITHIN)
+        self._batch_limit = min(limits.transactions, limits.size_bytes // HOLD_BYTES)
+        for number in range(MIXED_ACCOUNT_CLIENTS):
+            self._think(scenario.clients + number)
+        self.queue.after(SWITCH_AGAIN_US, self._place_holds)
+
+    def _think_s(self, client: int) -> float:
+        return THINK_S if client < self._record_clients else ACCOUNT_THINK_S
+
+    def _act(self, client: int) -> None:
+        if client < self._record_clients:
+            Clients._act(self, client)  # noqa: SLF001 - the base class of BankClients
+        else:
+            super()._act(client)
+
+    def _place_holds(self) -> None:
+        """Open the accounts of the bursts, or send a burst and schedule the next burst."""
+        if self._stopped:
+            return
+        accounts, gap_us = self._watch.replay.bank.accounts, SWITCH_AGAIN_US
+        unopened = [one for one in self._teller.burst_accounts() if one.subject not in accounts]
+        if not unopened:
+            self._trace.coverage["bursts of holds"] += 1
+            for number, batch in enumerate(self._teller.hold_burst(self._batch_limit)):
+                send = partial(self._write, DETACHED, self._anyone(), self._offers(batch))
+                self.queue.after(number * HOLD_BATCH_GAP_US, send)
+            gap_us = int(self.random.expovariate(1 / HOLD_BURST_GAP_S) * MICROS_PER_SECOND)
+        elif self._watch.has_accounts:
+            self._write(DETACHED, self._anyone(), self._offers(unopened[:1]), MAX_TRIES)
+        self.queue.after(gap_us, self._place_holds)
 
 
 def _applied_account(machine: Machine, name: str) -> AccountState | None:

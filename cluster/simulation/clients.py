@@ -50,8 +50,6 @@ LOCAL: Final = 0.3
 
 
 class Clients:
-    think_s = THINK_S
-
     def __init__(self, world: Cluster) -> None:
         scenario = world.scenario
         self.history: list[Operation] = []
@@ -91,8 +89,12 @@ class Clients:
 
     # Choosing the next operation
 
+    def _think_s(self, _client: int) -> float:
+        return THINK_S
+
     def _think(self, client: int) -> None:
-        think_s = BURST_THINK_S if self.queue.now_us < self._burst_until_us else self.think_s
+        is_burst = self.queue.now_us < self._burst_until_us
+        think_s = BURST_THINK_S if is_burst else self._think_s(client)
         pause_us = int(self.random.expovariate(1 / think_s) * MICROS_PER_SECOND)
         self.queue.after(pause_us, partial(self._act, client))
 

@@ -171,7 +171,7 @@ class Scenario:
     source: str = ""
     """The scenario file or built-in scenario name from which `plan` was loaded."""
     workload: str = "records"
-    """`records` for plain records only, or `accounts` for account operations too."""
+    """A key of `world.WORKLOADS`. The command line defaults to `mixed`."""
 
     def stream(self, purpose: str) -> Random:
         """Return a random stream for one purpose, independent of all other streams."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.cluster.chaos.kinds import FaultKind
-from bitnexus.cluster.chaos.scenario import Injection, plan
+from bitnexus.cluster.chaos.scenario import ACCOUNT_KINDS, Injection, plan
 from bitnexus.cluster.simulation.faults import Scenario, SimulatedFault
 
 if TYPE_CHECKING:
@@ -118,16 +118,19 @@ def name_of(injection: Injection) -> SimulatedFault | FaultKind:
 def from_file(file: ScenarioFile, *, seed: int, source: str) -> Scenario:
     """Build a simulation from a scenario file. `source` is the file's name on the command line.
 
-    The file's workloads set only the number of clients, and whether the clients use accounts.
+    The file's workloads set only the number of clients and the simulated workload.
     """
-    clients = sum(workload.clients for workload in file.workloads)
+    kinds = {one.kind for one in file.workloads}
+    workload = "mixed" if "holds" in kinds else "accounts" if "accounts" in kinds else "records"
+    uncounted = ACCOUNT_KINDS if workload == "mixed" else ()  # `mixed` adds its account clients
+    clients = sum(one.clients for one in file.workloads if one.kind not in uncounted)
     return Scenario(
         seed=seed,
         nodes=file.nodes,
         seconds=file.duration_s,
         profile="calm",
-        clients=min(MAX_CLIENTS, clients),
+        clients=min(MAX_CLIENTS, max(1, clients)),
         plan=plan(msgspec.structs.replace(file, seed=seed)),
         source=source,
-        workload="accounts" if "accounts" in {one.kind for one in file.workloads} else "records",
+        workload=workload,
     )

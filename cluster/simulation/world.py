@@ -17,7 +17,7 @@ from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS
 from bitnexus.cluster.chaos.teller import ACCOUNTS
 from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
-from bitnexus.cluster.simulation.bank_clients import BankClients
+from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients
 from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.member.channel import Channel
 
+WORKLOADS: Final = {"records": Clients, "accounts": BankClients, "mixed": MixedClients}
 KEY_BYTES: Final = 32
 HEAD_BYTES: Final = 2 * KEY_BYTES
 """The length of a message's prefix, which holds the keys of the sender and the receiver."""
@@ -113,7 +114,7 @@ class World:
         self.network = Network(scenario, self.queue, self.trace, deliver=self._deliver)
         self.watch = Watch(self.genesis, self.machines, self.queue, self.trace)
         # Some seeds use a queue small enough for clients to fill.
-        has_accounts = scenario.workload == "accounts"
+        has_accounts = scenario.workload != "records"
         choices = (QueueLimits(), QueueLimits(), SMALL_QUEUE, *[SHORT_OF_BYTES] * has_accounts)
         self.limits = scenario.stream("world").choice(choices)
         # Some seeds make reads of accounts miss the cache, exceed the budget or miss the index.
@@ -128,7 +129,7 @@ class World:
         sites = self._make_machines()
         self._forgeries = scenario.stream("forgeries")
         self.network.forge = self._forge
-        self.clients = BankClients(self) if has_accounts else Clients(self)
+        self.clients = WORKLOADS[scenario.workload](self)
         self.nemesis = Nemesis(self, on_strike=self.clients.burst)
         self.administrator = Administrator(self, sites)
         self.administrator.on_change = self.nemesis.on_change
@@ -145,7 +146,7 @@ class World:
         self._flush()
         self.queue.run_until(int(self.scenario.seconds * MICROS_PER_SECOND))
         self._heal()
-        if self.scenario.workload == "accounts":
+        if self.scenario.workload != "records":
             self._settle_accounts()
         self._check_history()
 

@@ -46,6 +46,7 @@ def test_a_violation_is_handed_over(tmp_path, capsys):
     document = json.loads(capsys.readouterr().out)
     assert 0 == document["violations"][0]["seed"]
     assert "--replay 0" in document["violations"][0]["replay"]
+    assert "--workload mixed" in document["violations"][0]["replay"]
     (trace,) = tmp_path.iterdir()
     assert [str(trace)] == document["traces"]
     lines = trace.read_text().splitlines()
@@ -69,7 +70,8 @@ def command_of_the_small_run(defect, campaign):
 def test_the_command_of_the_small_run_gives_it_again(tmp_path):
     """It fails only while the defect is in."""
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
-    campaign = f"simulate --seeds 4:6 --minutes 0.2 --workers 1 --json --trace-dir {tmp_path}"
+    campaign = "simulate --workload records --seeds 4:6 --minutes 0.2 --workers 1 --json"
+    campaign += f" --trace-dir {tmp_path}"
     command = command_of_the_small_run(defect, campaign)
     assert command.count("--without") > 10
     assert ExitCode.OK == CliRunner().invoke(app, command).exit_code
@@ -87,8 +89,8 @@ def test_a_replay_writes_its_trace(tmp_path, capsys):
 
 def test_a_scenario_is_simulated_by_its_name(tmp_path):
     """Its nodes, its time and its faults; the command of a failure gives the same run again."""
-    campaign = "simulate --scenario ganesan-2017 --seeds 0:2 --workers 1 --json --trace-dir "
-    campaign += str(tmp_path)
+    campaign = "simulate --scenario ganesan-2017 --workload records --seeds 0:2 --workers 1 --json"
+    campaign += f" --trace-dir {tmp_path}"
     clean = CliRunner().invoke(app, shlex.split(campaign))
     document = json.loads(clean.stdout)
     assert ExitCode.OK == clean.exit_code

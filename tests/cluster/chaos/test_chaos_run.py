@@ -15,7 +15,7 @@ from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader, Outcome, 
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
-from bitnexus.cluster.chaos.scenario import FaultSpec, Mix, Scenario, Workload
+from bitnexus.cluster.chaos.scenario import HOLD_BURSTS, FaultSpec, Mix, Scenario, Workload
 from bitnexus.cluster.checker.bank import BankRule
 from tests.cluster.chaos.driver import among_clients
 
@@ -31,6 +31,7 @@ LOAD = [
     Workload(kind="hot", clients=1),
     Workload(kind="large", clients=1, rate_per_s=2),
     Workload(kind="bursts", clients=1, rate_per_s=1),
+    HOLD_BURSTS,
 ]
 RARE_FAULTS = [
     FaultSpec(kind=FaultKind.CLOCK_STEP, at_s=0.3, for_s=3.0),

@@ -12,8 +12,9 @@ from bitnexus.cluster.chaos.history import Header, HistoryWriter
 from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
-from bitnexus.cluster.cli.chaos_run import render_progress
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.cluster.cli.chaos import ChaosOptions
+from bitnexus.cluster.cli.chaos_run import _scenario, render_progress
+from bitnexus.node.cli.errors import CommandError, ExitCode
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import mutated_history
 from tests.node.cli_stage import run
@@ -123,6 +124,7 @@ def test_repeated_run_uses_the_next_free_directory(tmp_path, monkeypatch):
     [
         (["--workload", "acounts"], "--workload must be one of registers, bank, accounts"),
         (["--workload", "accounts", "--join", "nowhere"], "accounts cannot be used with --join"),
+        (["--workload", "holds", "--join", "nowhere"], "holds cannot be used with --join"),
     ],
 )
 def test_an_impossible_workload_is_rejected(words, cause):
@@ -130,6 +132,18 @@ def test_an_impossible_workload_is_rejected(words, cause):
 
     assert 2 == result.code
     assert cause in result.error
+
+
+def test_a_joined_cluster_gets_no_account_operations(tmp_path):
+    """Default and built-in account workloads are omitted. A file that lists one is rejected."""
+    file = tmp_path / "own.toml"
+    file.write_text("name = 'own'\nstory = 'No workload is listed.'\n")
+    for name in (None, "etcd-20418-pause", str(file)):
+        scenario = _scenario(ChaosOptions(scenario=name, join="data"))
+        assert {"accounts", "holds"}.isdisjoint(one.kind for one in scenario.workloads)
+    file.write_text(file.read_text() + "[[workload]]\nkind = 'holds'\n")
+    with pytest.raises(CommandError, match="holds cannot be used with --join"):
+        _scenario(ChaosOptions(scenario=str(file), join="data"))
 
 
 def test_error_names_a_directory_that_cannot_be_created(good):

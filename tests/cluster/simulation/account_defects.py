@@ -24,6 +24,7 @@ from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.input.operations import simple_postings, transfer_operation
 from bitnexus.node.member import build_outcome
 from bitnexus.node.member.books import IndexedBooks, MemberBooks
+from bitnexus.node.member.expiries import ExpirySchedule
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.replica import Replica
 from bitnexus.storage.errors import DamagedBlockError
@@ -156,6 +157,26 @@ def reports_dropped_declines(right):
 
 def seals_only_with_requests(right):
     return lambda self: bool(self._mempool) and right(self)
+
+
+def skips_the_rest_of_a_burst(right):
+    """After a slice that leaves more than ten due holds, the leader never tries them again."""
+
+    def sealed(self, *arguments):
+        right(self, *arguments)
+        if len(rest := self._due_holds()) > 10:
+            self.skipped_through = rest[-1]
+            self.rescan()
+
+    return sealed
+
+
+def rescans_after_skipped_holds(right):
+    def rescan(self):
+        right(self)
+        self._tried_through = getattr(self, "skipped_through", b"")
+
+    return rescan
 
 
 # Ordered batches
@@ -314,6 +335,16 @@ ACCOUNT_DEFECTS = (
         "is due, but still open",
         seconds=3.0,
         first_seed=2,
+    ),
+    rule_defect(
+        "only the first slice of a burst expires",
+        (
+            (ExpirySchedule, "sealed", skips_the_rest_of_a_burst),
+            (ExpirySchedule, "rescan", rescans_after_skipped_holds),
+        ),
+        "is due, but still open",
+        workload="mixed",
+        seconds=2.0,
     ),
     rule_defect("a hold is captured twice", (forgets(TransferStatus.CAPTURED),), "not_held"),
     rule_defect(

@@ -1,4 +1,4 @@
-"""The accounts workload in virtual time: it reaches the hard states, and violates no rule."""
+"""The account workloads in virtual time: they reach the hard states, and violate no rule."""
 
 import secrets
 
@@ -12,11 +12,13 @@ from tests.cluster.simulation.defects import Defect
 from tests.cluster.simulation.test_simulation import not_reached
 
 FRESH = secrets.randbits(32)
+PROFILES = ("chaos", "disk", "network", "membership")
 
 
-@pytest.mark.parametrize("profile", ["chaos", "disk", "network", "membership"])
+@pytest.mark.parametrize("profile", PROFILES)
 def test_a_fresh_seed_passes(profile):
-    scenario = Scenario(FRESH, (3, 5)[FRESH % 2], 8.0, profile, workload="accounts")
+    workload = ("accounts", "mixed")[(FRESH // 2 + PROFILES.index(profile)) % 2]
+    scenario = Scenario(FRESH, (3, 5)[FRESH % 2], 8.0, profile, workload=workload)
     assert simulate(scenario).violation is None, f"{scenario}"
 
 

@@ -5,19 +5,24 @@ rule, and detect planted defects.
 """
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.chaos.accounts import EXPIRY_US
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import (
+    RECORD_WORKLOADS,
     FaultSpec,
     Scenario,
     ScenarioError,
+    Workload,
     find_scenario,
     library,
     names,
     parse_scenario,
+    plan,
 )
 from bitnexus.cluster.simulation.disk import DiskFullness
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
@@ -39,9 +44,14 @@ def one_fault(kind, *, nodes=5, **given):
     return Scenario(name="one", story="One fault.", nodes=nodes, duration_s=10.0, fault=[fault])
 
 
+def with_records(scenario, **options):
+    """Returns the simulation of a scenario with the cheapest workload."""
+    return replace(from_file(scenario, **options), workload="records")
+
+
 def world_of(scenario, *, seed=3):
     """Returns a cluster whose machines have just started."""
-    world = World(from_file(scenario, seed=seed, source="one"), readable=True)
+    world = World(with_records(scenario, seed=seed, source="one"), readable=True)
     for machine in world.machines:
         machine.start()
     if world._has_administrator:
@@ -67,6 +77,7 @@ def test_builtin_scenario_violates_no_rule(name):
     result = simulate(from_file(file, seed=file.seed, source=name))
     assert result.violation is None
     assert result.operations > 20
+    assert {"reads answered", "decided: transfer", "decided: expire"} <= result.coverage.keys()
     left_out = [key for key in result.coverage if key.startswith("left out, ")]
     for fault in file.fault:
         told = fault.kind in result.faults or any(fault.kind in key for key in left_out)
@@ -298,7 +309,7 @@ def test_inapplicable_fault_is_reported_as_skipped():
         (FaultKind.RING, "a ring needs at least 4 nodes"),
         (FaultKind.DUPLICATE, "needs real processes"),
     ):
-        result = simulate(from_file(one_fault(kind, nodes=3), seed=1, source=""))
+        result = simulate(with_records(one_fault(kind, nodes=3), seed=1, source=""))
         assert kind not in result.faults
         assert any(kind in key and word in key for key in result.coverage)
 
@@ -329,6 +340,31 @@ def test_builtin_scenarios_are_described_bounded_and_cover_every_kind():
     assert all(12.0 <= file.duration_s + file.quiet_s <= 40.0 for file in files)
     assert sum(file.duration_s + file.quiet_s for file in files) <= 600.0
     assert set(FaultKind) == {fault.kind for file in files for fault in file.fault}
+
+
+def test_builtin_scenarios_mix_records_accounts_and_holds():
+    """Each scenario also ends with enough time without faults for the check of expiries."""
+    for file in library():
+        assert {"accounts", "holds"} < {one.kind for one in file.workloads}, file.name
+        healed_s = min(file.duration_s, max(one.at_s + one.for_s for one in plan(file)))
+        calm_s = file.duration_s + file.quiet_s - healed_s
+        assert calm_s > EXPIRY_US / MICROS_PER_SECOND, file.name
+
+
+@pytest.mark.parametrize(
+    ("kinds", "workload", "clients"),
+    [
+        ((), "mixed", sum(one.clients for one in RECORD_WORKLOADS)),
+        (("hot", "accounts", "holds"), "mixed", 2),
+        (("holds",), "mixed", 1),
+        (("hot", "accounts"), "accounts", 4),
+        (("hot", "bank"), "records", 4),
+    ],
+)
+def test_workloads_of_a_file_select_the_simulated_clients(kinds, workload, clients):
+    file = Scenario(name="x", story="x", workload=[Workload(kind=kind) for kind in kinds])
+    simulation = from_file(file, seed=0, source="")
+    assert (workload, clients) == (simulation.workload, simulation.clients)
 
 
 def test_unknown_scenario_gets_suggestions_unless_it_is_a_path():

@@ -71,13 +71,14 @@ MEMBERSHIP_FAULTS = (
 
 SAME_EVERYWHERE = (
     Scenario(seed=5, nodes=5, seconds=20.0),
-    Scenario(seed=0, nodes=3, seconds=5.0, profile="disk", workload="accounts"),
+    Scenario(seed=0, nodes=3, seconds=5.0, profile="disk", workload="mixed"),
     # These two diverge between hash seeds if calls expire in hash order.
     Scenario(seed=41, nodes=3, seconds=20.0),
     Scenario(seed=31, nodes=5, seconds=20.0, profile="network"),
     Scenario(seed=3, nodes=3, seconds=20.0, profile="disk"),
     Scenario(seed=3, nodes=3, seconds=20.0, profile="membership"),
     Scenario(seed=0, nodes=5, seconds=20.0, profile="membership"),
+    Scenario(seed=0, nodes=3, seconds=5.0, profile="disk", workload="accounts"),
 )
 
 PRINT_HASHES = (
