@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from uuid import UUID
 
-    from bitnexus.cluster.chaos.history import Transfer
+    from bitnexus.cluster.chaos.history import HistoryTransfer
     from bitnexus.cluster.chaos.journal import Journal
     from bitnexus.cluster.chaos.site import Site, SiteNode
     from bitnexus.cluster.chaos.teller import BankRequest
@@ -119,7 +119,7 @@ class Offer:
     user: str
     kind: str
     payload: object
-    transfer: Transfer | None = None
+    transfer: HistoryTransfer | None = None
 
     @property
     def raw(self) -> bytes:

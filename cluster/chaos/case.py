@@ -22,13 +22,13 @@ from bitnexus.cluster.chaos.history import (
     FaultRecord,
     Header,
     HistoryError,
+    HistoryTransfer,
     Members,
     Observation,
     Operation,
     Outcome,
     Read,
     ReceiptRead,
-    Transfer,
     Write,
     highest_index,
 )
@@ -87,7 +87,7 @@ class Case:
     transfers: list[Numbered[Write]] = field(default_factory=list)
     balances: list[Numbered[Read]] = field(default_factory=list)
     chain: list[checker.UserRow] = field(default_factory=list)
-    chain_transfers: dict[str, Transfer] = field(default_factory=dict)
+    chain_transfers: dict[str, HistoryTransfer] = field(default_factory=dict)
     decided: dict[tuple[int, int], tuple[int, Numbered[bytes]]] = field(default_factory=dict)
     """The block time and the stored bytes of each decision in `chain`, by position."""
     end: End | None = None

@@ -114,7 +114,9 @@ class Operation(Line, frozen=True, kw_only=True, gc=False):
     """The error that the node returned, or the connection error."""
 
 
-class Transfer(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class HistoryTransfer(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False
+):
     """A money transfer `[source, target, amount]`. An empty source opens an account."""
 
     source: str
@@ -137,7 +139,7 @@ class Write(Operation, tag="write", frozen=True, kw_only=True, gc=False):
     place: tuple[int, int] | None = None
     """The block index and position from the receipt."""
     block_hash: str | None = None
-    transfer: Transfer | None = None
+    transfer: HistoryTransfer | None = None
     verdict: str | None = None
     """`accepted` or the reason for a decline, if the transaction is an operation."""
     follows: str | None = None
@@ -304,7 +306,7 @@ class ChainTransaction(
     id: str
     user: str
     content: str
-    transfer: Transfer | None = None
+    transfer: HistoryTransfer | None = None
 
 
 class ChainBlock(Line, tag="chain-block", frozen=True, kw_only=True, gc=False):

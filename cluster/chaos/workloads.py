@@ -16,7 +16,7 @@ from uuid import UUID
 import msgspec
 
 from bitnexus.cluster.chaos.caller import Caller, Offer
-from bitnexus.cluster.chaos.history import Consistency, Events, Outcome, Transfer
+from bitnexus.cluster.chaos.history import Consistency, Events, HistoryTransfer, Outcome
 from bitnexus.cluster.chaos.scenario import ACCOUNT_KINDS, BURST
 from bitnexus.cluster.chaos.teller import BURST_PAYER, Teller
 from bitnexus.cluster.checker.bank import ACCEPTED
@@ -218,16 +218,16 @@ class Bank(_Worker):
         if is_first:
             self._banks.count()
             for account in accounts:
-                await self.settle(self._transfer(bank, Transfer("", account, _OPENING)))
+                await self.settle(self._transfer(bank, HistoryTransfer("", account, _OPENING)))
         elif self.random.random() < 0.7:  # noqa: PLR2004 - more transfers than reads
             self._banks.count()
             source, target = self.random.sample(accounts, 2)
-            transfer = Transfer(source, target, self.random.randint(1, 10))
+            transfer = HistoryTransfer(source, target, self.random.randint(1, 10))
             await self.settle(self._transfer(bank, transfer))
         else:
             await self._look(bank)
 
-    def _transfer(self, bank: str, transfer: Transfer) -> Offer:
+    def _transfer(self, bank: str, transfer: HistoryTransfer) -> Offer:
         return Offer(
             id=self.new_id(),
             user=bank,
@@ -460,12 +460,12 @@ _KINDS: Final[dict[str, Callable[..., _Worker]]] = {
 }
 
 
-def transfer_of(kind: str, payload: object) -> Transfer | None:
+def transfer_of(kind: str, payload: object) -> HistoryTransfer | None:
     """Return the transfer in a transaction, or None if it is not a bank transfer."""
     if kind != TRANSFER_KIND:
         return None
     try:
-        return msgspec.convert(payload, Transfer)
+        return msgspec.convert(payload, HistoryTransfer)
     except msgspec.ValidationError:
         return None  # another application uses the same kind
 

@@ -18,7 +18,7 @@ from bitnexus.consensus.accounts.operations import ACCOUNTS_FORMAT
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.consensus.decisions import OPERATION_MARK, decode_stored
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.outcomes import Decided, Receipt, Refusal, RefusalReason, Wait
+from bitnexus.node.outcomes import Decided, NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -176,7 +176,7 @@ class Clients:
     def classify(self, machine: Machine, raw: bytes, outcome: Outcome) -> WriteOutcome:
         """Check an outcome against the committed chain, and classify it for the history."""
         outcome = outcome.receipt if isinstance(outcome, Decided) else outcome
-        if isinstance(outcome, Receipt):
+        if isinstance(outcome, NodeReceipt):
             self._say(machine, f"acknowledges {outcome.id.hex()[:8]} at {outcome.index}")
             self._watch.acknowledged(machine, raw, outcome)
             return WriteOutcome.ACKNOWLEDGED
@@ -421,7 +421,7 @@ class Attempt:
             if isinstance(outcome, Decided):
                 write.verdict = decode_stored(outcome.decision).verdict
                 write.place = (outcome.receipt.index, outcome.receipt.position)
-            elif isinstance(outcome, Receipt):
+            elif isinstance(outcome, NodeReceipt):
                 write.place = (outcome.index, outcome.position)
         self._end()
 

@@ -24,6 +24,7 @@ from bitnexus.cluster.chaos.history import (
     FaultRecord,
     Head,
     Header,
+    HistoryTransfer,
     Observation,
     Outcome,
     Postgres,
@@ -32,7 +33,6 @@ from bitnexus.cluster.chaos.history import (
     ReceiptRead,
     Row,
     Status,
-    Transfer,
     Write,
 )
 from bitnexus.consensus.merkle import CompactRange, inclusion_proof, leaf_hash
@@ -184,9 +184,9 @@ class Model:
         left = [name for name in ACCOUNTS if name not in self.opened]
         if left:
             self.opened.add(left[0])
-            return Transfer("", left[0], 100)
+            return HistoryTransfer("", left[0], 100)
         source, target = self.random.sample(ACCOUNTS, 2)
-        return Transfer(source, target, self.random.randrange(1, 9))
+        return HistoryTransfer(source, target, self.random.randrange(1, 9))
 
     def plan_read(self, asked):
         draw = self.random

@@ -22,6 +22,7 @@ from bitnexus.cluster.chaos.history import (
     Header,
     HistoryError,
     HistoryReader,
+    HistoryTransfer,
     HistoryWriter,
     Limits,
     Machine,
@@ -33,7 +34,6 @@ from bitnexus.cluster.chaos.history import (
     Proof,
     Read,
     Row,
-    Transfer,
     Write,
 )
 from bitnexus.cluster.chaos.judge import judge
@@ -53,7 +53,11 @@ PROOF = Proof(
     path=tuple(each.hex() for each in inclusion_proof(LEAVES, 1)),
     root=ROOT,
 )
-TRANSFERS = (Transfer("", "cash", 9), Transfer("cash", "safe", 4), Transfer("safe", "cash", 1))
+TRANSFERS = (
+    HistoryTransfer("", "cash", 9),
+    HistoryTransfer("cash", "safe", 4),
+    HistoryTransfer("safe", "cash", 1),
+)
 HEADER = Header(format=FORMAT, scenario="by hand", seed=1, started="then", nodes=NODES)
 
 
@@ -231,7 +235,7 @@ def test_other_faults_do_not_count_as_failovers(fields):
         (changed("e2", after=2, blocks=((3, HASHES[3]),)), RunRule.EVENTS_ORDER),
         (changed("e1", blocks=((0, HASHES[0]), (1, "f" * 64))), RunRule.EVENTS_CHAIN),
         (changed("e2", through=4), RunRule.EVENTS_THROUGH),
-        (changed("w2", transfer=Transfer("cash", "safe", 5)), RunRule.TRANSFER),
+        (changed("w2", transfer=HistoryTransfer("cash", "safe", 5)), RunRule.TRANSFER),
         (changed("read", balances={"cash": 7, "safe": 3}), RunRule.BALANCE),
         (changed("read", balances={"cash": 6}), RunRule.BALANCE),
         (changed("timed", end_us=int(11.7 * S)), RunRule.ANSWER),
