@@ -1,25 +1,49 @@
 """`bitnexus bench`: run benchmarks, and show and compare their results.
 
-`cluster.bench` is imported lazily to keep startup fast. Results go to stdout, progress to stderr.
+Results go to stdout, progress to stderr.
 """
 
 from __future__ import annotations
 
+import asyncio
+import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.bench.figures import Workload
+from bitnexus.cluster.bench.figures import (
+    BenchError,
+    Growth,
+    Workload,
+    read_any,
+    read_result,
+    write_result,
+)
+from bitnexus.cluster.bench.many_accounts import measure_many_accounts
+from bitnexus.cluster.bench.plan import make_plan
+from bitnexus.cluster.bench.ratios import compare
+from bitnexus.cluster.bench.report import (
+    comparison_rows,
+    print_comparison,
+    print_growth,
+    print_result,
+    write_pictures,
+)
+from bitnexus.cluster.bench.run import measure
+from bitnexus.cluster.bench.scale import measure_growth
+from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.group import OneLineGroup
 from bitnexus.node.cli.node_options import JsonOption
+from bitnexus.node.cli.output import write_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bitnexus.cluster.bench.figures import Growth, Result
+    from bitnexus.cluster.bench.figures import Result
     from bitnexus.cluster.bench.plan import Plan
 
 bench_app = typer.Typer(cls=OneLineGroup, invoke_without_command=True)
@@ -75,8 +99,6 @@ def bench(
     """
     if context.invoked_subcommand is not None:
         return
-    from bitnexus.cluster.bench.plan import make_plan
-
     plan = make_plan(seconds=seconds, rounds=rounds, only=only, quick=quick)
     _finish(_measure(plan), output=output, pictures=pictures, as_json=as_json)
 
@@ -89,8 +111,6 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show saved results of `bitnexus bench` or `bitnexus bench growth`."""
-    from bitnexus.cluster.bench.figures import read_any
-
     with _reading():
         result = read_any(file)
     _finish(result, output=None, pictures=pictures, as_json=as_json)
@@ -108,11 +128,6 @@ def compare_command(
     as_json: JsonOption = False,
 ) -> None:
     """Compare two result files and show the factor by which each measurement changed."""
-    from bitnexus.cluster.bench.figures import read_result
-    from bitnexus.cluster.bench.ratios import compare
-    from bitnexus.cluster.bench.report import comparison_rows, print_comparison
-    from bitnexus.node.cli.output import write_json
-
     with _reading():
         results = read_result(before), read_result(after)
     if as_json:
@@ -143,13 +158,6 @@ def growth(
 
     Ten million transactions take about ten minutes and 6 GB in TMPDIR.
     """
-    import asyncio
-    import tempfile
-
-    from bitnexus.cluster.bench.figures import BenchError
-    from bitnexus.cluster.bench.scale import measure_growth
-    from bitnexus.cluster.bench.stage import BATCH
-
     if transactions % BATCH:
         raise CommandError(
             f"--transactions: {transactions} is not a multiple of {BATCH}", ExitCode.USAGE
@@ -188,12 +196,6 @@ def accounts(
 
     The default sizes need about 15 GB in TMPDIR.
     """
-    import asyncio
-
-    from bitnexus.cluster.bench.figures import BenchError
-    from bitnexus.cluster.bench.many_accounts import measure_many_accounts
-    from bitnexus.cluster.bench.plan import make_plan
-
     run = measure_many_accounts(
         make_plan(seconds=seconds, rounds=rounds, quick=False),
         accounts=count,
@@ -208,19 +210,12 @@ def accounts(
 
 
 def _measure(plan: Plan) -> Result:
-    import asyncio
-
-    from bitnexus.cluster.bench.run import measure
-    from bitnexus.cluster.local.process import raise_file_limit
-
     raise_file_limit()  # nodes inherit the limit, which caps their client connections
     return asyncio.run(measure(plan, report=lambda line: typer.echo(line, err=True)))
 
 
 @contextmanager
 def _reading() -> Iterator[None]:
-    from bitnexus.cluster.bench.figures import BenchError
-
     try:
         yield
     except BenchError as error:
@@ -231,10 +226,6 @@ def _finish(
     result: Result | Growth, *, output: Path | None, pictures: Path | None, as_json: bool
 ) -> None:
     """Print the results, then write the JSON file and the charts if requested."""
-    from bitnexus.cluster.bench.figures import BenchError, Growth, write_result
-    from bitnexus.cluster.bench.report import print_growth, print_result, write_pictures
-    from bitnexus.node.cli.output import write_json
-
     if as_json:
         write_json(result)
     elif isinstance(result, Growth):

@@ -11,7 +11,7 @@ from typer._click.globals import get_current_context
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.account_types import DeclinedError
 from bitnexus.node.cli.errors import CommandError, ExitCode, command_error
-from bitnexus.node.cli.node_options import client_key
+from bitnexus.node.cli.files import client_key
 from bitnexus.node.cli.output import write_json
 from bitnexus.node.client.errors import LedgerClientError, RejectedError
 from bitnexus.node.client.ledger import PORT_SCHEME, LedgerClient

@@ -10,6 +10,7 @@ import typer
 
 from bitnexus.node.cli.errors import postgres_errors
 from bitnexus.node.cli.group import OneLineGroup
+from bitnexus.node.cli.init import NewNode
 from bitnexus.node.cli.node_options import (
     DataDirOptions,
     JoinOption,
@@ -18,6 +19,8 @@ from bitnexus.node.cli.node_options import (
     with_options,
 )
 from bitnexus.node.cli.output import print_result
+from bitnexus.node.cli.restore import make_restored_node, open_postgres
+from bitnexus.storage.postgres.checkpoint import prepare as prepare_tables
 
 checkpoint_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="Manage the copy of the chain in PostgreSQL."
@@ -55,8 +58,6 @@ def prepare(
     Needed only if the nodes' role is append-only. Otherwise a node creates and migrates the tables
     automatically. Safe to run repeatedly.
     """
-    from bitnexus.storage.postgres.checkpoint import prepare as prepare_tables
-
     with postgres_errors():
         version = asyncio.run(prepare_tables(postgres, role=role, chain_format=chain_format))
     granted = f"; granted append-only access to {role}" if role else ""
@@ -87,9 +88,6 @@ def checkpoint_restore(
     The node gets a new key. At the first invalid row, the command reports the block, removes its
     partial output and exits with code 19.
     """
-    from bitnexus.node.cli.init import NewNode
-    from bitnexus.node.cli.restore import make_restored_node, open_postgres
-
     make_restored_node(
         NewNode(**asdict(options)),
         open_postgres(postgres),

@@ -36,6 +36,7 @@ from bitnexus.node.bootstrap import (
     dump_member,
     load_bootstrap,
 )
+from bitnexus.node.cli.calls import call
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import reading, write_new
 from bitnexus.node.cli.node_options import NodeOptions
@@ -55,6 +56,7 @@ from bitnexus.node.config import (
 from bitnexus.node.files.staged import is_unfinished, names_in, staged_directory, write_atomically
 from bitnexus.node.files.text import read_text
 from bitnexus.node.identity import IdentityError, create_identity, unused_file
+from bitnexus.node.offline.audit import rebuild_block
 from bitnexus.node.peers.http_place import share_http
 
 if TYPE_CHECKING:
@@ -413,9 +415,6 @@ def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> 
     async def ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail]:
         return await ledger.cluster(), await ledger.block(0)
 
-    from bitnexus.node.cli.calls import call
-    from bitnexus.node.offline.audit import rebuild_block
-
     cluster, detail = call([url], ask, timeout_s=timeout_s)
     try:
         first = rebuild_block(detail)
@@ -454,8 +453,6 @@ def refuse_other_chain(url: str, head: ChainEnd) -> None:
         if cluster.applied_index < head.index:
             return cluster, None
         return cluster, await ledger.block(head.index)
-
-    from bitnexus.node.cli.calls import call
 
     cluster, found = call([url], ask, timeout_s=ASK_S)
     if found is None:

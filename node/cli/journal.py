@@ -12,6 +12,8 @@ from bitnexus.node.cli.ledger import MAX_PAGE
 from bitnexus.node.cli.node_options import ClientOptions, with_options
 from bitnexus.node.cli.output import counted, print_result, progress_bar
 from bitnexus.node.cli.statement import OutputOption, new_output
+from bitnexus.node.imports.lookups import read_rights
+from bitnexus.node.reports.journal import Journal
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
@@ -29,8 +31,6 @@ def journal(
     """Export all accounts and transfers as an hledger journal, with balance assertions."""
     if nodes.as_json and output is None:
         raise CommandError("--json prints a summary, so it requires --output", ExitCode.USAGE)
-    from bitnexus.node.imports.lookups import read_rights
-    from bitnexus.node.reports.journal import Journal
 
     async def work(ledger: LedgerClient) -> dict[str, int]:
         if (await read_rights(ledger)).users:

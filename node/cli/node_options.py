@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 from functools import wraps
 from inspect import Parameter, signature
@@ -12,11 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar, get_type_hints
 import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.files import reading
 from bitnexus.node.client.environment import NODES_VARIABLE, environment_urls, split_urls
 from bitnexus.node.client.environment import TOKEN_VARIABLE as TOKEN_VARIABLE  # noqa: PLC0414 - commands import it from here
 from bitnexus.node.client.http import origin_of, quote_invalid_url
-from bitnexus.node.client_keys import parse_key
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -31,11 +28,7 @@ DEFAULT_NODES: Final = (
     "http://127.0.0.1:8003",
 )
 """The default node URLs of `bitnexus up`."""
-CLIENT_KEY_VARIABLE: Final = "BITNEXUS_CLIENT_KEY"
-"""The path of a file with the client's secret CURVE key, readable only by its owner."""
 _PORT_SCHEME: Final = "tcp://"
-_OTHERS: Final = 0o077
-_LONGEST_KEY_TEXT: Final = 256
 
 NodeOption = Annotated[
     list[str] | None,
@@ -262,19 +255,6 @@ def node_urls(given: list[str] | None, *, may_be_ports: bool = False) -> list[st
     urls = [url for one in given or () for url in split_urls(one) or [one]]
     urls = urls or environment_urls() or list(DEFAULT_NODES)
     return [_checked(url, may_be_ports=may_be_ports) for url in urls]
-
-
-def client_key() -> bytes | None:
-    """Return the secret CURVE key in the file that BITNEXUS_CLIENT_KEY names, or None."""
-    name = os.environ.get(CLIENT_KEY_VARIABLE, "")
-    if not name:
-        return None
-    with reading(Path(name), code=ExitCode.CONFIG), Path(name).open(encoding="utf-8") as file:
-        # Use fstat, because the path may refer to a different file by now.
-        if os.fstat(file.fileno()).st_mode & _OTHERS:
-            detail = f"{name} is accessible to other users: create a new key, with mode 600"
-            raise CommandError(detail, ExitCode.CONFIG)
-        return parse_key(file.read(_LONGEST_KEY_TEXT).strip())
 
 
 def _checked(url: str, *, may_be_ports: bool) -> str:

@@ -16,12 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.members import GenesisError, genesis_of
 from bitnexus.node.bootstrap import Invitation
-from bitnexus.node.cli.errors import (
-    CommandError,
-    ExitCode,
-    cleaning_up,
-    postgres_errors,
-)
+from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgres_errors
 from bitnexus.node.cli.files import naming
 from bitnexus.node.cli.init import (
     Introduction,
@@ -112,11 +107,7 @@ class PostgresSource:
         Blocks are rebuilt from the raw bytes of each transaction. A column that disagrees with
         those bytes causes a warning, not a failure.
         """
-        from bitnexus.storage.postgres.read import (
-            StoredBlockError,
-            open_checkpoints,
-            stored_blocks,
-        )
+        from bitnexus.storage.postgres.read import StoredBlockError, open_checkpoints, stored_blocks
 
         changes: list[Difference] = []  # the first few and the latest
         count = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -19,9 +19,9 @@ from bitnexus.node.cli.output import print_result
 from bitnexus.node.cli.transfers import print_transfer
 from bitnexus.node.cli.write_options import SigningOptions, print_prepared, read_signer
 from bitnexus.node.client.environment import pinned_cluster_id
-
-if TYPE_CHECKING:
-    from bitnexus.node.client.prepared import Prepared
+from bitnexus.node.client.prepared import Prepared
+from bitnexus.node.files.staged import write_atomically
+from bitnexus.node.input.signing import new_key_file
 
 _MAX_FILE_BYTES: Final = 8 << 20
 """Indentation can expand a payload of 64 KiB about seventyfold."""
@@ -40,8 +40,6 @@ PreparedFiles = Annotated[
 @key_app.command("new")
 def new_key(file: KeyFile, *, as_json: JsonOption = False) -> None:
     """Create an Ed25519 key in a new PKCS#8 PEM file, and print its public key."""
-    from bitnexus.node.input.signing import new_key_file
-
     with naming(file, code=ExitCode.CONFIG):
         write_new(file, new_key_file(), mode=0o600)
     show_key(file, as_json=as_json)
@@ -75,8 +73,6 @@ def sign_prepared(
     as_json: JsonOption = False,
 ) -> None:
     """Show a prepared write, ask for confirmation, and add a signature. Needs no network."""
-    from bitnexus.node.files.staged import write_atomically
-
     prepared, signer = _read([file]), read_signer(key_file)
     pinned = pinned_cluster_id() if cluster_id is None else cluster_id
     if pinned is not None and pinned.lower() != prepared.cluster_id:
@@ -128,8 +124,6 @@ def submit_prepared(files: PreparedFiles, *, nodes: SigningOptions) -> None:
 
 def _read(files: list[Path]) -> Prepared:
     """Read and merge prepared files. Raises CommandError."""
-    from bitnexus.node.client.prepared import Prepared
-
     merged = None
     for file in files:
         with reading(file), file.open("rb") as stream:

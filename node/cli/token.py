@@ -10,9 +10,11 @@ from typing import Annotated
 
 import typer
 
+from bitnexus.node.access import NoClientError, add_client, format_time, load_clients, remove_client
+from bitnexus.node.cli.access_copy import copy_access_file, expand_targets
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.files import naming, write_new
-from bitnexus.node.cli.node_options import CLIENT_KEY_VARIABLE, TOKEN_VARIABLE, JsonOption
+from bitnexus.node.cli.files import CLIENT_KEY_VARIABLE, naming, write_new
+from bitnexus.node.cli.node_options import TOKEN_VARIABLE, JsonOption
 from bitnexus.node.cli.output import print_result, print_table, write_json
 from bitnexus.node.client_keys import key_text
 from bitnexus.node.rights import Right
@@ -74,8 +76,6 @@ def new(
     as_json: JsonOption = False,
 ) -> None:
     """Create a token, print it once, and add the client to the access file."""
-    from bitnexus.node.access import add_client, format_time
-
     end = None if expires is None else _parse_expiry(expires)
     targets = _targets(file, copy_to)
     with naming(file, code=ExitCode.CONFIG):
@@ -97,8 +97,6 @@ def new(
 @token_app.command("list")
 def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption = False) -> None:
     """List the clients in the access file, with their rights, users and expiry."""
-    from bitnexus.node.access import format_time, load_clients
-
     with naming(file, code=ExitCode.CONFIG):
         clients = list(load_clients(file).values())
     documents, rows = [], []
@@ -136,8 +134,6 @@ def remove(
     as_json: JsonOption = False,
 ) -> None:
     """Remove a client from the access file. Its token is revoked once every node has the file."""
-    from bitnexus.node.access import NoClientError, load_clients, remove_client
-
     targets = _targets(file, copy_to)
     try:
         with naming(file, code=ExitCode.CONFIG):
@@ -192,9 +188,6 @@ def _parse_expiry(text: str) -> datetime:
 
 def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
     """Check --copy-to before the access file changes, and return the target of each node."""
-    from bitnexus.node.access import load_clients
-    from bitnexus.node.cli.access_copy import expand_targets
-
     if not copy_to:
         return []
     # The file must exist. A new file in the wrong directory would revoke every other token.
@@ -213,8 +206,6 @@ def _copy_and_report(
     as_json: bool,
 ) -> None:
     """Copy the file and print the result. A new token is printed even if a copy fails."""
-    from bitnexus.node.cli.access_copy import copy_access_file
-
     errors = copy_access_file(file, targets, may_revoke=may_revoke)
     copied = [target for target in targets if target not in errors]
     document = document | {"file": str(file.absolute())}

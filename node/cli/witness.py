@@ -2,25 +2,40 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+import signal
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
+import uvloop
 
+from bitnexus.consensus.membership.members import genesis_block
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import naming, read_genesis, write_new
 from bitnexus.node.cli.group import OneLineGroup
 from bitnexus.node.cli.key_options import key_or_file
 from bitnexus.node.cli.node_options import JsonOption
 from bitnexus.node.cli.output import print_fields, print_line, print_result, write_json
+from bitnexus.node.config import LOCK_FILE, dump_toml, join_address, load_config, split_address
+from bitnexus.node.files.folder_lock import DirectoryLock
+from bitnexus.node.files.staged import staged_directory, sync_directory
+from bitnexus.node.http import listener
+from bitnexus.node.identity import create_key, load_identity
+from bitnexus.node.log import configure_log
+from bitnexus.node.proofs.cosignatures import VerifierKey, parse_vkey, verify_cosignatures
+from bitnexus.node.proofs.signed_head import ED25519, HeadError, origin_of
+from bitnexus.node.witness.client import shared_signer
+from bitnexus.node.witness.protocol import MAX_FORK_BYTES, parse_fork
+from bitnexus.node.witness.server import WitnessServer
+from bitnexus.node.witness.witness import KEY_FILE, SETTINGS_FILE, Witness
 
 if TYPE_CHECKING:
     import socket
 
-    from bitnexus.node.proofs.cosignatures import VerifierKey
-    from bitnexus.node.witness.witness import Witness
 
 DEFAULT_ADDRESS: Final = "127.0.0.1:7380"
 
@@ -57,12 +72,6 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Create a witness with a new key, and print its verifier key (vkey)."""
-    from bitnexus.node.config import dump_toml
-    from bitnexus.node.files.staged import staged_directory
-    from bitnexus.node.identity import create_key
-    from bitnexus.node.proofs.cosignatures import VerifierKey
-    from bitnexus.node.witness.witness import KEY_FILE, SETTINGS_FILE
-
     settings = {"name": name, "log_keys": [str(key) for key in _log_keys(log_keys, genesis)]}
     with (
         naming(directory, code=ExitCode.FOLDER_UNWRITABLE),
@@ -88,15 +97,6 @@ def run(
     as_json: JsonOption = False,
 ) -> None:
     """Serve the C2SP tlog-witness protocol until SIGTERM or Ctrl-C."""
-    import uvloop
-
-    from bitnexus.node.config import LOCK_FILE, join_address, split_address
-    from bitnexus.node.files.folder_lock import DirectoryLock
-    from bitnexus.node.files.staged import sync_directory
-    from bitnexus.node.http import listener
-    from bitnexus.node.log import configure_log
-    from bitnexus.node.witness.witness import Witness
-
     try:
         host, port = split_address(listen, least_port=0)
     except ValueError as error:
@@ -116,8 +116,6 @@ def run(
 @witness_app.command()
 def status(directory: DirectoryArgument, *, as_json: JsonOption = False) -> None:
     """Show a witness's vkey and the latest head of each log. Exits with code 19 after a fork."""
-    from bitnexus.node.witness.witness import Witness
-
     witness = Witness(directory)
     logs = [_log_facts(witness, origin) for origin in witness.logs]
     if as_json:
@@ -145,13 +143,6 @@ def log_key(
 
     The key is the node's witness_key_file if it is set, or else the node's own key.
     """
-    from bitnexus.consensus.membership.members import genesis_block
-    from bitnexus.node.config import load_config
-    from bitnexus.node.identity import load_identity
-    from bitnexus.node.proofs.cosignatures import VerifierKey
-    from bitnexus.node.proofs.signed_head import ED25519, origin_of
-    from bitnexus.node.witness.client import shared_signer
-
     config = load_config(data_dir)
     origin = origin_of(genesis_block(read_genesis(config.genesis_file)).hash)
     if (shared := shared_signer(config)) is None:
@@ -177,9 +168,6 @@ def verify_fork(
 
     Exits with 0 if the file proves a fork, and with code 19 if it does not.
     """
-    from bitnexus.node.proofs.signed_head import HeadError
-    from bitnexus.node.witness.protocol import MAX_FORK_BYTES, parse_fork
-
     keys = _log_keys(log_keys, genesis)
     with naming(file), file.open("rb") as opened:
         raw = opened.read(MAX_FORK_BYTES)
@@ -202,11 +190,6 @@ def verify_fork(
 
 
 async def _serve(witness: Witness, bound: socket.socket, url: str, *, as_json: bool) -> None:
-    import asyncio
-    import signal
-
-    from bitnexus.node.witness.server import WitnessServer
-
     serving = asyncio.create_task(WitnessServer(witness).run(bound))
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, serving.cancel)
@@ -218,10 +201,6 @@ async def _serve(witness: Witness, bound: socket.socket, url: str, *, as_json: b
 
 def _log_keys(texts: list[str] | None, genesis: Path | None) -> list[VerifierKey]:
     """Return the keys of `--log-key` and `--genesis`. Raises CommandError if there is none."""
-    from bitnexus.consensus.membership.members import genesis_block
-    from bitnexus.node.proofs.cosignatures import VerifierKey, parse_vkey
-    from bitnexus.node.proofs.signed_head import ED25519, origin_of
-
     keys, origin = [], None
     if genesis is not None:
         loaded = read_genesis(genesis)
@@ -244,9 +223,6 @@ def _log_keys(texts: list[str] | None, genesis: Path | None) -> list[VerifierKey
 
 
 def _log_facts(witness: Witness, origin: str) -> dict[str, object]:
-    from bitnexus.node.api.serializers import time_text
-    from bitnexus.node.proofs.cosignatures import verify_cosignatures
-
     latest, fork = witness.latest.get(origin), witness.fork_file(origin)
     own = () if latest is None else verify_cosignatures(latest, [witness.key])
     return {
