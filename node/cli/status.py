@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NoReturn
 
 import typer
 
+from bitnexus.node.api.problem_kinds import ProblemKind
 from bitnexus.node.api.shapes import Verdict
 from bitnexus.node.cli.calls import open_client
 from bitnexus.node.cli.errors import CommandError, ExitCode, command_error, error_text, print_error
@@ -124,7 +125,8 @@ class StatusSnapshot:
 
     def backup_lines(self) -> list[str]:
         """Return a line about the continuous backup, or no line if no node has a repository."""
-        states = [view.backup for view in self.own.values() if view.backup is not None]
+        views = (view for view in self.own.values() if view.incarnation == self.best.incarnation)
+        states = [view.backup for view in views if view.backup is not None]
         if not states:
             return []
         backup = max(states, key=lambda one: one.index)
@@ -290,11 +292,16 @@ async def _incarnation_at(url: str, cluster_id: str, timeout_s: float) -> dict[s
 
 
 def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> CommandError:
-    """Return the error to report if no node returned a status. Refusals take precedence."""
-    refusals = (AccessError, ClusterMismatchError)
-    error = next((one for one in errors.values() if isinstance(one, refusals)), None)
-    if error is not None:
-        return command_error(error)
+    """Return the error to report if no node returned a status.
+
+    A refused token and another incarnation take precedence. Another cluster counts as no response.
+    """
+    for error in errors.values():
+        if isinstance(error, AccessError) or (
+            isinstance(error, ClusterMismatchError)
+            and error.problem.type.endswith(ProblemKind.INCARNATION_MISMATCH)
+        ):
+            return command_error(error)
     why = error_text(next(iter(errors.values())))
     return CommandError(f"no node responds at {', '.join(urls)}; {why}", ExitCode.UNREACHABLE)
 

@@ -12,9 +12,9 @@ import pytest
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.status import take_snapshot
+from bitnexus.node.cli.status import StatusSnapshot, take_snapshot
 from bitnexus.node.http.server import HttpServer
-from bitnexus.node.outcomes import HealthSummary, VerdictState
+from bitnexus.node.outcomes import BackupStatus, HealthSummary, VerdictState
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -122,3 +122,23 @@ def test_watch_goes_on_until_interrupted():
 def test_query_of_an_invalid_node_url_is_not_printed():
     result = run("status", "--node", "https://127.0.0.1:1/?token=secret")
     assert (ExitCode.USAGE, False) == (result.code, "secret" in result.error)
+
+
+@pytest.mark.parametrize(
+    ("pin", "code"),
+    [("CLUSTER_ID", ExitCode.UNREACHABLE), ("INCARNATION", ExitCode.OTHER_CLUSTER)],
+)
+def test_exit_code_if_every_node_differs_from_a_pin(pin, code):
+    with serving(FakeNode()) as (url,):
+        result = run("status", env={"BITNEXUS_NODES": url, f"BITNEXUS_{pin}": "ab" * 32})
+    assert code == result.code
+    assert "ab" * 32 in result.error
+
+
+@pytest.mark.asyncio
+async def test_backup_of_another_history_is_not_shown():
+    with serving(FakeNode()) as (url,):
+        kept = (await take_snapshot([url], timeout_s=20)).best
+    backup = BackupStatus(index=24, age_s=1, lag_blocks=0, lag_s=0, last_error=None)
+    other = msgspec.structs.replace(kept, node="node2", incarnation="ab" * 32, backup=backup)
+    assert [] == StatusSnapshot(kept, {"node1": kept, "node2": other}, {}).backup_lines()
