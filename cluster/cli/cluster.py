@@ -347,7 +347,7 @@ def confirm_clock(*, nodes: ClientOptions) -> None:
     if confirmed:
         print_result({"nodes": confirmed}, *lines, as_json=nodes.as_json)
     if failures:
-        raise CommandError("; ".join(map(str, failures)), failures[0].exit_code)
+        raise CommandError("; ".join(dict.fromkeys(map(str, failures))), failures[0].exit_code)
 
 
 @cluster_app.command("recovery-key")
@@ -381,12 +381,17 @@ def recovery_key(
             ExitCode.ALREADY_THERE,
         )
     is_new, key = existing is None, existing or create_key(file).public_key
-    index = nodes.call(lambda ledger: ledger.set_recovery_key(key)).index
+    try:
+        index = nodes.call(lambda ledger: ledger.set_recovery_key(key)).index
+    except CommandError as error:
+        advice = f". Do not rely on the new key in {file} until this command succeeds" * is_new
+        raise CommandError(f"{error}{advice}", error.exit_code) from error
+    retired = f"keep any earlier key: a restore that ends before block {index} needs it"
     print_result(
         {"recovery_key": key.hex(), "index": index, "file": str(file.absolute())},
         f"created a new key in {file}" if is_new else f"read the existing key in {file}",
         f"registered the recovery key {key.hex()} in block {index}",
-        f"keep any earlier key: a restore that ends before block {index} needs it",
+        retired if replace else "no other key was registered, so none was retired",
         f"next: take a backup, and move {file} to offline storage",
         as_json=nodes.as_json,
     )

@@ -43,7 +43,15 @@ def lost(tmp_path_factory):
         replaced = site.run("cluster", "recovery-key", lost.key, "--replace", "--json")
         lost.replaced_at = replaced.document["index"]
         assert 21 == run("cluster", "recovery-key", lost.first_key, env=site.env).code
-        assert "read the existing key" in site.run("cluster", "recovery-key", lost.key).stdout
+        repeated = site.run("cluster", "recovery-key", lost.key).stdout
+        assert "read the existing key" in repeated
+        assert "none was retired" in repeated
+        unused, env = base / "unused.key", site.env | {"BITNEXUS_TOKEN": "unknown"}
+        denied = run("cluster", "recovery-key", unused, "--replace", env=env)
+        assert (28, True) == (
+            denied.code,
+            f"Do not rely on the new key in {unused}" in denied.error,
+        )
         lost.receipt = site.run(*SUBMIT, "--json").document
         site.run("proof", "get", lost.receipt["id"], "--out", lost.proof)
         site.run(*SUBMIT)  # a backup may lack the newest block
