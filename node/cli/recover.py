@@ -49,7 +49,8 @@ from bitnexus.node.offline.postgres_tail import (
 )
 from bitnexus.node.offline.repository_source import RepositorySource
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
-from bitnexus.node.repository.errors import NotInRepositoryError
+from bitnexus.node.repository.errors import NotInRepositoryError, RepositoryError
+from bitnexus.node.repository.repository import open_repository
 from bitnexus.storage.chain.salvage import KnownMembership
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StoreMissingError
@@ -180,6 +181,13 @@ def run_recovery(data_dir: Path, request: RecoveryRequest, source: Source | None
             tail = _verify(chain, bootstrap.genesis, dsn, spool, is_audited=is_restored)
             alive, recovery = _plan(chain, config, bootstrap, tail, key)
             block = None
+            # `cluster restore`, which uses a recovery key, checks before its download.
+            if key is None and request.until is None and config.backup_repository is not None:
+                loss = _loss_in_repository(config.backup_repository, chain, recovery)
+                if loss is not None and is_confirmed:
+                    raise CommandError(f"{loss}. Nothing was changed", ExitCode.OTHER_CLUSTER)
+                if loss is not None:
+                    warn(loss)
             if is_confirmed:
                 _refuse_if_answering(() if request.ignores_responding else alive)
                 append_tail(chain, spool)
@@ -332,6 +340,35 @@ def _plan(
     for key, seed in bootstrap.seeds.items():  # seeds may be newer than this chain
         places.setdefault(key, []).append(seed.http)
     return responding_members(tuple(asked.values()), places, chain.cluster_id), recovery
+
+
+def _loss_in_repository(location: str, chain: ChainStore, recovery: RecoveryPlan) -> str | None:
+    """Describe the blocks in the node's backup repository that the recovery would discard, if any.
+
+    A repository that lacks the node's last committed block is older, or has another history.
+    """
+    repository, committed = open_repository(location), chain.hard_state.commit_index
+    try:
+        if (first := next(repository.starts(), None)) is None:
+            return None
+        end = repository.last_of(first)
+        if end.index <= committed:
+            return None
+        if repository.block(committed).hash != chain.header(committed).hash:
+            return None
+    except RepositoryError as error:
+        warn(f"the backup repository was not compared, and may have newer blocks: {error}")
+        return None
+    if chain.last_index < end.index <= recovery.last_index:  # PostgreSQL adds these blocks
+        return None
+    if end.index <= chain.last_index and chain.header(end.index).hash == end.hash:
+        return None
+    return (
+        f"{location} ends at block {end.index}, and has committed blocks that this recovery would "
+        "discard. To keep them, move the node's `chain` directory aside, and recover with "
+        f"--from-backup {shlex.quote(location)}. To discard them, set backup_repository in "
+        "node.toml to a new location"
+    )
 
 
 def _refuse_if_answering(alive: Sequence[Member]) -> None:
