@@ -99,7 +99,7 @@ COMMANDS: Final[CommandTable] = {
         ),
     },
     "Testing": {
-        "cluster.cli.simulate_command:simulate_command": (
+        "cluster.cli.simulate:simulate_command": (
             "Simulate clusters in virtual time with seeded faults, checking invariants after each "
             "event."
         ),

@@ -1,4 +1,4 @@
-"""Implementation of `bitnexus simulate`: run seeds, print a summary and report failures.
+"""`bitnexus simulate`: run seeds, print a summary and report failures.
 
 Results go to stdout, progress to stderr. The first failing run is minimized, and its trace is
 written to a text file.
@@ -7,15 +7,19 @@ written to a text file.
 from __future__ import annotations
 
 import shlex
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from bitnexus.cluster.cli.options import SimulateOptions
+import typer
+
+from bitnexus.cluster.chaos.scenario import find_scenario
 from bitnexus.cluster.simulation.campaign import DECIMALS, Summary, run_campaign, shrink
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
+from bitnexus.cluster.simulation.plans import from_file
 from bitnexus.cluster.simulation.world import Result, simulate
 from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.node_options import JsonOption, with_options
 from bitnexus.node.cli.output import (
     counted,
     print_fields,
@@ -29,6 +33,87 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 SECONDS_PER_MINUTE = 60
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SimulateOptions:
+    seeds: Annotated[
+        str,
+        typer.Option(
+            metavar="FIRST:END", help="A range of seeds (END is exclusive), or a single seed."
+        ),
+    ] = "0:100"
+    replay: Annotated[
+        int | None,
+        typer.Option(metavar="SEED", help="Run one seed again and write its trace to a file."),
+    ] = None
+    scenario: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME|FILE",
+            help="Inject the scheduled faults of a `bitnexus chaos` scenario. "
+            "(default: random faults from the seed)",
+        ),
+    ] = None
+    nodes: Annotated[
+        int | None,
+        typer.Option(
+            "--nodes",
+            min=3,
+            max=9,
+            help="Number of simulated nodes. (default: from the scenario, or 5)",
+        ),
+    ] = None
+    minutes: Annotated[
+        float | None,
+        typer.Option(
+            min=0.001,
+            max=600,
+            help="Simulated minutes of faults per seed. (default: from the scenario, or 1)",
+        ),
+    ] = None
+    profile: Annotated[
+        Literal["calm", "chaos", "disk", "network", "membership"] | None,
+        typer.Option(
+            help="The set of random faults to inject. (default: chaos, or calm with --scenario)"
+        ),
+    ] = None
+    clients: Annotated[
+        int | None,
+        typer.Option(
+            min=1, max=100, help="Number of concurrent clients. (default: from the scenario, or 6)"
+        ),
+    ] = None
+    workload: Annotated[
+        Literal["mixed", "records", "accounts"] | None,
+        typer.Option(
+            help="Send only plain records, mostly account operations, or a mix of both with bursts "
+            "of expiring holds. (default: from the scenario, or mixed)"
+        ),
+    ] = None
+    without: Annotated[
+        list[SimulatedFault] | None,
+        typer.Option(metavar="KIND", help="Exclude this kind of fault. Repeatable."),
+    ] = None
+    workers: Annotated[
+        int | None, typer.Option(min=1, help="Number of worker processes. (default: one per core)")
+    ] = None
+    trace_dir: Annotated[
+        Path, typer.Option(file_okay=False, exists=True, help="Directory for trace files.")
+    ] = Path()
+    as_json: JsonOption = False
+
+
+@with_options()
+def simulate_command(*, options: SimulateOptions) -> None:
+    """Simulate clusters in virtual time with seeded faults, checking invariants after each event.
+
+    The same seed produces the same run. If a run violates an invariant, the command minimizes the
+    first failing run, writes its trace, prints a replay command and exits with code 1. KIND is a
+    fault name as shown in the summary. A scenario sets the nodes, clients, duration and fault
+    schedule. --profile can add random faults to it.
+    """
+    raise typer.Exit(run_simulate(options))
 
 
 def run_simulate(options: SimulateOptions) -> ExitCode:
@@ -88,9 +173,6 @@ def parse_seeds(text: str) -> list[int]:
 
 
 def _from_file(word: str, seed: int) -> Scenario:
-    from bitnexus.cluster.chaos.scenario import find_scenario
-    from bitnexus.cluster.simulation.plans import from_file
-
     return from_file(find_scenario(word), seed=seed, source=word)
 
 

@@ -11,21 +11,21 @@ import os
 import signal
 import sys
 from contextlib import contextmanager
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import TYPE_CHECKING, Annotated, Final, TextIO
 
 import typer
 from rich.console import Console
 from rich.text import Text
 
-from bitnexus.cluster.cli.options import UpOptions
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import NO_MEMBER, ClusterOptions, LocalCluster
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.node_options import DEFAULT_NODES, with_options
+from bitnexus.node.cli.node_options import DEFAULT_NODES, JsonOption, with_options
 from bitnexus.node.cli.output import counted
 from bitnexus.storage.postgres.connection import (
     ConnectionStringError,
@@ -39,6 +39,88 @@ if TYPE_CHECKING:
     from bitnexus.cluster.local.supervisor import ClusterView
 
 _EXAMPLE: Final = '{"user_id": "alice", "kind": "order", "payload": {"item": "tea"}}'
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpOptions:
+    nodes: Annotated[
+        int | None,
+        typer.Option(help="Number of nodes, 1 to 9. (default: from the data directory, or 3)"),
+    ] = None
+    data_dir: Annotated[
+        Path, typer.Option(help="The cluster's data directory. Created if it does not exist.")
+    ] = Path("data")
+    http_port: Annotated[
+        int | None,
+        typer.Option(
+            metavar="P",
+            help=(
+                "First HTTP port. The nodes use P, P+1, etc. With 0, free ports are chosen and "
+                "saved. (default: from the data directory, or 8001)"
+            ),
+        ),
+    ] = None
+    http_host: Annotated[
+        str | None,
+        typer.Option(
+            metavar="ADDRESS",
+            help=(
+                "HTTP listen address. A non-loopback address requires --insecure-http. "
+                "(default: from the data directory, or 127.0.0.1)"
+            ),
+        ),
+    ] = None
+    client_port: Annotated[
+        int | None,
+        typer.Option(
+            metavar="P",
+            help=(
+                "First ZeroMQ client port: the nodes use P, P+1, ... on loopback. With 0, free "
+                "ports are chosen. (default: 9001, or 0 if HTTP uses free ports)"
+            ),
+        ),
+    ] = None
+    postgres: Annotated[
+        str,
+        typer.Option(
+            metavar="embedded|none|DSN",
+            help="PostgreSQL server for checkpoints: embedded, none or a connection string. "
+            "Use env:NAME or file:/PATH to read the string from a variable or file.",
+        ),
+    ] = "embedded"
+    heartbeat_ms: Annotated[
+        int | None,
+        typer.Option(
+            metavar="MS",
+            help="Heartbeat interval. The election timeout is 6 to 12 intervals. (default: 50)",
+        ),
+    ] = None
+    cors_origin: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ORIGIN",
+            help="Allow web pages of this origin to call the API, such as http://localhost:3000. "
+            "Repeatable.",
+        ),
+    ] = None
+    insecure_http: Annotated[
+        bool,
+        typer.Option(
+            "--insecure-http",
+            help="Allow plain HTTP without authentication on a non-loopback address.",
+        ),
+    ] = False
+    demo: Annotated[
+        bool,
+        typer.Option(
+            "--demo",
+            help="Fill a new ledger with an invented marketplace, and keep recording orders.",
+        ),
+    ] = False
+    no_restart: Annotated[
+        bool, typer.Option("--no-restart", help="Do not restart a node that exits.")
+    ] = False
+    as_json: JsonOption = False
 
 
 class _RaisingConsole(Console):

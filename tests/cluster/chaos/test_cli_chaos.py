@@ -12,8 +12,7 @@ from bitnexus.cluster.chaos.history import Header, HistoryWriter
 from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
-from bitnexus.cluster.cli.chaos import ChaosOptions
-from bitnexus.cluster.cli.chaos_run import _scenario, render_progress
+from bitnexus.cluster.cli.chaos import ChaosOptions, _scenario, render_progress
 from bitnexus.node.cli.errors import CommandError, ExitCode
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import mutated_history
