@@ -16,12 +16,7 @@ from msgspec import UNSET
 
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
 from bitnexus.node.cli.errors import NO_INDEX, CommandError, ExitCode
-from bitnexus.node.cli.node_options import (
-    ClientOptions,
-    FilterOptions,
-    node_urls,
-    with_options,
-)
+from bitnexus.node.cli.node_options import ClientOptions, FilterOptions, node_urls, with_options
 from bitnexus.node.cli.output import (
     TextTable,
     counted,
@@ -36,6 +31,7 @@ from bitnexus.node.cli.output import (
 )
 from bitnexus.node.cli.submit_options import ImportRequest, file_option
 from bitnexus.node.cli.write_options import WriteOptions
+from bitnexus.node.client.errors import NotFoundError
 
 if TYPE_CHECKING:
     from bitnexus.node.account_types import Transfer
@@ -205,8 +201,6 @@ def transactions(
 
 async def has_account(ledger: LedgerClient, name: str, consistency: Consistency) -> bool:
     """Return whether an account has this name. Nodes of version 0.2 have no accounts."""
-    from bitnexus.node.client.errors import NotFoundError
-
     try:
         await ledger.account(name, consistency=consistency)
     except NotFoundError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from decimal import Decimal
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -226,9 +227,6 @@ def trust_fields(proved: Proved) -> dict[str, object]:
 
 
 def _state_fields(state: ProvedBalance | None) -> dict[str, object] | None:
-    from dataclasses import asdict
-    from decimal import Decimal
-
     if state is None:
         return None
     fields = asdict(state).items()

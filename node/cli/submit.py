@@ -48,18 +48,14 @@ from bitnexus.node.cli.submit_report import (
     try_ledger,
     unchecked,
 )
-from bitnexus.node.client.errors import (
-    AccessError,
-    BatchError,
-    LedgerClientError,
-    UnavailableError,
-)
+from bitnexus.node.client.errors import AccessError, BatchError, LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.client.outcomes import PendingBatch
 from bitnexus.node.imports.entries import Fault, Spool, batches, read_entries
 from bitnexus.node.imports.entries import ImportEntry as Entry
 from bitnexus.node.imports.formats import open_file
 from bitnexus.node.imports.lookups import read_rights
+from bitnexus.node.imports.matching import match_entries
 from bitnexus.node.imports.options import FileOptions, file_options
 from bitnexus.node.imports.preview import Preview
 from bitnexus.node.imports.questions import one_round
@@ -324,8 +320,6 @@ def _preview_json(
     contents: Contents, nodes: ClientOptions, request: ImportRequest, report: ImportReport
 ) -> None:
     """Show what a JSON import would record. Raises the error that the import would end with."""
-    from bitnexus.node.imports.matching import match_entries
-
     known = Recorded(State.NEW, 1)
     found: set[bytes] = set()
 
