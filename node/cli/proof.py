@@ -133,11 +133,20 @@ class PaymentOptions:
     reference: Annotated[
         str | None, typer.Option(metavar="TEXT", help="With --paid: require this reference.")
     ] = None
+    hold: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="With --reference: the proof of the hold whose reference a capture inherits.",
+        ),
+    ] = None
 
     def check(self, allow: list[str] | None) -> None:
         """Raise CommandError for options that would have no effect."""
         if self.paid is None and self.reference is not None:
             raise CommandError("--reference needs --paid", ExitCode.USAGE)
+        if self.reference is None and self.hold is not None:
+            raise CommandError("--hold needs --reference", ExitCode.USAGE)
         if self.paid is not None and allow:
             raise CommandError("specify only one of --paid and --allow", ExitCode.USAGE)
 
@@ -160,6 +169,7 @@ class PaymentOptions:
                 raw,
                 *self.paid,
                 reference=self.reference,
+                hold=None if self.hold is None else _read_proof(self.hold)[0],
                 cluster_id=known,
                 policy=policy,
                 signed_by=keys,
@@ -276,15 +286,12 @@ def verify(
     from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
     from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
     from bitnexus.node.proofs.statements import verify_statement
-    from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
+    from bitnexus.node.proofs.verify import ProofError, format_of, verify_proof
 
     payment.check(allow)
     known, policy = trust.read(needed_by="--paid" if payment.paid else None)
     allowed, is_known = allowed_outcomes(allow), known is not None
-    with reading(file), file.open("rb") as opened:
-        raw = opened.read(MAX_PROOF_BYTES + 1)
-        is_whole = len(raw) <= MAX_PROOF_BYTES
-        raw = decode_text(raw).encode() if is_whole else raw
+    raw, is_whole = _read_proof(file)
     stated = format_of(raw)
     keys = _required_keys(signed_by or [], is_statement=stated == STATEMENT_FORMAT)
     try:
@@ -331,6 +338,15 @@ def checker(
         write_json({"file": str(file), "bytes": len(page), "sha256": digest})
     else:
         print_fields([("file", str(file)), ("sha256", digest)])
+
+
+def _read_proof(file: Path) -> tuple[bytes, bool]:
+    """Return a file as UTF-8 and True, or its start and False if it exceeds the size of a proof."""
+    from bitnexus.node.proofs.verify import MAX_PROOF_BYTES
+
+    with reading(file), file.open("rb") as opened:
+        raw = opened.read(MAX_PROOF_BYTES + 1)
+        return (decode_text(raw).encode(), True) if len(raw) <= MAX_PROOF_BYTES else (raw, False)
 
 
 def _failure(file: Path, error: ValueError) -> CommandError:

@@ -9,7 +9,7 @@ from bitnexus.consensus.accounts.operations import check_currency
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.input.operations import amount_text
 from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
-from bitnexus.node.proofs.errors import PaymentError
+from bitnexus.node.proofs.errors import PaymentError, ProofError
 from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
 from bitnexus.node.proofs.verify import format_of, verify_proof
 
@@ -38,6 +38,7 @@ def verify_payment(
     currency: str,
     *,
     reference: str | None = None,
+    hold: bytes | str | None = None,
     cluster_id: HashLike | None = None,
     policy: Policy | None = None,
     signed_by: Collection[HashLike] = (),
@@ -47,6 +48,9 @@ def verify_payment(
     `cluster_id` or `policy` is required, because anyone can make a valid proof in a cluster of
     their own. The proof cannot show a later reversal. Store the result's `id`, so that the same
     payment is not accepted twice.
+
+    A capture without its own reference has the reference of its hold. To check that `reference`,
+    pass the proof of the hold as `hold`. Other payments do not use `hold`.
 
     Raises:
         PaymentError: the proof does not show this payment.
@@ -71,7 +75,10 @@ def verify_payment(
     _require_payment(proved)
     _require_credit(proved, account, expected, currency)
     if reference is not None:
-        _require_reference(proved, reference)
+        found = _reference_of(proved, hold, policy)
+        if found != reference:
+            shown = "missing" if found is None else repr(found)
+            raise PaymentError("reference", f"is {shown}, but {reference!r} is required")
     return proved
 
 
@@ -99,12 +106,24 @@ def _require_credit(proved: ProvedDecision, account: str, amount: Decimal, curre
         raise PaymentError("amount", f"the balance of {found}, not by {amount:f} {currency}")
 
 
-def _require_reference(proved: ProvedDecision, reference: str) -> None:
+def _reference_of(
+    proved: ProvedDecision, hold: bytes | str | None, policy: Policy | None
+) -> object:
+    """Return the payment's reference, or the reference that a capture inherits from its hold."""
     assert proved.operation is not None
-    found, hold = proved.operation.get("reference"), proved.operation.get("original")
-    if found is None and hold is not None:
+    own, hold_id = proved.operation.get("reference"), proved.operation.get("original")
+    if own is not None or hold_id is None:
+        return own
+    if hold is None:
         detail = "the capture has none of its own, and this proof does not contain its hold"
-        raise PaymentError("reference", f"{detail}. Check the reference in the proof of {hold}")
-    if found != reference:
-        shown = "missing" if found is None else repr(found)
-        raise PaymentError("reference", f"is {shown}, but {reference!r} is required")
+        advice = f"Pass the proof of {hold_id} with --hold, or as `hold` in Python"
+        raise PaymentError("reference", f"{detail}. {advice}")
+    try:
+        held = verify_decision(hold, cluster_id=proved.cluster_id, allow=OUTCOMES, policy=policy)
+    except ProofError as error:
+        raise type(error)("hold", str(error)) from error
+    if str(held.id) != str(hold_id):
+        raise PaymentError("hold", f"is the proof of {held.id}, but the capture ends {hold_id}")
+    if held.operation is None:
+        raise PaymentError("hold", "its operation is withheld. Get a proof that discloses it")
+    return held.operation.get("reference")

@@ -15,6 +15,7 @@ from tests.node.proofs.tampering import FORGED_NAME, SHOP, edited
 CLUSTER = ("--cluster-id", SHOP.cluster_id.hex())
 PAID, CAPTURE = SHOP.decision("paid", "eve"), SHOP.decision("capture", "shop")
 REVERSAL, NETTED = SHOP.decision("reversal", "shop"), SHOP.decision("netted", "shop")
+HOLD = SHOP.decision("hold", "shop")
 RECORD = bank.run(SHOP.builder().transaction(SHOP.receipt("record"), len(SHOP.blocks)))
 CASES = {
     "transfer": (PAID, "shop 19.90 EUR order-1", None),
@@ -72,6 +73,28 @@ def test_only_the_exact_net_credit_is_a_payment(tmp_path, name):
     assert refusal in result.error
 
 
+@pytest.mark.parametrize(
+    ("hold", "reference", "code", "message"),
+    [
+        (HOLD, "order-3", 0, "shop received 20 EUR"),
+        (HOLD, "order-1", 31, "is 'order-3', but 'order-1' is required"),
+        (PAID, "order-1", 31, f"hold: is the proof of {PAID['id']}"),
+        (PAID | {"id": HOLD["id"]}, "order-1", 19, "hold: "),
+        (HOLD | {"cluster_id": "00" * 32}, "order-3", 19, "another cluster"),
+        (edited(HOLD, "decision.operation", None), "order-3", 31, "is withheld"),
+    ],
+)
+def test_capture_inherits_the_reference_of_its_proved_hold(
+    tmp_path, hold, reference, code, message
+):
+    hold_file = tmp_path / "hold.json"
+    hold_file.write_text(json.dumps(hold))
+    options = ("--paid", "shop", "20", "EUR", "--reference", reference, "--hold", hold_file)
+    result = run("proof", "verify", saved(tmp_path, CAPTURE), *options, *CLUSTER)
+    assert code == result.code
+    assert message in (result.error if code else result.stdout)
+
+
 def test_payment_needs_the_trusted_cluster(tmp_path, monkeypatch):
     command = ("proof", "verify", saved(tmp_path, PAID), "--paid", "shop", "19.90", "EUR")
     assert ExitCode.USAGE == run(*command).code
@@ -93,6 +116,7 @@ def test_payment_needs_the_trusted_cluster(tmp_path, monkeypatch):
         "--paid shop 19.90 eur",
         "--paid shop 19.90 EUR --allow held",
         "--reference order-1",
+        "--paid shop 19.90 EUR --hold hold.json",
     ],
 )
 def test_invalid_payment_options_are_usage_errors(tmp_path, options):
