@@ -14,7 +14,7 @@ COMMANDS: Final[CommandTable] = {
         "cluster.cli.up:up_command": (
             "Start a local cluster with PostgreSQL checkpoints and run it until Ctrl-C."
         ),
-        "cluster.cli.cluster:cluster_app": "Set up, upgrade and restore a secured cluster.",
+        "cluster.cli.app:cluster_app": "Set up, upgrade and restore a secured cluster.",
         "cluster.cli.app:node_app": "Set up and run one node of a cluster.",
         "cluster.cli.completion:completion_command": (
             "Print a shell completion script, to be loaded from the shell's startup file."
@@ -111,6 +111,35 @@ COMMANDS: Final[CommandTable] = {
         ),
     },
 }
+CLUSTER_COMMANDS: Final[CommandTable] = {
+    "Commands": {
+        "cluster.cli.cluster_new:new": (
+            "Create a ready-to-run directory for each node, and print the next steps."
+        ),
+        "cluster.cli.cluster_new:add": (
+            "Create the directory for a node that joins the running cluster, and print the next "
+            "steps."
+        ),
+        "cluster.cli.cluster_new:renew": (
+            "Renew all node certificates. A running node loads its new certificate within a second."
+        ),
+        "cluster.cli.cluster_new:new_authority": (
+            "Start rotating the certificate authority, and print the next steps."
+        ),
+        "cluster.cli.cluster_restore:restore": (
+            "Continue a lost cluster on a new node, from a backup and the recovery key alone."
+        ),
+        "cluster.cli.cluster:upgrade": (
+            "Switch the chain to the newest format. Older releases can then no longer be members."
+        ),
+        "cluster.cli.cluster:confirm_clock": (
+            "Make each given node adopt a forward step of its system clock (alarm CLOCKSTEP)."
+        ),
+        "cluster.cli.cluster:recovery_key": (
+            "Register the key that can continue the ledger from a backup."
+        ),
+    },
+}
 NODE_COMMANDS: Final[CommandTable] = {
     "Commands": {
         "node.cli.node_setup:init_command": (
@@ -143,12 +172,19 @@ class _RootGroup(TableGroup):
     )
 
 
+class _ClusterGroup(TableGroup):
+    table = CLUSTER_COMMANDS
+
+
 class _NodeGroup(TableGroup):
     table = NODE_COMMANDS
 
 
 app = typer.Typer(
     cls=_RootGroup, no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False
+)
+cluster_app = typer.Typer(
+    cls=_ClusterGroup, no_args_is_help=True, help="Set up, upgrade and restore a secured cluster."
 )
 node_app = typer.Typer(
     cls=_NodeGroup, no_args_is_help=True, help="Set up and run one node of a cluster."

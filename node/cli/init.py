@@ -301,15 +301,6 @@ def _unwritable(path: Path, error: OSError) -> CommandError:
     return CommandError(f"{path} cannot be written: {cause}", ExitCode.FOLDER_UNWRITABLE)
 
 
-def make_node(new: NewNode, *, join_url: str | None, cluster_id: str | None, as_json: bool) -> None:
-    """Create the node's data directory and print the next steps."""
-    cluster = None
-    if join_url is not None:
-        cluster = introduce(join_url, cluster_id=cluster_id)
-    member = init_node(new, cluster)
-    print_created(new, member, cluster, join_url=join_url, head=None, as_json=as_json)
-
-
 def print_created(
     new: NewNode,
     member: Member,

@@ -9,7 +9,15 @@ from typing import Annotated
 import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.init import NewNode, cluster_id, make_genesis, make_node, rejoin
+from bitnexus.node.cli.init import (
+    NewNode,
+    cluster_id,
+    init_node,
+    introduce,
+    make_genesis,
+    print_created,
+    rejoin,
+)
 from bitnexus.node.cli.node_options import (
     JoinOption,
     JsonOption,
@@ -52,7 +60,9 @@ def init_command(
     new = NewNode(**asdict(options))
     url = None if join is None else node_urls([join])[0]
     if from_backup is None:
-        make_node(new, join_url=url, cluster_id=cluster_id, as_json=as_json)
+        cluster = None if url is None else introduce(url, cluster_id=cluster_id)
+        member = init_node(new, cluster)
+        print_created(new, member, cluster, join_url=url, head=None, as_json=as_json)
         return
     source = open_source(from_backup, until)
     make_restored_node(new, source, join_url=url, cluster_id=cluster_id, as_json=as_json)

@@ -184,7 +184,14 @@ def status_command(
     nodes: ClientOptions,
 ) -> None:
     """Show the role, replication progress and alarms of every node."""
-    raise typer.Exit(show_status(nodes, watch=watch))
+    if watch:
+        asyncio.run(_watch(nodes))
+    snapshot = asyncio.run(take_snapshot(nodes.urls, timeout_s=nodes.timeout))
+    _show_below(snapshot, as_json=nodes.as_json)
+    if snapshot.has_two_histories:
+        raise typer.Exit(ExitCode.OTHER_CLUSTER)
+    if snapshot.best.leader is None:
+        raise typer.Exit(ExitCode.NO_LEADER)
 
 
 def format_advice(cluster: Cluster) -> str | None:
@@ -224,17 +231,6 @@ def _lag_text(checkpoint: Checkpoint | None) -> str:
     if checkpoint is None:
         return "-"
     return f"{checkpoint.lag_blocks} behind" if checkpoint.lag_blocks else "in sync"
-
-
-def show_status(nodes: ClientOptions, *, watch: bool) -> ExitCode:
-    """Print the cluster status and return the exit code. With `watch`, repeat until Ctrl-C."""
-    if watch:
-        asyncio.run(_watch(nodes))
-    snapshot = asyncio.run(take_snapshot(nodes.urls, timeout_s=nodes.timeout))
-    _show_below(snapshot, as_json=nodes.as_json)
-    if snapshot.has_two_histories:
-        return ExitCode.OTHER_CLUSTER
-    return ExitCode.OK if snapshot.best.leader is not None else ExitCode.NO_LEADER
 
 
 async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnapshot:

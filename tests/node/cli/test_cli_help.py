@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import typer.main
 
-from bitnexus.cluster.cli.app import COMMANDS, NODE_COMMANDS, app
+from bitnexus.cluster.cli.app import CLUSTER_COMMANDS, COMMANDS, NODE_COMMANDS, app
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
 from tests.node.cli_stage import run, serving
@@ -66,7 +66,10 @@ def test_every_command_is_documented(path):
     assert set() == {one for one in options if one.startswith("--")} - shared - words
 
 
-@pytest.mark.parametrize(("path", "table"), [((), COMMANDS), (("node",), NODE_COMMANDS)])
+@pytest.mark.parametrize(
+    ("path", "table"),
+    [((), COMMANDS), (("cluster",), CLUSTER_COMMANDS), (("node",), NODE_COMMANDS)],
+)
 def test_the_table_has_the_first_paragraph_of_each_help_text(path, table):
     group = typer.main.get_command(app)
     for name in path:

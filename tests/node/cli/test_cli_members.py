@@ -10,7 +10,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.cli import member_changes as cli_members
+from bitnexus.node.cli import member as cli_members
 from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.cli.node_options import ClientOptions
 from bitnexus.node.outcomes import UnknownChangeError

@@ -9,7 +9,7 @@ from bitnexus.cluster.chaos.history import HistoryError, HistoryReader
 from bitnexus.cluster.chaos.scenario import ScenarioError, load_scenario
 from bitnexus.node.access import add_client, load_clients
 from bitnexus.node.cli.errors import CommandError
-from bitnexus.node.cli.member_changes import read_member
+from bitnexus.node.cli.member import read_member
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.rights import Right
 

@@ -6,12 +6,32 @@ token and one node, whose chain ends with the recovery block.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
 
-from bitnexus.cluster.new.commands import backup_settings, check_postgres
+import typer
+
+from bitnexus.cluster.cli.cluster_new import (
+    HttpPortOption,
+    PeerPortOption,
+    PostgresOption,
+    TlsSanOption,
+    backup_settings,
+    check_postgres,
+    parse_hosts,
+    parse_ports,
+)
 from bitnexus.cluster.new.directories import copy_host, make_cluster
+from bitnexus.cluster.new.machines import plan_machines
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.cli.node_options import (
+    IgnorePostgresOption,
+    InsistOption,
+    JsonOption,
+    with_options,
+)
 from bitnexus.node.cli.output import print_line, warn, write_json
 from bitnexus.node.cli.recover import (
     RecoveryRequest,
@@ -20,6 +40,7 @@ from bitnexus.node.cli.recover import (
     recovery_document,
     run_recovery,
 )
+from bitnexus.node.cli.repository import LOCATION, UntilOption
 from bitnexus.node.cli.restore import (
     BackupSource,
     open_source,
@@ -33,11 +54,61 @@ from bitnexus.node.repository.repository import open_repository
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.cluster.cli.cluster import RestoredCluster
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Genesis
     from bitnexus.node.cli.recover import RecoveryResult
     from bitnexus.node.offline.repository_source import RepositorySource
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoredCluster:
+    """Options of `bitnexus cluster restore`."""
+
+    directory: Annotated[Path, typer.Argument(metavar="DIRECTORY", help="The directory to create.")]
+    from_backup: Annotated[str, typer.Option(metavar=LOCATION, help="The repository or backup.")]
+    recovery_key: Annotated[Path, typer.Option(metavar="FILE", help="The cluster's recovery key.")]
+    node: Annotated[
+        str, typer.Option(metavar="HOST", help="Host name or IP address of the first node.")
+    ]
+    unsafe: Annotated[
+        bool,
+        typer.Option("--unsafe", help="Required. Accept that newer transactions are lost."),
+    ] = False
+    name: Annotated[str, typer.Option(help="The node's name.")] = "node1"
+    peer_port: PeerPortOption = "7001"
+    http_port: HttpPortOption = "8001"
+    cluster_id: Annotated[
+        str | None, typer.Option(metavar="HEX", help="The expected cluster id.")
+    ] = None
+    until: UntilOption = None
+    backup_repository: Annotated[
+        str | None,
+        typer.Option(metavar=LOCATION, help="Continue backups here. (default: no backups)"),
+    ] = None
+    postgres: PostgresOption = None
+    ignore_postgres: IgnorePostgresOption = False
+    insist: InsistOption = False
+    tls_san: TlsSanOption = None
+    as_json: JsonOption = False
+
+
+@with_options()
+def restore(*, options: RestoredCluster) -> None:
+    """Continue a lost cluster on a new node, from a backup and the recovery key alone.
+
+    The cluster id and the receipts in the backup stay valid, and the chain records the recovery.
+    The new directory has a new CA and a new administrator token. Add more nodes with `cluster add`.
+    """
+    if not options.unsafe:
+        detail = "transactions after the backup's last block are lost. Read docs/backups.md"
+        raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
+    (machine,) = plan_machines(
+        [options.node],
+        names=[options.name],
+        peer_ports=parse_ports(options.peer_port, "--peer-port"),
+        http_ports=parse_ports(options.http_port, "--http-port"),
+    )
+    restore_cluster(options, machine, shared_hosts=parse_hosts(options.tls_san or ""))
 
 
 @cleaning_up()
