@@ -10,6 +10,7 @@ import msgspec
 import typer
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.cli.files import keep_file
 from bitnexus.node.cli.group import NamesCommand, OneLineGroup
 from bitnexus.node.cli.key_options import key_or_file
 from bitnexus.node.cli.ledger import MAX_PAGE, NewIdOption, parse_id
@@ -25,8 +26,8 @@ from bitnexus.node.cli.output import (
     print_table,
     write_json,
 )
-from bitnexus.node.cli.proof import TrustOptions, keep_file
 from bitnexus.node.cli.proof_report import report_statement
+from bitnexus.node.cli.trust_options import TrustOptions
 from bitnexus.node.cli.write_options import WriteOptions
 from bitnexus.node.reports.groups import groups_of
 

@@ -87,3 +87,9 @@ def client_key() -> bytes | None:
             detail = f"{name} is accessible to other users: create a new key, with mode 600"
             raise CommandError(detail, ExitCode.CONFIG)
         return parse_key(file.read(_LONGEST_KEY_TEXT).strip())
+
+
+def keep_file(out: Path, document: bytes) -> None:
+    """Write a new file. Raises CommandError if it exists or cannot be written."""
+    with naming(out, code=ExitCode.FAILED):
+        write_new(out, document)

@@ -5,17 +5,23 @@ The membership is verified starting from the cluster id, so no node has to be tr
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 from uuid import UUID
 
+import msgspec
 import typer
 
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.api.serializers import time_text
 from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.files import naming, read_genesis, reading, write_new
+from bitnexus.node.cli.files import keep_file, naming, reading
 from bitnexus.node.cli.group import OneLineGroup
+from bitnexus.node.cli.key_options import key_or_file
+from bitnexus.node.cli.ledger import parse_id
 from bitnexus.node.cli.node_options import ClientOptions, JsonOption, with_options
 from bitnexus.node.cli.output import counted, one_line, print_fields, print_line, write_json
 from bitnexus.node.cli.proof_report import (
@@ -28,7 +34,18 @@ from bitnexus.node.cli.proof_report import (
     require_outcome,
     trust_fields,
 )
+from bitnexus.node.cli.trust_options import TrustOptions
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head, latest_head
 from bitnexus.node.files.text import decode_text
+from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
+from bitnexus.node.proofs.errors import PaymentError, PolicyError
+from bitnexus.node.proofs.payments import verify_payment
+from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
+from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
+from bitnexus.node.proofs.statements import verify_statement
+from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
+from bitnexus.node.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
@@ -36,86 +53,11 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.verify import ProvedTransaction
 
 _GET: Final = "get"
-GenesisOption = Annotated[
-    Path | None,
-    typer.Option(metavar="FILE", help="The genesis file of the expected cluster."),
-]
-ClusterIdOption = Annotated[
-    str | None,
-    typer.Option(metavar="HEX", help="The expected cluster id, from `bitnexus status --json`."),
-]
 head_app = typer.Typer(
     cls=OneLineGroup,
     no_args_is_help=True,
     help="Save the signed head of the chain, and verify later that history was not rewritten.",
 )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TrustOptions:
-    """The options that specify a verifier's trusted inputs: the cluster id and the policy."""
-
-    genesis: GenesisOption = None
-    cluster_id: ClusterIdOption = None
-    majority: Annotated[
-        bool,
-        typer.Option(
-            "--majority",
-            help="Require the signatures of a majority of the voters. Needs --cluster-id, "
-            "--genesis or BITNEXUS_CLUSTER_ID.",
-        ),
-    ] = False
-    policy: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="Require the signatures that this policy file lists."),
-    ] = None
-    accept_recovery: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="HASH",
-            help="With --majority or --policy: accept the forced recovery with this block hash.",
-        ),
-    ] = None
-
-    def read(self, *, needed_by: str | None = None) -> tuple[bytes | None, Policy | None]:
-        """Return the expected cluster id and the policy, if specified. Raises CommandError.
-
-        `needed_by` names an option that requires a cluster id, as --majority does.
-        """
-        from bitnexus.node.input.identifiers import to_hash
-
-        known = known_cluster(self.genesis, self.cluster_id)
-        needed_by = "--majority" if self.majority else needed_by
-        if needed_by is not None and known is None and self.policy is None:
-            known = _pinned_cluster(needed_by)
-        if not self.majority and self.policy is None:
-            if self.accept_recovery:
-                raise CommandError("--accept-recovery needs --majority or --policy", ExitCode.USAGE)
-            return known, None
-        policy = self._policy(known)
-        if known not in {None, policy.cluster_id}:
-            detail = f"{self.policy} is the policy of another cluster, {policy.cluster_id.hex()}"
-            raise CommandError(detail, ExitCode.USAGE)
-        try:
-            accepted = policy.accepted_recoveries.union(map(to_hash, self.accept_recovery or ()))
-        except ValueError as error:
-            raise CommandError(f"--accept-recovery {error}", ExitCode.USAGE) from None
-        return policy.cluster_id, replace(policy, accepted_recoveries=accepted)
-
-    def _policy(self, known: bytes | None) -> Policy:
-        from bitnexus.node.proofs.policy import MAX_POLICY_BYTES, Policy
-
-        if self.policy is None:
-            assert known is not None, "`read` requires a cluster id for --majority"
-            return Policy(known)
-        if self.majority:
-            raise CommandError("specify only one of --majority and --policy", ExitCode.USAGE)
-        with reading(self.policy), self.policy.open("rb") as opened:
-            text = decode_text(opened.read(MAX_POLICY_BYTES + 1))
-        try:
-            return Policy.from_json(text)
-        except ValueError as error:
-            raise CommandError(f"{self.policy} is not a policy: {error}", ExitCode.INPUT) from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,9 +102,6 @@ class PaymentOptions:
         as_json: bool,
     ) -> None:
         """Verify the payment and print it. Raises ProofError, or CommandError for a bad --paid."""
-        from bitnexus.consensus.payload import InvalidTransactionError
-        from bitnexus.node.proofs.payments import verify_payment
-
         assert self.paid is not None
         try:
             proved = verify_payment(
@@ -225,11 +164,6 @@ def get(
     Exits with code 31 if it proves a decline or a hold. --json prints the proof itself, in the same
     format as --out.
     """
-    from bitnexus.node.cli.ledger import parse_id
-    from bitnexus.node.client.errors import NotFoundError
-    from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision
-    from bitnexus.node.proofs.errors import PaymentError
-
     wanted = parse_id(transaction_id, "ID")
     (known, policy), allowed = trust.read(), allowed_outcomes(allow)
 
@@ -283,11 +217,6 @@ def verify(
     the payment in --paid. Without --genesis or --cluster-id, compare the printed cluster id with
     the expected id yourself.
     """
-    from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
-    from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMAT
-    from bitnexus.node.proofs.statements import verify_statement
-    from bitnexus.node.proofs.verify import ProofError, format_of, verify_proof
-
     payment.check(allow)
     known, policy = trust.read(needed_by="--paid" if payment.paid else None)
     allowed, is_known = allowed_outcomes(allow), known is not None
@@ -327,8 +256,6 @@ def checker(
 
     Nodes of this version serve an identical file. Compare the SHA-256 to check a downloaded copy.
     """
-    from hashlib import sha256
-
     from bitnexus.node.api.explorer import make_checker
 
     page = make_checker()
@@ -342,16 +269,12 @@ def checker(
 
 def _read_proof(file: Path) -> tuple[bytes, bool]:
     """Return a file as UTF-8 and True, or its start and False if it exceeds the size of a proof."""
-    from bitnexus.node.proofs.verify import MAX_PROOF_BYTES
-
     with reading(file), file.open("rb") as opened:
         raw = opened.read(MAX_PROOF_BYTES + 1)
         return (decode_text(raw).encode(), True) if len(raw) <= MAX_PROOF_BYTES else (raw, False)
 
 
 def _failure(file: Path, error: ValueError) -> CommandError:
-    from bitnexus.node.proofs.errors import PaymentError, PolicyError
-
     if isinstance(error, PaymentError):
         return CommandError(f"{file} does not prove this payment: {error}", ExitCode.NOT_A_PAYMENT)
     is_policy = isinstance(error, PolicyError)
@@ -361,9 +284,6 @@ def _failure(file: Path, error: ValueError) -> CommandError:
 
 def _required_keys(given: list[str], *, is_statement: bool) -> list[bytes]:
     """Convert the values of `--signed-by`. Raises CommandError."""
-    from bitnexus.node.cli.key_options import key_or_file
-    from bitnexus.node.public_keys import to_public_key
-
     if given and is_statement:
         detail = "--signed-by applies to the proof of one request, not to a statement or a balance"
         raise CommandError(detail, ExitCode.USAGE)
@@ -381,50 +301,7 @@ def _is_id(text: str) -> bool:
     return True
 
 
-def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:
-    """Return the cluster id from `--genesis` or `--cluster-id`, or None. Raises CommandError."""
-    from bitnexus.consensus.membership.members import genesis_block
-
-    if genesis is not None and cluster_id is not None:
-        raise CommandError("specify only one of --genesis and --cluster-id", ExitCode.USAGE)
-    if genesis is not None:
-        return genesis_block(read_genesis(genesis)).hash
-    return None if cluster_id is None else _parse_cluster_id(cluster_id, "--cluster-id")
-
-
-def _pinned_cluster(option: str) -> bytes:
-    """Return the cluster id in the environment, which `option` requires. Raises CommandError."""
-    from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, pinned_cluster_id
-
-    if (pinned := pinned_cluster_id()) is None:
-        detail = f"{option} needs --cluster-id or --genesis, or {CLUSTER_ID_VARIABLE}"
-        raise CommandError(f"{detail}, to identify the trusted cluster", ExitCode.USAGE)
-    return _parse_cluster_id(pinned, CLUSTER_ID_VARIABLE)
-
-
-def _parse_cluster_id(text: str, source: str) -> bytes:
-    from bitnexus.consensus.block import HASH_BYTES
-
-    try:
-        known = bytes.fromhex(text)
-    except ValueError:
-        known = b""
-    if len(known) != HASH_BYTES:
-        raise CommandError(f"{source}: {text!r} is not 64 hex digits", ExitCode.USAGE)
-    return known
-
-
-def keep_file(out: Path, document: bytes) -> None:
-    """Write a new file. Raises CommandError if it exists or cannot be written."""
-    with naming(out, code=ExitCode.FAILED):
-        write_new(out, document)
-
-
 def _facts(proved: ProvedTransaction) -> list[tuple[str, object]]:
-    import msgspec
-
-    from bitnexus.node.api.serializers import time_text
-
     return [
         ("cluster_id", proved.cluster_id.hex()),
         ("id", str(UUID(bytes=proved.transaction.id))),
@@ -473,8 +350,6 @@ def head_get(
     The head is a C2SP tlog-checkpoint that commits to every block so far. Save it for `head
     verify`.
     """
-    from bitnexus.node.client.kept_head import latest_head
-
     known, policy = trust.read()
     proved = nodes.call(lambda ledger: latest_head(ledger, cluster_id=known, policy=policy))
     if out is not None:
@@ -502,9 +377,6 @@ def head_verify(
 
     Exits with code 19 if the chain was rewritten or truncated, or belongs to another cluster.
     """
-    from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head
-    from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
-
     known, policy = trust.read()
     with reading(file, "is not a signed head: "), file.open("rb") as opened:
         note = decode_text(opened.read(MAX_NOTE_BYTES + 1))

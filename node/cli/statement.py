@@ -25,7 +25,7 @@ from bitnexus.node.cli.output import (
     print_table,
     write_json,
 )
-from bitnexus.node.cli.proof import TrustOptions
+from bitnexus.node.cli.trust_options import TrustOptions
 from bitnexus.node.input.times import parse_moment, parse_zone, time_text
 from bitnexus.node.printable import printable
 from bitnexus.node.reports import tables

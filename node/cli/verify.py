@@ -20,9 +20,9 @@ from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up, postgr
 from bitnexus.node.cli.files import read_genesis
 from bitnexus.node.cli.node_options import JsonOption, NodeOption, TimeoutOption, node_urls
 from bitnexus.node.cli.output import counted, print_line, print_table, progress_bar, write_json
-from bitnexus.node.cli.proof import known_cluster
 from bitnexus.node.cli.repository import BackupOfOption, VerifiedRepositoryOption
 from bitnexus.node.cli.restore import open_backup
+from bitnexus.node.cli.trust_options import known_cluster
 from bitnexus.node.cli.verify_export import verify_export
 from bitnexus.node.cli.verify_nodes import verify_nodes
 from bitnexus.node.cli.verify_repository import verify_repository
