@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from decimal import Decimal
 
 _NOT_BOOKED: Final = frozenset({"PDNG", "INFO", "FUTR"})
+_MAX_DEPTH: Final = 100
 
 
 def read_camt(text: str) -> list[BankStatement]:
@@ -31,6 +32,7 @@ class _Reader:
 
     def __init__(self) -> None:
         self._tree = TreeBuilder()
+        self._depth = 0
         self._statements: list[BankStatement] = []
         self._entries: list[BankEntry] = []
         self._pending: list[str] = []
@@ -40,7 +42,7 @@ class _Reader:
         parser = expat.ParserCreate(namespace_separator=" ")
         parser.buffer_text = True
         parser.StartDoctypeDeclHandler = _refuse_doctype
-        parser.StartElementHandler = lambda name, values: self._tree.start(_local(name), values)
+        parser.StartElementHandler = self._start
         parser.EndElementHandler = self._end
         parser.CharacterDataHandler = self._tree.data
         try:
@@ -58,7 +60,14 @@ class _Reader:
             )
         return self._statements
 
+    def _start(self, name: str, attributes: dict[str, str]) -> None:
+        self._depth += 1
+        if self._depth > _MAX_DEPTH:
+            raise TableError(f"the XML elements are nested more than {_MAX_DEPTH} levels deep")
+        self._tree.start(_local(name), attributes)
+
     def _end(self, name: str) -> None:
+        self._depth -= 1
         element = self._tree.end(_local(name))
         if element.tag == "Ntry":
             self._add_entry(element)

@@ -106,6 +106,7 @@ ENTITY = '<!DOCTYPE d [<!ENTITY e "text">]>'
 REFUSED = {
     "line 2: the file has a DOCTYPE": camt().replace("<Document", f"{ENTITY}<Document"),
     "declares XML entities": ofx_xml().replace("<OFX>", f"{ENTITY}<OFX>"),
+    "nested more than 100 levels": camt().replace("Total", "<a>" * 100 + "</a>" * 100),
     "undefined entity": camt().replace("Total", "&e;"),
     "gives 2690.875, but it closes with 5": camt(closing="5"),
     "but it closes with 6": mt940(closing="6"),
