@@ -157,6 +157,10 @@ class TransferImport(TableImport):
         """The dates of the file's first and last row."""
         self._history: History | None = None
         self._plan: Plan | None = None
+        self._reversed = 0
+        """How many known rows were reversed without `--undo`."""
+        self._drift = Decimal(0)
+        """What other clients added to the closing balance while the rows were recorded."""
         self._results: list[tuple[int, object]] = []
         """The --json results that are not printed yet, because they appear in file order."""
         if not table.columns.has_amount:
@@ -221,6 +225,10 @@ class TransferImport(TableImport):
         # Until the rows are recorded, the account may lack the funds for this step.
         for row in self._plan.after if self._plan else ():
             await self._record_opening(ledger, row, None)
+        if self._statement_of and self._history and self._plan and self._table.periods:
+            account = await ledger.account(self._statement_of, at=self._history.last, by="date")
+            lacking = exact_sum(row.amount for row in self._rows() if row.line in self.declined)
+            self._drift = EXACT.subtract(EXACT.add(account.balance, lacking), self._plan.closing)
 
     async def find_imported(self, ledger: LedgerClient) -> Imported:
         """Return the transfers that this command recorded. Raises CommandError."""
@@ -232,7 +240,9 @@ class TransferImport(TableImport):
         if self._statement_of is not None:
             day, source = min(self._days, default=None), self._wanted.opening_from
             with suppress(NotFoundError):
-                await imported.find_openings(ledger, self._statement_of, day, source)
+                await imported.find_openings(
+                    ledger, self._statement_of, day, source, self._table.periods
+                )
         return imported
 
     def end(self) -> None:
@@ -244,6 +254,13 @@ class TransferImport(TableImport):
             print_line(f"{self.summary}{f', {len(notes):,} declined' * bool(notes)}")
         for line in self._totals(0 if is_retried else len(notes)).lines():
             self._report.note(line)
+        if self._drift:
+            raise CommandError(
+                f"{self._report.file}: the rows were recorded, but the balance of "
+                f"{self._statement_of} also changed by {self._drift:f} during the import. "
+                "If another import recorded the same rows, reverse one import with `--undo`.",
+                ExitCode.REFUSED,
+            )
         if notes and not is_retried:
             detail = f"the ledger declined {counted(len(notes), 'row')}"
             advice = "Remove the cause, and run the command again with `--retry-declined`."
@@ -418,6 +435,7 @@ class TransferImport(TableImport):
             if transfer.status == "declined":
                 self.declined[row.line] = attempts[row.line]
                 continue
+            self._reversed += transfer.status == "reversed"
             match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
             is_changed = one.has_own_id and not row.equals(transfer)
             (matches.conflicts if is_changed else matches.known)[row.line] = match
@@ -517,6 +535,7 @@ class TransferImport(TableImport):
             totals.check += "; no account was compared with it" * bool(self._table.periods)
             return totals
         closing, history = EXACT.subtract(self._plan.closing, lacking), self._history
+        closing = EXACT.add(closing, self._drift) if self._drift else closing
         currency, day = self._currencies[name], f" on {history.last}" if history.last else ""
         totals.closing = f"{closing:f} {currency} in {name}{day}"
         moved = (row.amount for row in self._plan.after if (row.date or "") > (history.last or ""))
@@ -524,9 +543,17 @@ class TransferImport(TableImport):
             totals.closing += f", and {EXACT.add(closing, later):f} {currency} with later entries"
         if self._table.periods and declined:
             totals.check = f"failed, because {name} lacks {counted(declined, 'declined row')}"
+        elif self._drift:
+            change = f"{self._drift:f} {currency}"
+            totals.check = f"failed, because other transfers changed {name} by {change}"
+        elif self._plan.excess:
+            excess = f"{self._plan.excess:f} {currency} in other transfers of that day"
+            totals.check = f"{name} differs from the file by {excess}"
         elif self._table.periods:
             pending = " once every row is recorded" * self._wanted.dry_run
             totals.check = f"{name} matches the file{pending}"
+            if self._reversed:
+                totals.check += f", except for {counted(self._reversed, 'row')} reversed later"
         return totals
 
     def _note(self, line: int, transfer: Transfer) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from decimal import Decimal
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.account_types import DeclinedError
@@ -15,6 +16,7 @@ from bitnexus.node.cli.submit_report import SHOWN_FAULTS, warn
 from bitnexus.node.imports.lookups import for_each, read_rights
 from bitnexus.node.imports.transfers import MARK_KEY
 from bitnexus.node.imports.undo import Imported, Target, schedule
+from bitnexus.node.input.signing import keyed_signers
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -45,7 +47,8 @@ def undo_import(
             ExitCode.NOT_FOUND,
         )
     undo = _Undo(imported, report)
-    nodes.call(undo.preview)
+    keys = {key.hex() for key in keyed_signers(nodes.client_arguments["signer"])}
+    nodes.call(partial(undo.preview, keys=keys))
     if request.dry_run:
         for target in imported.targets if report.as_json else ():
             write_json({"line": target.line, "id": target.transfer.id})
@@ -77,12 +80,17 @@ class _Undo:
             for one in target.transfer.postings:
                 self._changes[one.account] = EXACT.add(self._changes[one.account], one.amount)
 
-    async def preview(self, ledger: LedgerClient) -> None:
+    async def preview(self, ledger: LedgerClient, keys: set[str]) -> None:
         """Show the effect of the reversals. Raises CommandError if one would be declined."""
         accounts = await self._accounts(ledger)
         self._show(accounts)
         if closed := sorted(name for name, one in accounts.items() if one.closed):
             raise self._refusal(f"account {closed[0]!r} is closed", "Reopen it first.")
+        for name, one in sorted(accounts.items()):
+            is_unsigned = len(keys.intersection(one.keys)) < one.threshold
+            if is_unsigned and any(target.change(name) > 0 for target in self._imported.targets):
+                cause = f"account {name!r} needs {counted(one.threshold, 'signature')}"
+                raise self._refusal(cause, "Pass `--sign KEYFILE` for each key.")
         headroom = {
             name: EXACT.subtract(one.available, one.floor)
             for name, one in accounts.items()

@@ -15,7 +15,7 @@ from bitnexus.node.amounts import EXACT
 from bitnexus.node.imports.balances import exact_sum, rounded
 from bitnexus.node.imports.errors import TableError
 from bitnexus.node.imports.lookups import PAGE_SIZE
-from bitnexus.node.imports.transfers import OPENING_MEMO, Row
+from bitnexus.node.imports.transfers import MOVED_MEMO, OPENING_MEMO, Row
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -84,6 +84,8 @@ class Plan(NamedTuple):
     """The transfers that cancel later opening balances, to record after the rows."""
     closing: Decimal
     """The account's balance on the statement's last day, once everything is recorded."""
+    excess: Decimal = _ZERO
+    """The part of `closing` that comes from transfers of the last day that the file lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +135,7 @@ class Reconciliation:
         history, first = self.history, self.history.first
         if self._later_opening() is None and self._ends_with(closing, expected):
             self._check_unmarked_opening(closing)
-            return Plan([], [], expected)
+            return Plan([], [], expected, EXACT.subtract(expected, closing))
         replaced = {
             day: amount
             for day, amount in history.openings.items()
@@ -167,7 +169,8 @@ class Reconciliation:
                 f"the file starts with a balance of {opening:f} and ends with {closing:f}. "
                 f"Pass `--opening-from ACCOUNT` to {action}"
             )
-        return Plan(self._opening(added), self._cancellations(replaced), moved)
+        excess = EXACT.subtract(moved, closing)
+        return Plan(self._opening(added), self._cancellations(replaced), moved, excess)
 
     def _opening(self, amount: Decimal) -> list[Row]:
         other, day = self.source or "", self.history.first
@@ -175,7 +178,7 @@ class Reconciliation:
         return [row] if amount else []
 
     def _cancellations(self, replaced: dict[str, Decimal]) -> list[Row]:
-        other, memo = self.history.source or "", f"{OPENING_MEMO} moved to {self.history.first}"
+        other, memo = self.history.source or "", f"{MOVED_MEMO}{self.history.first}"
         return [
             Row(account=self.name, other=other, amount=amount.copy_negate(), date=day, memo=memo)
             for day, amount in replaced.items()

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 OPENING_MEMO: Final = "Opening balance"
 """The start of the memo that marks a transfer as an opening balance."""
+MOVED_MEMO: Final = f"{OPENING_MEMO} moved to "
+"""The start of the memo of a transfer that cancels an opening balance. The new date follows."""
 MARK_KEY: Final = "bitnexus_import"
 """The metadata key that identifies the import of a transfer, or the undo of a reversal."""
 _REDATED_DAYS: Final = 7

@@ -15,15 +15,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from bitnexus.node.amounts import EXACT
-from bitnexus.node.imports.balances import exact_sum
+from bitnexus.node.imports.balances import exact_sum, rounded
 from bitnexus.node.imports.lookups import PAGE_SIZE
-from bitnexus.node.imports.transfers import OPENING_MEMO, latest_attempts, mark_of
+from bitnexus.node.imports.transfers import MOVED_MEMO, OPENING_MEMO, latest_attempts, mark_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from bitnexus.node.account_types import Transfer
     from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.imports.balances import Period
     from bitnexus.node.imports.transfers import Row
 
 _PASSES: Final = 3
@@ -79,9 +80,19 @@ class Imported:
                 self.foreign += transfer.status == "posted"
 
     async def find_openings(
-        self, ledger: LedgerClient, account: str, first_day: str | None, source: str | None
+        self,
+        ledger: LedgerClient,
+        account: str,
+        first_day: str | None,
+        source: str | None,
+        periods: list[Period],
     ) -> None:
-        """Look up the opening balance, and the cancellations that depend on it."""
+        """Look up the opening balance, and the cancellations that depend on it.
+
+        These transfers have random ids, and any client can copy a mark. The date and the amount
+        must therefore agree with the file too.
+        """
+        amounts = {rounded(one.opening) for one in periods}
         has_rows = bool(self.targets or self.reversed)
         own: list[Target] = []
         others: defaultdict[str, list[Target]] = defaultdict(list)
@@ -93,7 +104,10 @@ class Imported:
                 # Version 0.3 recorded an opening balance only as the first entry of an account.
                 is_first = (entry.version, entry.counterparties) == (2, [source])
                 is_old = is_first and first_day in {None, entry.date} and has_rows
-                if self._has_mark(one.transfer) and (not self.is_unmarked or is_old):
+                is_stated = first_day in {None, entry.date} and rounded(entry.amount) in amounts
+                is_opening = entry.memo == OPENING_MEMO and is_stated
+                is_new = is_opening or entry.memo == f"{MOVED_MEMO}{first_day}"
+                if self._has_mark(one.transfer) and (is_old if self.is_unmarked else is_new):
                     own.append(one)
                 elif entry.status == "posted" and entry.kind == "transfer":
                     others[entry.date].append(one)
@@ -155,5 +169,5 @@ def _cancellation(opening: Target, others: list[Target], account: str) -> list[T
     amount = opening.change(account)
     if any(one.change(account) == amount for one in others):
         return []  # a later import recorded the same balance, and the cancellation belongs to it
-    cancellations = (one for one in others if one.transfer.memo != OPENING_MEMO)
+    cancellations = (one for one in others if (one.transfer.memo or "").startswith(MOVED_MEMO))
     return [one for one in cancellations if one.change(account) == amount.copy_negate()][:1]

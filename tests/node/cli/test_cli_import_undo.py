@@ -1,6 +1,7 @@
 """`bitnexus import --undo` and bank statement formats, against a follower of a real cluster."""
 
 import itertools
+import json
 from decimal import Decimal
 
 import pytest
@@ -10,6 +11,7 @@ from bitnexus.node.client.errors import UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.imports import transfers
 from bitnexus.node.imports.undo import import_mark
+from bitnexus.node.input.signing import FileSigner
 from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
 from tests.node.imports.bank_files import ENTRIES, camt, mt940, ofx, ofx_xml
@@ -152,6 +154,38 @@ def test_an_opening_balance_that_was_moved_within_its_day_is_undone(books):
     books.load(ROWS[1:3])
     books.load(ROWS[2:], UNDO)
     assert {"bank": 50, "other": 550, "equity": -600} == books.balances()
+
+
+@pytest.mark.parametrize(
+    ("amount", "day", "memo", "is_marked"),
+    [
+        (7, "01-05", "Opening balance", True),
+        (100, "01-06", "Opening balance", True),
+        (7, "01-06", "Opening balance, corrected", True),
+        (-100, "01-05", "Opening balance, corrected", False),
+    ],
+)
+def test_undo_keeps_a_manual_opening_balance(books, command, amount, day, memo, is_marked):
+    mark = books.load(ROWS[:2], "--json").documents[0]["transfer"]["metadata"]
+    accounts = [f"{books.prefix}equity", f"{books.prefix}bank"][:: 1 if amount > 0 else -1]
+    options = f"--date 2026-{day} --memo '{memo}'" + f" --metadata '{json.dumps(mark)}'" * is_marked
+    command(f"transfer {' '.join(accounts)} {abs(amount)} EUR {options}")
+    for _ in range(2):
+        books.load(ROWS[:2], UNDO)
+        assert {"bank": amount, "equity": -amount} == books.balances()
+
+
+def test_undo_changes_nothing_without_the_required_signatures(books, command, tmp_path):
+    own, wrong = tmp_path / "own.pem", tmp_path / "wrong.pem"
+    key = FileSigner.create(own).public_key
+    FileSigner.create(wrong)
+    command(f"account open {books.prefix}bank --currency EUR --floor none --keys {key}")
+    books.load(ROWS, f"--sign {own}")
+    for options in (UNDO, f"{UNDO} --sign {wrong}"):
+        assert "needs 1 signature" in books.load(ROWS, options, ExitCode.DECLINED).stderr
+        assert 440 == books.balances()["bank"]
+    books.load(ROWS, f"{UNDO} --sign {own}")
+    assert {} == books.balances()
 
 
 def test_undo_respects_floors_and_changes_nothing_if_one_would_be_crossed(books, command):

@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.client.ledger import LedgerClient
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
@@ -60,6 +61,37 @@ def test_import_ends_with_the_bookkeepers_figures(load, bank):
         f"closing balance: 791.00 EUR in {bank} on 2026-02-01",
         "balance check: not run, because the file has no running balance",
     ] == load(["2026-02-01,-9.00"], "--json", header="Date,Amount").stderr.splitlines()[-4:]
+
+
+def test_the_summary_reports_other_transfers_on_the_last_date(load, command, bank):
+    load(JANUARY)
+    command(f"transfer {bank} {bank}-other 33 EUR --date 2026-02-20")
+    assert [
+        f"closing balance: 417.00 EUR in {bank} on 2026-02-20",
+        f"balance check: {bank} differs from the file by -33.00 EUR in other transfers of that day",
+    ] == load(FEBRUARY).stdout.splitlines()[-2:]
+
+
+def test_the_summary_reports_rows_that_were_reversed_later(load, command, bank):
+    first = load(JANUARY, f"--json --opening-from {bank}-equity").documents[0]
+    command(f"reverse {first['id']} --date 2026-02-01")
+    assert "matches the file, except for 1 row reversed later" in load(JANUARY, "--rest").stdout
+
+
+def test_the_check_fails_if_a_concurrent_import_records_a_row_too(load, bank, monkeypatch):
+    load(JANUARY)
+    transfers = LedgerClient.transfers
+
+    async def overtaken(ledger, batch):
+        await ledger.transfer(f"{bank}-other", bank, "50", "EUR", date="2026-02-03")
+        return await transfers(ledger, batch)
+
+    monkeypatch.setattr(LedgerClient, "transfers", overtaken)
+    result = load(FEBRUARY, code=ExitCode.REFUSED)
+    assert [
+        f"closing balance: 500.00 EUR in {bank} on 2026-02-20",
+        f"balance check: failed, because other transfers changed {bank} by 50.00 EUR",
+    ] == result.stdout.splitlines()[-2:]
 
 
 def test_earlier_statements_move_the_opening_balance_back(load, balances, bank, served):
