@@ -53,6 +53,9 @@ def probe(
             connection.request("GET", path, headers=headers)
             with connection.getresponse() as response:
                 challenge = response.getheader("WWW-Authenticate", "")
-                return ProbeResponse(response.status, challenge, response.read(max_bytes))
+                # `read(max_bytes)` has no limit if the server sends a negative chunk size.
+                body = memoryview(bytearray(max_bytes))
+                size_bytes = response.readinto(body)
+                return ProbeResponse(response.status, challenge, bytes(body[:size_bytes]))
     except (HTTPException, UnicodeError) as error:  # the resolver rejects a host like "10.0.0..5"
         raise OSError(str(error) or type(error).__name__) from error
