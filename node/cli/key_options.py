@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 from pathlib import Path
 
 from bitnexus.node.cli.errors import CommandError, ExitCode
@@ -25,7 +26,16 @@ def key_or_file(value: str, option: str) -> str:
             return value
     with naming(file := Path(value)), file.open("rb") as stream:
         content = stream.read(MAX_TEXT_BYTES + 1)
+        mode = os.fstat(stream.fileno()).st_mode
     try:
-        return to_public_key(content).hex()
+        key = to_public_key(content).hex()
     except ValueError as error:
         raise CommandError(f"{option}: {file} {error}", ExitCode.USAGE) from error
+    # The private key of a node and the recovery key are also 64 hex digits.
+    if key.encode() == content.strip() and stat.S_ISREG(mode) and not mode & stat.S_IROTH:
+        raise CommandError(
+            f"{option}: {file} may be a private key, because it has 64 hex digits and is not "
+            "readable by all users. Pass the public key itself, or a PEM or DER file",
+            ExitCode.USAGE,
+        )
+    return key

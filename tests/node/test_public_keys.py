@@ -12,8 +12,11 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
+from bitnexus.node.cli.errors import CommandError
+from bitnexus.node.cli.key_options import key_or_file
 from bitnexus.node.client_keys import parse_client_key
 from bitnexus.node.config import ConfigError, NodeConfig
+from bitnexus.node.identity import create_key
 from bitnexus.node.input.operations import public_key
 from bitnexus.node.input.signing import keyed_signers
 from bitnexus.node.public_keys import to_public_key
@@ -102,3 +105,14 @@ def test_an_option_reads_a_key_file(tmp_path):
     assert 0 == run(*command, "--genesis", genesis).code
     (keys,) = Witness(tmp_path / "witness").logs.values()
     assert RAW == keys[-1].public_key
+
+
+def test_the_private_key_of_a_node_is_not_taken_for_a_public_key(tmp_path):
+    create_key(file := tmp_path / "identity.key")
+    with pytest.raises(CommandError, match="may be a private key"):
+        key_or_file(str(file), "--public-key")
+    file.write_bytes(PEM)
+    assert RAW.hex() == key_or_file(str(file), "--public-key")
+    file.write_text(RAW.hex())
+    file.chmod(0o644)
+    assert RAW.hex() == key_or_file(str(file), "--public-key")
