@@ -302,7 +302,7 @@ class HttpNodes(NodePicker):
         if url in self.urls:
             # The next call must check another node, whose URL may be correct again by then.
             self.leave(self.urls.index(url))
-        raise ConnectError(url, self._pin.exclude(url, incarnations, among=self.urls))
+        raise ConnectError(url, f"the node {self._pin.exclude(url, incarnations, among=self.urls)}")
 
     def _pin_header(self) -> dict[str, str]:
         pins = {CLUSTER_ID_HEADER: self._pin.cluster_id, INCARNATION_HEADER: self._pin.incarnation}
@@ -324,10 +324,12 @@ class HttpNodes(NodePicker):
                 connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
                 on_connected=lambda: self._require_current(url, incarnation, ConnectError),
             )
-        mismatch = TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH
-        if response.status_code == _MISDIRECTED and problem_of(response).type == mismatch:
+        problem_type = problem_of(response).type if response.status_code == _MISDIRECTED else None
+        if problem_type == TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH:
             self._skip_foreign(url)
         self._check_incarnation(url, response)
+        if problem_type == TYPE_PREFIX + ProblemKind.INCARNATION_MISMATCH:  # the header is missing
+            self._skip_foreign(url, (self._pin.cluster_id or "", "(not reported)"))
         self._require_current(url, incarnation, ReadError)
         return response
 

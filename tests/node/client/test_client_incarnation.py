@@ -129,6 +129,17 @@ def test_node_that_ignores_the_header_is_skipped_too(monkeypatch):
     assert (0, 1) == (old.recorded, recovered.recorded)
 
 
+def test_older_node_is_skipped_if_a_proxy_removes_its_list_of_incarnations(monkeypatch):
+    monkeypatch.setattr("bitnexus.node.client.retrying.INCARNATIONS_HEADER", "removed")
+    old, recovered = node_after(), node_after(FIRST)
+    with serving(old, recovered) as urls:
+        with Ledger(urls, incarnation=FIRST) as ledger:
+            ledger.record_transaction(**PAYMENT)
+        with Ledger(urls[0], incarnation=FIRST) as ledger, pytest.raises(ClusterMismatchError):
+            ledger.record_transaction(**PAYMENT)
+    assert (0, 1) == (old.recorded, recovered.recorded)
+
+
 def test_event_stream_skips_an_older_incarnation():
     old, recovered = node_after(), node_after(FIRST)
     with serving(old, recovered) as urls, Ledger(urls, incarnation=FIRST) as ledger:
