@@ -37,7 +37,7 @@ def main(chain_dir: Path, location: str, through: int, *, may_write: bool) -> No
     """With `may_write`, append the blocks up to `through`. Then check part of the repository."""
     repository = open_repository(location)
     with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
-        collect_recoveries(repository, chain, chain_dir.parent)
+        defect = collect_recoveries(repository, chain, chain_dir.parent)
         last = newest_block(repository, chain, through, may_repair=True)
         _report(last)
         if may_write:
@@ -58,6 +58,8 @@ def main(chain_dir: Path, location: str, through: int, *, may_write: bool) -> No
     sys.stdout.flush()
     if result.damage is not None:
         raise result.damage
+    if defect is not None:
+        raise RepositoryError(f"{location}: {defect}")
 
 
 def _report(last: Block | None) -> None:

@@ -16,6 +16,7 @@ from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.node.files.staged import sync_directory, write_atomically
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence, encode_evidence
 from bitnexus.node.repository.errors import RepositoryUnavailableError
+from bitnexus.node.repository.repository import REWRITE_ADVICE
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -43,18 +44,21 @@ def save_evidence(data_dir: Path, recovery: OtherRecovery) -> None:
     write_atomically(file, encode_evidence(recovery.evidence))
 
 
-def collect_recoveries(repository: Repository, chain: Chain, data_dir: Path) -> None:
+def collect_recoveries(repository: Repository, chain: Chain, data_dir: Path) -> str | None:
     """Save each recovery in the repository that supersedes `chain`. Ignore invalid objects.
 
-    Raises RepositoryError or StorageError.
+    Returns a defect that can hide a recovery from a node, with its remedy. Raises RepositoryError
+    or StorageError.
     """
     names = list(
-        islice(filter(_NAME.fullmatch, repository.objects.names(RECOVERIES)), _MAX_OBJECTS)
+        islice(filter(_NAME.fullmatch, repository.objects.names(RECOVERIES)), _MAX_OBJECTS + 1)
     )
     if not names:
-        return
+        return None
     own = OwnHistory(chain)
-    for name in sorted(set(names).difference(map(evidence_name, own.roster.incarnations))):
+    for name in sorted(
+        set(names[:_MAX_OBJECTS]).difference(map(evidence_name, own.roster.incarnations))
+    ):
         try:
             recovery = own.superseded_by(decode_evidence(repository.objects.read(name) or b""))
         except InvalidBlockError:
@@ -67,6 +71,15 @@ def collect_recoveries(repository: Repository, chain: Chain, data_dir: Path) -> 
                     f"{repository.location} contains the later recovery {name}, which cannot be "
                     f"saved: {error}. Stop this node"
                 ) from error
+    if len(names) > _MAX_OBJECTS:
+        return (
+            f"{RECOVERIES}/ has more than {_MAX_OBJECTS} objects, so a node may miss a recovery. "
+            "Move the invalid objects out of the repository, or back up to a new repository"
+        )
+    name = evidence_name(own.roster.incarnation)
+    if name in names and own.recovery_index and repository.objects.read(name) != _content(own):
+        return f"{name} is damaged, so it cannot stop the old nodes. {REWRITE_ADVICE}"
+    return None
 
 
 def publish_recovery(repository: Repository, chain: Chain, through: int) -> None:
@@ -79,4 +92,8 @@ def publish_recovery(repository: Repository, chain: Chain, through: int) -> None
     own = OwnHistory(chain)
     name = evidence_name(own.roster.incarnation)
     if 0 < own.recovery_index <= through and repository.objects.read(name) is None:
-        repository.objects.create(name, encode_evidence(own.evidence()).encode())
+        repository.objects.create(name, _content(own))
+
+
+def _content(own: OwnHistory) -> bytes:
+    return encode_evidence(own.evidence()).encode()

@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.repository.errors import OtherChainError
+from bitnexus.node.repository.errors import OtherChainError, RepositoryError
 from bitnexus.node.repository.process import main
 from bitnexus.node.repository.recoveries import evidence_name
 from bitnexus.node.repository.repository import open_repository
@@ -42,6 +42,32 @@ def test_old_node_saves_the_valid_recovery_among_garbage(s3, old, recovered, soc
     assert [old / evidence_name(society.tip.hash)] == list(old.glob("recoveries/*"))
     backup_run(recovered, s3.location)
     assert [] == list(recovered.glob("recoveries/*"))
+
+
+def test_damaged_evidence_is_reported_until_it_is_moved_away(recovered, society, tmp_path):
+    location = tmp_path / "repository"
+    backup_run(recovered, str(location))
+    file = location / evidence_name(society.tip.hash)
+    evidence = file.read_bytes()
+    file.write_bytes(evidence[:-9])
+    with pytest.raises(RepositoryError, match=f"{file.name} is damaged"):
+        backup_run(recovered, str(location))
+    file.unlink()
+    backup_run(recovered, str(location))
+    assert evidence == file.read_bytes()
+
+
+def test_too_many_evidence_objects_are_reported_after_the_backup(old, tmp_path):
+    location = tmp_path / "repository"
+    backup_run(old, str(location), through=20)
+    (location / "recoveries").mkdir()
+    for number in range(100):
+        (location / evidence_name(bytes([number]) * 32)).write_text("garbage")
+    backup_run(old, str(location), through=29)
+    (location / evidence_name(b"\xff" * 32)).write_text("garbage")
+    with pytest.raises(RepositoryError, match="more than 100 objects"):
+        backup_run(old, str(location))
+    assert list(location.glob("segments/*/*-block-30.zst"))
 
 
 def test_copy_that_cannot_continue_the_repository_publishes_nothing(old, recovered, tmp_path):
