@@ -108,16 +108,16 @@ async def test_recovered_node_requests_blocks_in_its_new_incarnation(
     assert (begun.hash,) == asked.value.args
 
 
-def at(member, host):
-    """Return the same member at another address."""
-    return msgspec.structs.replace(member, peer=f"{host}:7000")
+def moved(member):
+    """Return the same member at another loopback address."""
+    return msgspec.structs.replace(member, peer=member.peer.replace("127.0.0.1", "127.0.0.2"))
 
 
 def moved_and_damaged(base, name):
-    """Create one of three nodes, with node2 moved to host "b" and a damaged last block."""
+    """Create one of three nodes, with node2 moved and a damaged last block."""
     config = cluster_folders(base, 3)[0]
     genesis = load_bootstrap(config).genesis
-    move = Change(ChangeKind.MOVE, at(genesis.members[1], "b"))
+    move = Change(ChangeKind.MOVE, moved(genesis.members[1]))
     raw = change_transaction(move, Membership.of_genesis(genesis), change_id=bytes(16))
     with closing(open_chain(config, genesis_block(genesis))) as chain:
         seal_on(chain, config, raw)
@@ -137,7 +137,7 @@ async def test_join_file_counts_until_the_chain_catches_up(tmp_path, monkeypatch
     """`node rejoin` writes that file, and a chain without its last header yields only genesis."""
     config = moved_and_damaged(tmp_path, name)
     bootstrap = load_bootstrap(config)
-    own, *others = (at(member, f"new-{member.name}") for member in bootstrap.genesis.members)
+    own, *others = map(moved, bootstrap.genesis.members)
     invitation = Invitation(genesis_block(bootstrap.genesis).hash, index, (own, *others))
     (config.data_dir / JOIN_FILE).write_text(dump_invitation(invitation))
     monkeypatch.setattr(at_start, "Transport", FakeTransport)
@@ -154,7 +154,7 @@ async def test_moved_member_is_also_sought_at_its_old_address(tmp_path, monkeypa
     monkeypatch.setattr(at_start, "Transport", FakeTransport)
     with pytest.raises(AskedError) as asked:
         await Node(config).start()
-    peers = {second.public_key: "b:7000", third.public_key: third.peer}
+    peers = {second.public_key: moved(second).peer, third.public_key: third.peer}
     assert (own.peer, peers, {second.public_key: [second.peer]}) == asked.value.args
 
 
@@ -187,7 +187,7 @@ async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, 
     (config.data_dir / JOIN_FILE).write_text(dump_invitation(invitation))
     with closing(open_chain(config, genesis)) as chain:
         begun = recover(chain, bootstrap.identity, plan_recovery(chain, bootstrap.identity))
-        own = at(bootstrap.genesis.members[0], "moved")
+        own = moved(bootstrap.genesis.members[0])
         alone = Roster(genesis, [begun]).latest
         move = change_transaction(Change(ChangeKind.MOVE, own), alone, change_id=bytes(16))
         last = seal_on(chain, config, move)
