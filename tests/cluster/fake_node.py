@@ -1,9 +1,9 @@
-"""A program that looks like a node to its supervisor and starts in an instant.
+"""A fake node for supervisor tests that starts instantly and imports only the standard library.
 
-Started as `fake_node.py DATA_DIR`. It listens on the HTTP port of its `node.toml`, answers every
-request with a view of a cluster that `node1` leads, and ends on SIGTERM. Files in the data folder
-change that: `exit-code` makes it print a line and end at once with the code in the file, `stubborn`
-makes it ignore SIGTERM. It writes its process id to `pid` when it listens. Stdlib only.
+Usage: `fake_node.py DATA_DIR`. It listens on the HTTP port in `node.toml`, writes its process id to
+`pid`, reports `node1` as the leader in every response, and exits on SIGTERM. If the data directory
+contains `exit-code`, it prints a line and exits with that code. If it contains `stubborn`, it
+ignores SIGTERM.
 """
 
 import json
@@ -37,7 +37,7 @@ def main(data_dir):
 
 
 def http_answer(name):
-    """The bytes of the answer of `GET /api/v1/cluster`."""
+    """Return the raw response to `GET /api/v1/cluster`."""
     members = [{"name": f"node{n}", "role": "leader" if n == 1 else "follower"} for n in (1, 2, 3)]
     view = {"node": name, "leader": "node1", "term": 3, "members": members}
     body = json.dumps(view).encode()

@@ -1,6 +1,6 @@
-"""A cluster of real nodes in the test's own process, whose members come, go, fail and come back.
+"""A cluster of real nodes in the test's process, for tests of membership changes.
 
-Waits are for events of the nodes' own loops, bounded by TIMEOUT_S. Relies on real nodes.
+Every wait is for an event of a node's loop and is bounded by TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 TIMEOUT_S = 20.0
 CHANGE_S = 5.0
 QUIET_S = 1.3
-"""Two election timeouts: whoever meant to disturb the others would have done so."""
+"""Two election timeouts, which is enough for a disruptive node to start an election."""
 _LATER = frozenset(
     {
         ChangeRefusal.NOT_LEADER,
@@ -36,21 +36,21 @@ _LATER = frozenset(
         ChangeRefusal.NO_QUORUM,
     }
 )
-"""Refusals that pass: a leader was just elected, or has not heard from all yet."""
+"""Transient refusals: the leader is newly elected, or has not reached all members yet."""
 
 
-class Town:
-    """The nodes that run, by name, and the folders of all."""
+class InProcessCluster:
+    """The configurations of all nodes and the running nodes, by name."""
 
     def __init__(self, base, size=3):
-        """Folders for `size` first members; nothing runs."""
+        """Create the data directories of `size` initial members."""
         self._base = base
         base.mkdir(exist_ok=True)
         self.configs = {config.name: config for config in cluster_folders(base, size)}
         self.nodes = {}
 
     async def start(self, *names):
-        """Start nodes, all first members without names."""
+        """Start the named nodes, or all initial members if no name is given."""
 
         async def start_one(name):
             node = Node(self.configs[name])
@@ -67,9 +67,9 @@ class Town:
             await self.nodes.pop(name).stop()
 
     def invite(self, name, backup=None):
-        """Make the folder of a node that joins, from what a running node knows; its member.
+        """Create the data directory of a joining node, and return its member entry.
 
-        With a backup its chain begins with the backup's blocks.
+        With `backup`, its chain starts with the blocks of the backup.
         """
         asked = next(iter(self.nodes.values()))
         status = asked.status()
@@ -92,21 +92,21 @@ class Town:
         return member
 
     def bind(self, name, peer):
-        """Have a node listen at another address from its next start on."""
+        """Change the peer address that a node binds at its next start."""
         config = self.configs[name]
         self.configs[name] = NodeConfig(
             data_dir=config.data_dir, name=name, http_port=0, peer_bind=peer
         )
 
     async def join(self, name, backup=None):
-        """A new node runs, is added, and is waited for until it votes."""
+        """Start and add a new node, and wait until it is a voter."""
         member = self.invite(name, backup)
         await self.start(name)
         await self.change(lambda admin: admin.add(member, timeout_s=CHANGE_S))
         await until(self.nodes[name], lambda node: member.public_key in voters(node))
 
     async def change(self, work):
-        """Make a change at whoever leads, as soon as it may be made."""
+        """Apply a membership change at the leader, retrying after transient refusals."""
         async with asyncio.timeout(TIMEOUT_S):
             while True:
                 node = self.nodes[await self.leader()]
@@ -115,11 +115,11 @@ class Town:
                 except ChangeError as error:
                     if error.reason not in _LATER:
                         raise
-                # A heartbeat's time, in which nothing need happen that could be waited for.
+                # There is no event to wait for, so retry after one heartbeat.
                 await asyncio.sleep(node.config.heartbeat_ms / 1_000)
 
     async def leader(self):
-        """The running node that leads, as soon as there is one."""
+        """Wait for a leader and return its name."""
         async with asyncio.timeout(TIMEOUT_S):
             while True:
                 for name, node in self.nodes.items():
@@ -128,7 +128,7 @@ class Town:
                 await first_of(node._loop.wait_leader_change() for node in self.nodes.values())
 
     async def stays_quiet(self):
-        """Whether nobody hears of another leader for a while, and no term rises."""
+        """Return whether the leader and all terms stay unchanged for QUIET_S."""
         terms = {name: node._raft.term for name, node in self.nodes.items()}
         try:
             async with asyncio.timeout(QUIET_S):
@@ -138,7 +138,7 @@ class Town:
         return False
 
     async def same_height(self):
-        """Wait until every running node has applied what a barrier covers; how far that is."""
+        """Wait until every running node has applied a read barrier's index, and return it."""
         leader = self.nodes[await self.leader()]
         index = await leader.read_barrier(timeout_s=TIMEOUT_S)
         for node in self.nodes.values():
@@ -146,7 +146,7 @@ class Town:
         return index
 
     async def check(self, receipts):
-        """Every node has the same chain, in which every receipt is true and no id is twice."""
+        """Assert that all nodes have the same chain, with every receipt and no duplicate id."""
         index = await self.same_height()
         chains = [
             [(await node.block(number)).encode() for number in range(index + 1)]
@@ -164,35 +164,33 @@ class Town:
         }
 
     async def __aenter__(self):
-        """Nothing runs yet."""
         return self
 
     async def __aexit__(self, kind, error, trace):
-        """Stop everything, all at once: nobody is left to hand over to."""
+        """Stop all nodes concurrently, because no leadership transfer is needed."""
         async with asyncio.TaskGroup() as group:
             for node in self.nodes.values():
                 group.create_task(node.stop())
 
 
 async def until(node, holds):
-    """Wait until something holds at a node that comes with its blocks."""
+    """Wait until `holds(node)` is true, checking after each applied block."""
     async with asyncio.timeout(TIMEOUT_S):
         while not holds(node):
             await node._loop.wait_applied(node.applied_index)
 
 
-def says_removed(node):
-    """Whether a node's status tells a person that it was removed."""
+def has_removed_alarm(node):
+    """Return whether the node raises the REMOVED alarm."""
     return any(alarm.startswith("REMOVED: ") for alarm in node.status().alarms)
 
 
 def voters(node):
-    """Who votes, as far as a node knows."""
+    """Return the voters in the node's current membership."""
     return node.administration.membership.voters
 
 
 def key_of(node):
-    """A node's key."""
     return node._raft.member
 
 
@@ -208,9 +206,9 @@ async def first_of(events):
 
 @dataclass
 class Load:
-    """Transactions recorded all the while at whichever nodes run, each retried until it is."""
+    """Records transactions continuously at the running nodes, and retries each until it commits."""
 
-    town: Town
+    cluster: InProcessCluster
     workers: int = 4
     receipts: dict[bytes, NodeReceipt] = field(default_factory=dict)
     _tasks: list[asyncio.Task[None]] = field(default_factory=list)
@@ -221,11 +219,11 @@ class Load:
             await self.record(number)
 
     async def record(self, number=0):
-        """Record one transaction, whatever happens meanwhile."""
+        """Record one transaction, retrying after failures."""
         wanted = uuid.uuid4()
         async with asyncio.timeout(TIMEOUT_S):
             while True:
-                nodes = list(self.town.nodes.values())
+                nodes = list(self.cluster.nodes.values())
                 node = nodes[(len(self.receipts) + number) % len(nodes)]
                 try:
                     receipt = await node.record_transaction(
@@ -242,12 +240,11 @@ class Load:
                 return
 
     async def __aenter__(self):
-        """Begin."""
         self._tasks = [asyncio.create_task(self._work(n)) for n in range(self.workers)]
         return self
 
     async def __aexit__(self, kind, error, trace):
-        """End with the transactions under way, recorded."""
+        """Stop after the transactions in flight are recorded."""
         self._stopped = True
         if error is not None:
             for task in self._tasks:

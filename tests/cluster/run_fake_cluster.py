@@ -1,6 +1,6 @@
-"""Runs `bitnexus up` as it is, with `fake_node.py` in the nodes' place, and says it as JSON lines.
+"""Runs `bitnexus up` with `fake_node.py` in place of the nodes, and reports as JSON lines.
 
-Started as `run_fake_cluster.py DATA_DIR [--stop-deadline-s SECONDS] [--for-people]`.
+Usage: `run_fake_cluster.py DATA_DIR [--stop-deadline-s SECONDS] [--for-people]`.
 """
 
 import argparse

@@ -1,7 +1,7 @@
-"""Records and reads through a whole cluster until its input ends, then says what became of that.
+"""Records and reads through a cluster until stdin closes, then prints the results.
 
-Started as `run_recorder.py`, with the environment of `client.sh`. One transaction is under way at a
-time, with an id of its own, and beside it one read, which must tell of the latest receipt.
+It needs the environment of `client.sh`. One transaction with a unique id is in flight at a time. A
+concurrent read must include the latest acknowledged transaction.
 """
 
 import asyncio
@@ -17,10 +17,9 @@ USER = "alice"
 
 
 class Recorder:
-    """What was acknowledged, and every call that failed."""
+    """Collects the acknowledged transactions and the failed calls."""
 
     def __init__(self):
-        """Nothing was sent yet."""
         self.recorded = []
         self.reads = 0
         self.failures = []
@@ -55,7 +54,6 @@ class Recorder:
 
 
 async def main():
-    """Run until the input ends."""
     recorder = Recorder()
     access = {"token": os.environ["BITNEXUS_TOKEN"], "ca_file": os.environ["SSL_CERT_FILE"]}
     urls = os.environ["BITNEXUS_NODES"].split(",")

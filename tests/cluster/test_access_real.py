@@ -1,4 +1,4 @@
-"""A cluster that lets only some in, set up by hand as the documentation says."""
+"""A cluster with access control, set up manually as the documentation describes."""
 
 import shutil
 import subprocess
@@ -18,10 +18,10 @@ NAMES = ("node1", "node2", "node3")
 
 
 class Site:
-    """Three nodes, each with a process of its own, and a person with a token."""
+    """Three node processes and an operator with a token."""
 
     def __init__(self, base):
-        """Make the folders; nothing runs."""
+        """Create the data directories without starting the nodes."""
         self.base = base
         self.access = base / "access.toml"
         ports = free_ports(6)
@@ -39,20 +39,20 @@ class Site:
             shutil.copy(genesis, base / name)
 
     def new_client(self, name, *rights):
-        """Let a client in; its token."""
+        """Create a client with the given rights and return its token."""
         may = [word for right in rights for word in ("--may", right)]
         made = run_plain("token", "new", name, *may, "--file", self.access, "--json")
         return made.document["token"]
 
     def run(self, *arguments, code=0, **env):
-        """Run a command that ends with this code."""
+        """Run a command and assert its exit code."""
         result = run_plain(*arguments, env=self.env | env)
         assert code == result.code, result.stderr
         return result
 
     @contextmanager
     def running(self, name):
-        """A node that runs while the block does."""
+        """Run a node for the duration of the `with` block."""
         command = (sys.executable, "-m", "bitnexus.node", "--data-dir", str(self.base / name))
         with (
             (self.base / f"{name}.log").open("wb") as log,
@@ -64,8 +64,8 @@ class Site:
                 process.terminate()
 
 
-def test_a_cluster_lets_its_clients_in_and_nobody_else(tmp_path):
-    """Calls are sent on with their token; who is taken off the file is out within moments."""
+def test_a_cluster_admits_only_its_listed_clients(tmp_path):
+    """Forwarded calls keep their token, and a client removed from the file loses access."""
     site = Site(tmp_path)
     with ExitStack() as stack:
         running = {name: ExitStack() for name in NAMES}
@@ -76,7 +76,7 @@ def test_a_cluster_lets_its_clients_in_and_nobody_else(tmp_path):
         site.run(*submit)
         site.run(*submit, code=ExitCode.NOT_ALLOWED, BITNEXUS_TOKEN="")
         site.run("status", code=ExitCode.NOT_ALLOWED, BITNEXUS_TOKEN="wrong")
-        for url in site.urls:  # two of them send it on
+        for url in site.urls:  # two of them forward the call
             site.run("transfer-leadership", "--node", url)
         status = site.run("status", "--json", "--node", site.urls[0]).document
         assert set(NAMES) == {one["name"] for one in status["nodes"] if one["reachable"]}

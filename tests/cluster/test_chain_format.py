@@ -10,14 +10,14 @@ from bitnexus.node.api.serializers import cluster_shape
 from bitnexus.node.cli.status import format_advice
 from bitnexus.node.config import ConfigError
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, Load, Town, voters
+from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, Load, voters
 from tests.node.cli_stage import run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
 
 
-def configure(town, name, **settings):
-    town.configs[name] = msgspec.structs.replace(town.configs[name], **settings)
+def configure(cluster, name, **settings):
+    cluster.configs[name] = msgspec.structs.replace(cluster.configs[name], **settings)
 
 
 async def reported(condition):
@@ -31,85 +31,85 @@ def has_alarm(node, start):
     return any(alarm.startswith(start) for alarm in node.alarms)
 
 
-async def add(town, name, **settings):
-    member = town.invite(name)
-    configure(town, name, **settings)
-    await town.start(name)
-    await town.change(lambda admin: admin.add(member, timeout_s=CHANGE_S))
+async def add(cluster, name, **settings):
+    member = cluster.invite(name)
+    configure(cluster, name, **settings)
+    await cluster.start(name)
+    await cluster.change(lambda admin: admin.add(member, timeout_s=CHANGE_S))
     return member
 
 
 async def test_max_chain_format_prevents_the_switch_and_cannot_undo_it(tmp_path):
-    async with Town(tmp_path) as town:
-        configure(town, "node3", max_chain_format=1)
-        await town.start()
-        first = town.nodes["node1"]
+    async with InProcessCluster(tmp_path) as cluster:
+        configure(cluster, "node3", max_chain_format=1)
+        await cluster.start()
+        first = cluster.nodes["node1"]
         with pytest.raises(ChangeError, match="node3 accepts only format 1") as caught:
             await first.administration.upgrade(timeout_s=TIMEOUT_S)
         assert ChangeRefusal.FORMAT_NOT_ACCEPTED is caught.value.reason
         advice = format_advice(cluster_shape(first.status()))
         assert "the chain has format 1; node3 accepts only format 1" == advice
 
-        await town.stop("node3")
-        configure(town, "node3", max_chain_format=2)
-        await town.start("node3")
+        await cluster.stop("node3")
+        configure(cluster, "node3", max_chain_format=2)
+        await cluster.start("node3")
         assert 2 == await first.administration.upgrade(timeout_s=TIMEOUT_S)
-        await town.same_height()
-        await town.stop("node3")
-        configure(town, "node3", max_chain_format=1)
+        await cluster.same_height()
+        await cluster.stop("node3")
+        configure(cluster, "node3", max_chain_format=1)
         with pytest.raises(ConfigError, match="is 1, but this node's chain already has format 2"):
-            await Node(town.configs["node3"]).start()
+            await Node(cluster.configs["node3"]).start()
 
 
 async def test_a_joiner_that_rejects_the_format_is_reported_until_it_accepts(tmp_path):
-    async with Town(tmp_path, 1) as town:
-        await town.start()
-        leader = town.nodes["node1"]
+    async with InProcessCluster(tmp_path, 1) as cluster:
+        await cluster.start()
+        leader = cluster.nodes["node1"]
         await leader.administration.upgrade(timeout_s=TIMEOUT_S)
-        member = await add(town, "late", max_chain_format=1)
+        member = await add(cluster, "late", max_chain_format=1)
         await reported(lambda: has_alarm(leader, "FORMAT: late accepts only chain format 1"))
-        await reported(lambda: has_alarm(town.nodes["late"], "REJECTED: this node rejected"))
+        await reported(lambda: has_alarm(cluster.nodes["late"], "REJECTED: this node rejected"))
         assert member.public_key not in voters(leader)
 
-        await town.stop("late")
-        configure(town, "late", max_chain_format=2)
-        await town.start("late")
+        await cluster.stop("late")
+        configure(cluster, "late", max_chain_format=2)
+        await cluster.start("late")
         await reported(lambda: member.public_key in voters(leader) and not leader.alarms)
 
 
 async def test_a_read_replica_serves_clients_and_votes_only_after_its_promotion(tmp_path):
-    async with Town(tmp_path, 1) as town:
-        await town.start()
-        member = await add(town, "replica", read_replica=True)
-        leader, replica = town.nodes["node1"], town.nodes["replica"]
+    async with InProcessCluster(tmp_path, 1) as cluster:
+        await cluster.start()
+        member = await add(cluster, "replica", read_replica=True)
+        leader, replica = cluster.nodes["node1"], cluster.nodes["replica"]
         receipt = await replica.record_transaction(user_id="ada", kind="note", payload=1)
         assert receipt.index <= await replica.read_barrier(timeout_s=TIMEOUT_S)
         await reported(lambda: cluster_shape(leader.status()).members[1].read_replica)
-        assert await town.stays_quiet()
+        assert await cluster.stays_quiet()
         assert member.public_key not in voters(leader)
 
-        await town.change(lambda admin: admin.promote("replica", timeout_s=CHANGE_S))
+        await cluster.change(lambda admin: admin.promote("replica", timeout_s=CHANGE_S))
         assert not cluster_shape(leader.status()).members[1].read_replica
-        assert "replica" == await town.change(
+        assert "replica" == await cluster.change(
             lambda admin: admin.transfer_leadership("replica", timeout_s=CHANGE_S)
         )
 
 
 async def test_a_read_replica_takes_over_by_a_forced_recovery(tmp_path):
-    async with Town(tmp_path, 1) as town:
-        await town.start()
-        await add(town, "replica", read_replica=True)
-        load = Load(town)
+    async with InProcessCluster(tmp_path, 1) as cluster:
+        await cluster.start()
+        await add(cluster, "replica", read_replica=True)
+        load = Load(cluster)
         await load.record()
-        await town.same_height()
-        await town.stop("replica", "node1")
-        place = town.configs["replica"].data_dir
+        await cluster.same_height()
+        await cluster.stop("replica", "node1")
+        place = cluster.configs["replica"].data_dir
         with (place / "node.toml").open("a") as file:
             file.write("read_replica = true\n")
         command = ("node", "recover", "--unsafe", "--yes", "--data-dir", place)
         result = run(*command)
         assert 0 == result.code, result.stderr
 
-        await town.start("replica")
+        await cluster.start("replica")
         await load.record()
-        await town.check(load.receipts)
+        await cluster.check(load.receipts)

@@ -1,4 +1,4 @@
-"""The history checker: what can be true passes, and each thing that cannot is named."""
+"""The history checker accepts valid histories and names the rule that an invalid one breaks."""
 
 import time
 
@@ -26,7 +26,7 @@ def chain(*numbers, user="ada"):
 
 
 def write(number, start, end=NEVER_US, outcome=WriteOutcome.ACKNOWLEDGED):
-    """An offer of the transaction `number`."""
+    """Return a write of transaction `number`."""
     return Write(
         client=1,
         invoke_us=start,
@@ -40,7 +40,7 @@ def write(number, start, end=NEVER_US, outcome=WriteOutcome.ACKNOWLEDGED):
 
 
 def read(start, end, *numbers, limit=100):
-    """A read that saw these transactions, newest first, by somebody who did nothing before."""
+    """Return a new client's read that saw these transactions, newest first."""
     rows = tuple(row(number) for number in numbers)
     return Read(client=start, invoke_us=start, complete_us=end, user="ada", limit=limit, rows=rows)
 
@@ -50,8 +50,8 @@ def rules(operations, committed):
     return [breach.rule for breach in check_history(operations, committed)]
 
 
-def test_a_lawful_history_passes():
-    """Acknowledged, unknown but present, unknown and absent, refused, and reads between them."""
+def test_a_valid_history_passes():
+    """The history has acknowledged, unknown and refused writes, with reads between them."""
     operations = [
         write(1, 0, 10),
         write(2, 5, outcome=WriteOutcome.UNKNOWN),
@@ -102,7 +102,6 @@ def test_a_lawful_history_passes():
     ],
 )
 def test_impossible_history_names_the_broken_rule(operations, committed, rule):
-    """One lie in a history, and the rule it breaks."""
     for operation in operations:
         if isinstance(operation, Write) and operation.complete_us == NEVER_US:
             operation.outcome, operation.place = WriteOutcome.UNKNOWN, None
@@ -116,7 +115,7 @@ def test_an_id_twice_in_the_chain_is_named():
 
 
 def test_a_long_history_is_checked_quickly():
-    """A million operations take well under a minute: a twentieth of them under three seconds."""
+    """25,000 writes with their reads are checked in under three seconds."""
     count = 25_000
     operations = []
     committed = []

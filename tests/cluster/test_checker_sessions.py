@@ -1,4 +1,4 @@
-"""The checker on sessions, read indexes and questions for an id: one lie for each rule."""
+"""The checker's rules for sessions, read indexes and id lookups, with one violation of each."""
 
 import pytest
 
@@ -21,7 +21,7 @@ CHAIN = [UserRow("ada", Row((number, 0), f"id-{number}", "same")) for number in 
 
 
 def write(number, start, end, *, client=1):
-    """An acknowledged offer of the transaction `number`."""
+    """Return an acknowledged write of transaction `number`."""
     return Write(
         client=client,
         invoke_us=start,
@@ -38,7 +38,7 @@ OFFERS = [write(1, 0, 5), write(2, 10, 15), write(3, 20, 25)]
 
 
 def read(start, length, *, client=2, is_local=False, read_index=None, min_index=None):
-    """A read that saw the first so many of the chain."""
+    """Return a read that saw the first `length` transactions of the chain."""
     return Read(
         client=client,
         invoke_us=start,
@@ -53,18 +53,18 @@ def read(start, length, *, client=2, is_local=False, read_index=None, min_index=
 
 
 def lookup(number, start, place, **other):
-    """An answer to what became of an id."""
+    """Return the result of looking up an id."""
     asked = f"id-{number}"
     return Lookup(client=3, invoke_us=start, complete_us=start + 2, id=asked, place=place, **other)
 
 
 def breaches(*operations):
-    """What is wrong, with the offers of the whole chain beside."""
+    """Return the violations in `operations` combined with the writes of the whole chain."""
     return check_history([*OFFERS, *operations], CHAIN)
 
 
 def test_valid_session_reads_pass():
-    """Local reads may be old, as old as their `min_index` allows; others see what is known."""
+    """A local read may be as stale as its `min_index` allows. Other reads must be current."""
     assert [] == breaches(
         read(30, 3, read_index=3),
         read(30, 1, is_local=True, read_index=1, client=4),
@@ -75,7 +75,7 @@ def test_valid_session_reads_pass():
         lookup(1, 30, None, is_local=True),
         CommitObservation(client=5, invoke_us=16, complete_us=17, index=2),
         read(18, 2, read_index=2, client=6),
-        read(25, 2, read_index=2, client=7),  # asked as the third was answered, not after
+        read(25, 2, read_index=2, client=7),  # starts when write 3 completes, not after
     )
 
 
@@ -108,7 +108,6 @@ def test_valid_session_reads_pass():
     ],
 )
 def test_invalid_session_read_names_the_broken_rule(operations, rule):
-    """One lie, and the rule it breaks, with at most two operations that show it."""
     found = breaches(*operations)
 
     assert [rule] == [breach.rule for breach in found]
@@ -116,8 +115,8 @@ def test_invalid_session_read_names_the_broken_rule(operations, rule):
     assert any(each in operations for each in found[0].operations)
 
 
-def test_a_conflict_with_what_was_not_offered_yet():
-    """Whoever conflicts with a write knew of it, so it had been offered."""
+def test_a_conflict_with_a_later_write_is_a_violation():
+    """A write cannot conflict with a write that had not been submitted yet."""
     early = Write(
         client=7,
         invoke_us=1,
@@ -131,7 +130,7 @@ def test_a_conflict_with_what_was_not_offered_yet():
 
 
 def test_of_many_breaches_the_first_are_described_and_all_are_counted():
-    """A run that goes wrong from some point on does not fill memory."""
+    """The limit keeps a run with endless violations from exhausting memory."""
     tally = Tally()
     many = [lookup(1, 30 + n, (2, 0)) for n in range(MAX_KEPT + 5)]
     tally_history(tally, [*OFFERS, *many], CHAIN)

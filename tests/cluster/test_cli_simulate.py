@@ -30,7 +30,6 @@ def options(folder, **changed):
 
 
 def test_a_clean_campaign_shows_what_it_did(tmp_path, capsys):
-    """Exit code 0, the faults by kind, what was reached, and no trace."""
     assert ExitCode.OK == run_simulate(options(tmp_path))
     shown = capsys.readouterr().out
     assert "violations  0" in shown
@@ -38,8 +37,8 @@ def test_a_clean_campaign_shows_what_it_did(tmp_path, capsys):
     assert [] == list(tmp_path.iterdir())
 
 
-def test_a_violation_is_handed_over(tmp_path, capsys):
-    """Exit code 1, the seed and how to run it again, and a trace that ends in the violation."""
+def test_a_violation_is_reported_with_its_seed_and_trace(tmp_path, capsys):
+    """The command exits with 1, prints a replay command, and writes a trace of the violation."""
     defect = next(each for each in DEFECTS if each.name == "a minority commits")
     with defect.planted():
         assert ExitCode.FAILED == run_simulate(options(tmp_path, as_json=True))
@@ -54,8 +53,8 @@ def test_a_violation_is_handed_over(tmp_path, capsys):
     assert any("VIOLATION" in line for line in lines[-8:]), "its words may take a few lines"
 
 
-def command_of_the_small_run(defect, campaign):
-    """What is printed for the shrunk run; with the defect in, it fails as that did."""
+def shrunk_replay_command(defect, campaign):
+    """Return the replay command of the shrunk run, after checking that it fails the same way."""
     _, *options = shlex.split(campaign)
     with defect.planted():
         first = CliRunner().invoke(app, ["simulate", *options])
@@ -67,18 +66,18 @@ def command_of_the_small_run(defect, campaign):
     return command
 
 
-def test_the_command_of_the_small_run_gives_it_again(tmp_path):
-    """It fails only while the defect is in."""
+def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
+    """The command fails only while the defect is planted."""
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
     campaign = "simulate --workload records --seeds 4:6 --minutes 0.2 --workers 1 --json"
     campaign += f" --trace-dir {tmp_path}"
-    command = command_of_the_small_run(defect, campaign)
+    command = shrunk_replay_command(defect, campaign)
     assert command.count("--without") > 10
     assert ExitCode.OK == CliRunner().invoke(app, command).exit_code
 
 
 def test_a_replay_writes_its_trace(tmp_path, capsys):
-    """The same seed gives the same run, told event by event."""
+    """Replaying a seed twice writes the same trace."""
     assert ExitCode.OK == run_simulate(options(tmp_path, replay=7))
     (trace,) = tmp_path.iterdir()
     assert f"trace: {trace}" in capsys.readouterr().out
@@ -88,7 +87,7 @@ def test_a_replay_writes_its_trace(tmp_path, capsys):
 
 
 def test_a_scenario_is_simulated_by_its_name(tmp_path):
-    """Its nodes, its time and its faults; the command of a failure gives the same run again."""
+    """The scenario sets the nodes, duration and faults, and a failure can be replayed."""
     campaign = "simulate --scenario ganesan-2017 --workload records --seeds 0:2 --workers 1 --json"
     campaign += f" --trace-dir {tmp_path}"
     clean = CliRunner().invoke(app, shlex.split(campaign))
@@ -97,13 +96,12 @@ def test_a_scenario_is_simulated_by_its_name(tmp_path):
     assert 24 < document["simulated_s"] < 34
     assert document["faults"].items() >= {"disk-full": 6, "crash-loop": 2}.items()
     defect = next(each for each in DEFECTS if each.name == "a full disk is acknowledged")
-    assert "--scenario" in command_of_the_small_run(defect, campaign)
+    assert "--scenario" in shrunk_replay_command(defect, campaign)
     (trace,) = {file.name for file in tmp_path.iterdir()}
     assert trace.startswith("simulation-ganesan-2017-")
 
 
-def test_a_scenario_that_is_none_is_an_error_of_input(tmp_path):
-    """With what was meant, perhaps."""
+def test_an_unknown_scenario_is_an_input_error(tmp_path):
     wrong = CliRunner().invoke(app, ["simulate", "--scenario", "githup-2018", "--seeds", "0"])
     assert ExitCode.INPUT == wrong.exit_code
 

@@ -1,4 +1,4 @@
-"""What `bitnexus up` says once a cluster is up."""
+"""The output of `bitnexus up` after the cluster has started."""
 
 import subprocess
 from pathlib import Path
@@ -13,7 +13,7 @@ from bitnexus.node.cli.errors import ExitCode
 
 @pytest.mark.parametrize("as_json", [True, False])
 def test_failed_log_write_does_not_prevent_a_restart(*, as_json):
-    """The disk with the log is full: whoever reports a node's end goes on and starts it again."""
+    """The reporter must not raise on a full disk, because its caller restarts the node next."""
     with Path("/dev/full").open("w", encoding="utf-8") as stream:
         reporter = Reporter(stream, as_json=as_json)
         reporter.event("node1 was killed")
@@ -21,7 +21,7 @@ def test_failed_log_write_does_not_prevent_a_restart(*, as_json):
 
 
 def test_a_node_runs_our_code_wherever_it_is_started(tmp_path):
-    """The folder that somebody is in may have a package of the same name."""
+    """The working directory may contain a package with the same name as one of ours."""
     (tmp_path / "storage").mkdir()
     (tmp_path / "storage" / "__init__.py").write_text("")
     command = node_command(tmp_path / "none")
@@ -30,7 +30,7 @@ def test_a_node_runs_our_code_wherever_it_is_started(tmp_path):
 
 
 def lines_of(postgres_dsn):
-    """What is said of a cluster of three, the second of which was removed."""
+    """Return the output for a cluster of three nodes from which node2 was removed."""
     names = ("node1", "node2", "node3")
     cluster = SimpleNamespace(
         names=names,
@@ -45,14 +45,12 @@ def lines_of(postgres_dsn):
 
 
 def test_the_password_of_a_database_is_not_printed():
-    """Only where it is."""
     lines = lines_of("postgresql://ada:secret@h/db")
     assert "  PostgreSQL  user=ada dbname=db host=h" in lines
     assert "  PostgreSQL  none" in lines_of(None)
 
 
-def test_a_node_that_was_removed_is_none_of_the_cluster():
-    """Its process may run and its folder be there: it is listed, and not counted."""
+def test_a_removed_node_is_listed_but_not_counted():
     lines = lines_of(None)
     assert "A cluster of 2 nodes is up." == lines[0]
     assert 1 == sum("node2" in line and "no member" in line for line in lines)

@@ -22,7 +22,7 @@ TIMEOUT_S = 60.0
 
 
 class Callers:
-    """Many callers, each with one transaction under way, until told to stop."""
+    """Concurrent callers that each keep one transaction in flight until they are stopped."""
 
     def __init__(self):
         self.receipts = {}
@@ -33,7 +33,7 @@ class Callers:
         self._last_s = time.monotonic()
 
     async def run(self, ledger, number, *, pause_s=0.0):
-        """One caller; any error ends the test."""
+        """Run one caller. Any error fails the test."""
         while not self.is_over:
             wanted = uuid.uuid4()
             self.sent.add(str(wanted))
@@ -49,20 +49,20 @@ class Callers:
             await asyncio.sleep(pause_s)
 
     async def until(self, count):
-        """Wait until so many receipts are there."""
+        """Wait until there are `count` receipts."""
         while len(self.receipts) < count:
             self.more.clear()
             await self.more.wait()
 
 
 def blocks_of(folder, last):
-    """A node's chain through the block `last`, or as far as the node had come."""
+    """Return a node's blocks through index `last`, or through its tip if that is lower."""
     with closing(ChainStore.open(folder, readonly=True)) as chain:
         return [chain.block(index) for index in range(min(last, chain.last_index) + 1)]
 
 
 def check_chains(folders, callers):
-    """One chain, in which every receipt is true, every transaction was sent, and no id is twice."""
+    """Assert that the chains agree, match every receipt, and hold only sent ids, each once."""
     last = max(receipt.index for receipt in callers.receipts.values())
     chains = [blocks_of(folder / "chain", last) for folder in folders]
     longest = max(chains, key=len)
@@ -81,7 +81,7 @@ def check_chains(folders, callers):
 
 
 async def test_killed_nodes_lose_nothing_and_record_nothing_twice(tmp_path):
-    """The leader, then another: every receipt stands in every chain, each id once."""
+    """The leader is killed first, and then another node."""
     options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(http_port=0))
     async with asyncio.timeout(TIMEOUT_S * 2), LocalCluster(options) as cluster:
         callers = Callers()
@@ -112,7 +112,7 @@ async def test_killed_nodes_lose_nothing_and_record_nothing_twice(tmp_path):
 
 
 async def test_http_and_client_port_know_the_same_ids(tmp_path):
-    """A retry over HTTP has the port's receipt, a conflict is one on both, a batch is shared."""
+    """Retries, conflicts and batches are recognized across both protocols."""
     options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(nodes=1, http_port=0))
     async with LocalCluster(options) as cluster:
         batch = [

@@ -1,4 +1,4 @@
-"""Completion in the shells that are here, as somebody who presses Tab sees it."""
+"""Tab completion in the installed shells."""
 
 import shutil
 import subprocess

@@ -1,4 +1,4 @@
-"""Nodes, and the commands that read their folders, where containers differ from machines."""
+"""Nodes and offline commands under the restrictions of containers."""
 
 import json
 import os
@@ -38,14 +38,16 @@ exec unshare --pid --fork --mount-proc --kill-child \
     --inh-caps=+dac_read_search --ambient-caps=+dac_read_search \
     env -i PATH="$PATH" TMPDIR=/media "$@"
 """
-"""Runs a command as process 1 of a user without a name or a home. Nothing is writable but the
-volume, and the folder for temporary files is full. The capability lets it read a Python in root's
-home."""
+"""Runs a command as PID 1 under a user without a name or a home directory.
+
+Only the volume is writable, and the temporary directory is full. The capability lets the user read
+a Python that is installed in root's home.
+"""
 
 
 @pytest.fixture
 def base():
-    """A folder that other users may enter, as pytest's may not."""
+    """Yield a directory that other users can enter, unlike pytest's `tmp_path`."""
     with tempfile.TemporaryDirectory(prefix="bitnexus-") as name:
         Path(name).chmod(0o755)
         yield Path(name)
@@ -69,11 +71,11 @@ def running(command):
         try:
             yield
         finally:
-            process.kill()  # with it goes process 1 of its namespace
+            process.kill()  # also kills PID 1 of its namespace
 
 
-def let_group_in(volume):
-    """Do to a volume what Kubernetes does at each mount for `fsGroup`."""
+def apply_fs_group(volume):
+    """Change a volume's group and modes as Kubernetes does for `fsGroup` at each mount."""
     for place in (volume, *volume.rglob("*")):
         is_folder = place.is_dir()
         os.chown(place, -1, FS_GROUP)
@@ -89,12 +91,12 @@ def test_containers_share_a_fresh_volume(base):
     run_in(volume, "node", "init", *init)
     genesis = f"{VOLUME}/genesis.json"
     run_in(volume, "node", "genesis", "--cluster", "a", f"{VOLUME}/member.json", "-o", genesis)
-    let_group_in(volume)
+    apply_fs_group(volume)
     (volume / "in.jsonl").write_text('{"user_id": "ada", "kind": "a", "payload": 1}\n')
     with running(command_in(volume, "bitnexus.node", "--data-dir", VOLUME)):
         url = ("--node", f"http://{http}")
         run_in(volume, "submit", "--file", f"{VOLUME}/in.jsonl", *url, "--timeout", TIMEOUT_S)
-        # Each is a process 1, as the node is.
+        # Each command runs as PID 1, like the node.
         run_in(volume, "backup", "--data-dir", VOLUME, "--output", f"{VOLUME}/backup")
         run_in(volume, "verify", "--data-dir", VOLUME)
         run_in(volume, "export", "--data-dir", VOLUME, "--output", f"{VOLUME}/out.jsonl")

@@ -16,7 +16,7 @@ from bitnexus.node.peers.signatures import SignedChanges, SignRequest, Subject
 from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.node.proofs.signed_head import Head, origin_of, parse_head
 from bitnexus.node.runtime.approvals import APPROVALS_FILE
-from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, Town
+from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster
 from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_recovery_real import recover
 from tests.cluster.test_upgrade_real import bitnexus
@@ -41,16 +41,16 @@ def cosigners(proved):
     return {member.name for member in proved.cosigners}
 
 
-async def remove(town, name):
+async def remove(cluster, name):
     """Remove a member, and stop it as soon as the removal returns."""
-    await town.change(lambda admin: admin.remove(name, timeout_s=CHANGE_S))
-    await town.stop(name)
+    await cluster.change(lambda admin: admin.remove(name, timeout_s=CHANGE_S))
+    await cluster.stop(name)
 
 
 async def test_every_kind_of_proof_is_signed_by_a_majority(tmp_path):
-    async with Town(tmp_path) as town:
-        await town.start()
-        node = town.nodes["node1"]
+    async with InProcessCluster(tmp_path) as cluster:
+        await cluster.start()
+        node = cluster.nodes["node1"]
         policy = Policy(node.cluster_id)
         await node.open_account("bank", currency="EUR", floor=None)
         await node.open_account("ada", currency="EUR")
@@ -91,13 +91,13 @@ async def check_commands(tmp_path, url, record_id, cluster_id):
 
 
 async def test_a_member_signs_only_its_own_history(tmp_path):
-    async with Town(tmp_path) as town:
-        await town.start()
-        liar = town.nodes["node1"]
+    async with InProcessCluster(tmp_path) as cluster:
+        await cluster.start()
+        liar = cluster.nodes["node1"]
         await liar.open_account("bank", currency="EUR", floor=None)
         await liar.open_account("ada", currency="EUR")
         await liar.transfer("bank", "ada", "5.00", "EUR")
-        size = await town.same_height() + 1
+        size = await cluster.same_height() + 1
         identity = liar._bootstrap.identity
         for message in (
             *(SignRequest(Subject(size, name)) for name in ("", "\0", "é" * 256)),
@@ -120,32 +120,32 @@ async def test_a_member_signs_only_its_own_history(tmp_path):
                 NoMajorityError, match=r"node2 \(signed a different history\), node3"
             ):
                 await liar.cosigning._collect(subject, forged, TIMEOUT_S)
-        assert [None] * 3 == [node.failed for node in town.nodes.values()]
+        assert [None] * 3 == [node.failed for node in cluster.nodes.values()]
 
 
 async def test_a_missing_majority_is_named_and_a_recovery_must_be_accepted(tmp_path):
-    async with Town(tmp_path) as town:
-        await town.start()
-        node = town.nodes["node1"]
+    async with InProcessCluster(tmp_path) as cluster:
+        await cluster.start()
+        node = cluster.nodes["node1"]
         record = await node.record_transaction(user_id="ada", kind="note", payload=1)
-        await town.stop("node2")
-        size = await town.same_height() + 1
+        await cluster.stop("node2")
+        size = await cluster.same_height() + 1
         note = await node.cosigning.note(size, timeout_s=TIMEOUT_S)
         assert 2 == len(parse_head(note).signatures)
-        await town.stop("node3")
+        await cluster.stop("node3")
         async with served(node) as (_, url), httpx.AsyncClient(trust_env=False) as http:
             path = f"{url}/api/v1/ledger/head?quorum=majority&size="
             assert note == (await http.get(f"{path}{size}")).text  # from the cache
             problem = (await http.get(f"{path}{size - 1}")).json()
         assert (503, "urn:bitnexus:problem:no-majority") == (problem["status"], problem["type"])
-        assert ["node2", "node3"] == [name for name in town.configs if name in problem["detail"]]
+        assert ["node2", "node3"] == [name for name in cluster.configs if name in problem["detail"]]
 
-        await town.stop("node1")
-        recover(town, "node1")
-        await town.start("node1")
-        await town.join("node4")
-        await remove(town, "node1")
-        async with served(town.nodes["node4"]) as (ledger, _):
+        await cluster.stop("node1")
+        recover(cluster, "node1")
+        await cluster.start("node1")
+        await cluster.join("node4")
+        await remove(cluster, "node1")
+        async with served(cluster.nodes["node4"]) as (ledger, _):
             with pytest.raises(NotProvedError, match="is a forced recovery"):
                 await ledger.proof(record.id, policy=Policy(node.cluster_id))
             (recovery,) = (await ledger.proof(record.id)).recoveries
@@ -154,31 +154,31 @@ async def test_a_missing_majority_is_named_and_a_recovery_must_be_accepted(tmp_p
 
 
 async def test_the_policy_holds_after_all_members_are_replaced(tmp_path):
-    async with Town(tmp_path) as town:
-        await town.start()
-        first = town.nodes["node1"]
+    async with InProcessCluster(tmp_path) as cluster:
+        await cluster.start()
+        first = cluster.nodes["node1"]
         policy = Policy(first.cluster_id)
         record = await first.record_transaction(user_id="ada", kind="note", payload=1)
-        await town.stop("node1")  # gone for good before its removal
-        await town.change(lambda admin: admin.remove("node1", timeout_s=CHANGE_S))
-        await town.join("node4")
+        await cluster.stop("node1")  # gone for good before its removal
+        await cluster.change(lambda admin: admin.remove("node1", timeout_s=CHANGE_S))
+        await cluster.join("node4")
         for old, new in (("node2", "node5"), ("node3", "node6")):
-            await town.join(new)
-            await remove(town, old)
-        await town.same_height()
-        await town.stop(*list(town.nodes))
+            await cluster.join(new)
+            await remove(cluster, old)
+        await cluster.same_height()
+        await cluster.stop(*list(cluster.nodes))
         # Only node6's file survives, and node6 joined after most of the changes.
-        (town.configs["node4"].data_dir / APPROVALS_FILE).write_text("{damaged")
-        file = town.configs["node5"].data_dir / APPROVALS_FILE
+        (cluster.configs["node4"].data_dir / APPROVALS_FILE).write_text("{damaged")
+        file = cluster.configs["node5"].data_dir / APPROVALS_FILE
         forged = {
             index: dict.fromkeys(keys, "A" * 86 + "==")
             for index, keys in json.loads(file.read_text()).items()
         }
         file.write_text(json.dumps(forged))
-        await town.start("node4", "node5", "node6")
-        await town.same_height()
+        await cluster.start("node4", "node5", "node6")
+        await cluster.same_height()
 
-        for node in town.nodes.values():
+        for node in cluster.nodes.values():
             async with asyncio.timeout(TIMEOUT_S):
                 while node._approvals._recent or not node._approvals._changes:
                     await node._approvals._progress.wait()

@@ -1,4 +1,4 @@
-"""The embedded PostgreSQL is kept running; the server itself is played by a script here."""
+"""Supervision of the embedded PostgreSQL, tested with a scripted server."""
 
 import asyncio
 import signal
@@ -14,7 +14,7 @@ DEADLINE_S = 10.0
 
 
 class ScriptedServer:
-    """Stands for `EmbeddedPostgres`: ends when the test says so, and fails to start on demand."""
+    """A fake `EmbeddedPostgres` that exits or fails to start on demand."""
 
     last = None
 
@@ -30,7 +30,6 @@ class ScriptedServer:
         self._status = 0
 
     async def start(self):
-        """Start, unless a failure is due."""
         if self.failures:
             self.failures -= 1
             raise PostgresError("no room")
@@ -42,23 +41,20 @@ class ScriptedServer:
         return "host=here"
 
     async def wait(self):
-        """Wait for the end."""
         await self._ended.wait()
         return self._status
 
     async def stop(self):
-        """End it in good order."""
         self.end(0)
 
     def end(self, status):
-        """End it with a status."""
         self._status = status
         self.pid = None
         self._ended.set()
 
 
 class Stage:
-    """A kept database on a scripted server, and what is reported of it."""
+    """A supervised database on a scripted server, with the supervisor's reports."""
 
     def __init__(self, *, restart=True, backoff=None):
         self.reports = []
@@ -71,7 +67,7 @@ class Stage:
         self.server = ScriptedServer.last
 
     async def until(self, condition):
-        """Wait for what the loop makes true."""
+        """Poll until `condition()` is true."""
         async with asyncio.timeout(DEADLINE_S):
             while not condition():  # noqa: ASYNC110 - a plain count has no event
                 await asyncio.sleep(0.001)
@@ -96,7 +92,7 @@ async def test_a_server_that_ends_is_started_again():
 
 @pytest.mark.asyncio
 async def test_a_server_that_cannot_start_is_tried_again():
-    """Each failure is said; the ledger goes on meanwhile."""
+    """Each failed start is reported."""
     stage = Stage()
     await stage.kept.start()
     stage.server.failures = 2
@@ -131,7 +127,7 @@ async def test_a_stop_during_the_backoff_ends_it():
 
 @pytest.mark.asyncio
 async def test_a_stop_during_a_start_waits_for_it_and_ends_it():
-    """A server that comes up while the cluster goes down does not outlive it."""
+    """A server that finishes starting during shutdown is stopped too."""
     stage = Stage()
     await stage.kept.start()
     stage.server.gate = asyncio.Event()
@@ -147,7 +143,6 @@ async def test_a_stop_during_a_start_waits_for_it_and_ends_it():
 
 @pytest.mark.asyncio
 async def test_the_first_start_fails_loudly():
-    """A database that never came up is the caller's to know."""
     stage = Stage()
     stage.server.failures = 1
     with pytest.raises(PostgresError, match="no room"):
@@ -157,7 +152,7 @@ async def test_the_first_start_fails_loudly():
 
 @pytest.mark.asyncio
 async def test_a_forced_end_does_not_wait(monkeypatch):
-    """An immediate shutdown is asked for, and nothing is started again."""
+    """It requests an immediate shutdown and does not restart the server."""
     sent = []
     stage = Stage()
     await stage.kept.start()

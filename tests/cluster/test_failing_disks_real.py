@@ -1,7 +1,7 @@
-"""Disks that fail under processes of nodes: that node ends and says why, and the others go on.
+"""A node whose disk fails exits and logs the cause, and the other nodes continue.
 
-A write fails beyond a limit of the file's size, which takes no rights; an fsync fails where strace
-makes it fail. What was acknowledged is on the others, and on the node itself once it is back.
+A file size limit makes writes fail without privileges, and strace makes fsync fail. Acknowledged
+transactions must be on the other nodes, and on the failed node after its restart.
 """
 
 import asyncio
@@ -27,14 +27,13 @@ pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
 TIMEOUT_S = 20.0
 PAYLOAD = "x" * 50_000
 FIRST_FAILURE = 12
-"""Enough for a start, an election and some blocks; no thread that does not save comes so far."""
+"""Allows a start, an election and some blocks. Only the writer thread makes this many calls."""
 
 
 class Member:
-    """One node as a process, started by hand, so that its exit code is seen."""
+    """An unsupervised node process, whose exit code the test can read."""
 
     def __init__(self, folder, http_port):
-        """Not started."""
         self.folder = folder
         self.url = f"http://127.0.0.1:{http_port}"
         self.log = folder.parent / f"{folder.name}.log"
@@ -42,18 +41,17 @@ class Member:
         (folder / NODE_FILE).write_text(dump_toml({"name": folder.name, "http_port": http_port}))
 
     def start(self, under=()):
-        """Start it, perhaps under another program."""
+        """Start the node, optionally under another program."""
         command = [*under, sys.executable, "-m", "bitnexus.node", "--data-dir", str(self.folder)]
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(command, cwd=ROOT, stderr=log, start_new_session=True)
 
     async def ended(self):
-        """Wait for its end: the exit code, and the last line of its log."""
+        """Wait for the exit, and return the exit code and the last log line."""
         code = await asyncio.to_thread(self.process.wait, TIMEOUT_S)
         return code, self.log.read_text(encoding="utf-8").splitlines()[-1]
 
     def kill(self):
-        """End it at once."""
         if self.process is not None and self.process.poll() is None:
             self.process.kill()
             self.process.wait()
@@ -73,7 +71,7 @@ def members(tmp_path):
 
 @pytest.fixture
 def strace():
-    """How to run a program of which an fsync can be made to fail."""
+    """Return the strace command that can inject fsync failures, or skip the test."""
     if shutil.which("strace") is None:
         pytest.skip("needs strace, to make an fsync fail")
     command = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync"]
@@ -92,7 +90,7 @@ async def record(ledger, count):
 
 
 async def check(member, receipts):
-    """A node answers, linearizably, for all that was acknowledged, wherever."""
+    """Assert that a linearizable read at `member` returns every acknowledged transaction."""
     async with LedgerClient([member.url], timeout_s=TIMEOUT_S) as ledger:
         recorded = [row.id async for row in ledger.transactions("ada")]  # more than a page holds
     assert {receipt.id for receipt in receipts} <= set(recorded)
@@ -100,15 +98,14 @@ async def check(member, receipts):
 
 
 async def leader_of(members):
-    """Who leads."""
     async with LedgerClient([one.url for one in members], timeout_s=TIMEOUT_S) as ledger:
         await record(ledger, 1)
         view = await ledger.cluster()
     return next(one for one in members if one.folder.name == view.leader)
 
 
-async def test_a_write_that_fails_ends_the_leader_and_nobody_else(members):
-    """It says what failed, where and why; the others go on, and it catches up once it is back."""
+async def test_a_failed_write_stops_only_the_leader(members):
+    """The leader logs the failed operation, path and cause, and catches up after a restart."""
     for member in members:
         member.start()
     leader = await leader_of(members)
@@ -130,9 +127,9 @@ async def test_a_write_that_fails_ends_the_leader_and_nobody_else(members):
 
 
 async def test_an_fsync_that_fails_ends_the_node_and_is_not_tried_again(members, strace):
-    """Whatever the next fsync would say: the pages of the first may be gone."""
+    """A retry could succeed although the kernel has dropped the dirty pages."""
     victim, *others = members
-    inject = f"fdatasync:error=EIO:when={FIRST_FAILURE}"  # only that one
+    inject = f"fdatasync:error=EIO:when={FIRST_FAILURE}"  # fails only this call
     victim.start([*strace, "-e", f"inject={inject}"])
     for member in others:
         member.start()
@@ -154,7 +151,7 @@ async def test_an_fsync_that_fails_ends_the_node_and_is_not_tried_again(members,
 
 
 async def test_a_file_cut_off_under_a_node_ends_it_and_is_found_at_the_start(members):
-    """The kernel ends who reads beyond the end (SIGBUS); the next start says what is the matter."""
+    """Reading past the end raises SIGBUS, and the next start reports the truncation."""
     for member in members:
         member.start()
     async with LedgerClient([one.url for one in members], timeout_s=TIMEOUT_S) as ledger:

@@ -1,4 +1,4 @@
-"""Three nodes on hosts with names, as containers are: one gets another address while it runs."""
+"""Nodes addressed by host name, as in containers, while one host's address changes."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ pytestmark = [
 NAMES = ("node1", "node2", "node3")
 TIMEOUT_S = 60.0
 OF_HOSTS = Path("/etc/netns")
-"""What `ip netns exec` lays over /etc, by namespace."""
+"""The per-namespace files that `ip netns exec` mounts over /etc."""
 
 
 class Hosts:
@@ -91,5 +91,5 @@ def test_host_gets_another_address_while_its_node_runs(tmp_path):
             stack.callback(nodes[name].kill)
         submit()
         hosts.move("node3", "10.77.0.33")
-        nodes["node2"].kill()  # nothing is committed now without the one that moved
+        nodes["node2"].kill()  # commits now need the node that moved
         submit()

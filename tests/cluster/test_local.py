@@ -1,4 +1,4 @@
-"""The supervisor of a local cluster, with programs in the nodes' place that start in an instant."""
+"""The supervisor of a local cluster, tested with fake nodes that start instantly."""
 
 import asyncio
 import socket
@@ -21,7 +21,6 @@ DEADLINE_S = 20.0
 
 
 def fake_command(data_dir):
-    """Start a fake node."""
     return (sys.executable, "-I", "-S", str(FAKE_NODE), str(data_dir))
 
 
@@ -38,7 +37,7 @@ def options_for(data_dir):
 
 @asynccontextmanager
 async def running(options):
-    """A started cluster and what it reports."""
+    """Yield a started cluster and its reports."""
     reports = []
     cluster = LocalCluster(options, report=reports.append)
     await cluster.start(timeout_s=DEADLINE_S)
@@ -49,14 +48,14 @@ async def running(options):
 
 
 async def until(condition):
-    """Wait for a condition that the event loop makes true."""
+    """Poll until `condition()` is true."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition():  # noqa: ASYNC110 - a file or a socket of another process
             await asyncio.sleep(0.005)
 
 
 def prepare(data_dir):
-    """Make the cluster's folder, so that files can be put into it before the first start."""
+    """Create the cluster directory, so that a test can add files before the first start."""
     open_directory(data_dir, Shape(http_port=FREE_PORT)).close()
 
 
@@ -68,7 +67,6 @@ def is_listening(url):
 
 @pytest.mark.asyncio
 async def test_a_start_ends_with_a_leader(tmp_path):
-    """`start` returns the leader's view, when all there is to know about the cluster is known."""
     cluster = LocalCluster(options_for(tmp_path))
     view = await cluster.start(timeout_s=DEADLINE_S)
     try:
@@ -130,8 +128,8 @@ async def test_all_nodes_restart(tmp_path):
 
 @pytest.mark.parametrize("code", [ExitCode.CONFIG, ExitCode.LOST_CHAIN])
 @pytest.mark.asyncio
-async def test_a_node_that_cannot_run_is_reported_and_the_others_go_on(tmp_path, code):
-    """One of three may refuse for good: the majority elects, and a line says where to look."""
+async def test_a_node_that_cannot_run_is_reported_and_the_others_continue(tmp_path, code):
+    """The other two nodes elect a leader, and a report names the failed node's log."""
     prepare(tmp_path)
     (tmp_path / "node3" / "exit-code").write_text(str(int(code)))
     async with running(options_for(tmp_path)) as (cluster, reports):
@@ -145,7 +143,7 @@ async def test_a_node_that_cannot_run_is_reported_and_the_others_go_on(tmp_path,
 
 @pytest.mark.asyncio
 async def test_a_lost_majority_fails_the_start_with_the_ends_of_the_logs(tmp_path):
-    """Where no leader can ever be elected the start ends at once, with the nodes' own words."""
+    """If no leader can be elected, the start fails immediately and quotes the nodes' logs."""
     prepare(tmp_path)
     for name in ("node1", "node2"):
         (tmp_path / name / "exit-code").write_text(str(int(ExitCode.CORRUPT)))
@@ -163,7 +161,6 @@ async def test_a_lost_majority_fails_the_start_with_the_ends_of_the_logs(tmp_pat
 
 @pytest.mark.asyncio
 async def test_no_leader_in_time_fails_the_start(tmp_path):
-    """A cluster that never elects is stopped again, and the error says so."""
     prepare(tmp_path)
     (tmp_path / "node1" / "exit-code").write_text("1")
     cluster = LocalCluster(options_for(tmp_path))
@@ -176,7 +173,7 @@ async def test_no_leader_in_time_fails_the_start(tmp_path):
 
 @pytest.mark.asyncio
 async def test_a_port_in_use_starts_nothing(tmp_path):
-    """The check comes before the first process, and the folder is let go."""
+    """Ports are checked before any process starts, and the directory is unlocked."""
     prepare(tmp_path)
     folder = open_directory(tmp_path, Shape())
     folder.close()
@@ -189,9 +186,9 @@ async def test_a_port_in_use_starts_nothing(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_an_address_others_reach_needs_to_be_asked_for(tmp_path):
-    """Plain HTTP leaves this machine only with `insecure_http`; nothing is made without."""
-    shape = Shape(http_port=FREE_PORT, http_host="0.0.0.0")  # noqa: S104 - the case is about it
+async def test_a_public_http_address_requires_insecure_http(tmp_path):
+    """A non-loopback HTTP address needs `insecure_http`. Without it, nothing is created."""
+    shape = Shape(http_port=FREE_PORT, http_host="0.0.0.0")  # noqa: S104 - the address under test
     options = replace(options_for(tmp_path / "data"), shape=shape)
     with pytest.raises(ClusterError, match="--insecure-http") as caught:
         await LocalCluster(options).start()
@@ -206,7 +203,7 @@ async def test_an_address_others_reach_needs_to_be_asked_for(tmp_path):
 
 @pytest.mark.asyncio
 async def test_another_heartbeat_moves_the_election_timeouts(tmp_path):
-    """The timeouts keep their ratio to the heartbeat, and what cannot work is refused."""
+    """The timeouts keep their ratio to the heartbeat, and invalid values are refused."""
     async with running(replace(options_for(tmp_path), heartbeat_ms=20)) as (cluster, _):
         text = (cluster.data_dirs["node1"] / "node.toml").read_text()
     expected = [
@@ -222,8 +219,7 @@ async def test_another_heartbeat_moves_the_election_timeouts(tmp_path):
 
 @pytest.mark.parametrize("heartbeat_ms", [None, 20])
 @pytest.mark.asyncio
-async def test_election_timeouts_can_be_asked_for(tmp_path, heartbeat_ms):
-    """They stand as they were asked for, whatever the heartbeat."""
+async def test_explicit_election_timeouts_override_the_heartbeat_ratio(tmp_path, heartbeat_ms):
     options = replace(
         options_for(tmp_path), heartbeat_ms=heartbeat_ms, election_timeout_ms=(150, 200)
     )
@@ -234,8 +230,8 @@ async def test_election_timeouts_can_be_asked_for(tmp_path, heartbeat_ms):
 
 
 @pytest.mark.asyncio
-async def test_a_database_of_ones_own_is_handed_to_the_nodes(tmp_path):
-    """A connection string goes into every `node.toml`; nothing is started for it."""
+async def test_an_external_database_is_passed_to_the_nodes(tmp_path):
+    """The connection string is written to every `node.toml`, and no server is started."""
     dsn = "host=db.example dbname=ledger"
     async with running(replace(options_for(tmp_path), postgres=dsn)) as (cluster, _):
         assert (cluster.postgres_dsn, cluster.database) == (dsn, None)
@@ -246,7 +242,7 @@ async def test_a_database_of_ones_own_is_handed_to_the_nodes(tmp_path):
 
 @pytest.mark.asyncio
 async def test_logs_rotate_at_each_start(tmp_path):
-    """What a node said in the run before is kept beside what it says now."""
+    """The log of the previous run is kept as `log.1`."""
     for run in (1, 2):
         async with running(options_for(tmp_path)):
             (tmp_path / "node1" / "log").write_text(f"run {run}\n")

@@ -1,4 +1,4 @@
-"""`bitnexus cluster`: what stands in the folders, and what is refused; nothing runs."""
+"""The files that `bitnexus cluster` writes and the input that it refuses. No node runs."""
 
 import os
 import shutil
@@ -54,7 +54,7 @@ def text_of(folder):
     }
 
 
-def test_node_files_name_no_place(tmp_path):
+def test_node_files_contain_no_absolute_path(tmp_path):
     assert 0 == make(tmp_path / "ledger", "--postgres", "dbname=ledger").code
     for name in ("node1", "node2", "node3"):
         folder = tmp_path / "ledger" / name
@@ -69,7 +69,7 @@ def test_node_files_name_no_place(tmp_path):
 
 
 def test_host_name_may_get_another_address(tmp_path):
-    """A node that listened at the address of its name would be out of reach from then on."""
+    """A node bound to its name's current address would be unreachable after a change."""
     make(tmp_path / "ledger", nodes="a.example,10.0.0.2,c.example")
     configs = [load_config(tmp_path / "ledger" / name) for name in ("node1", "node2", "node3")]
     assert [EVERYWHERE, "10.0.0.2", EVERYWHERE] == [config.http_host for config in configs]
@@ -78,7 +78,7 @@ def test_host_name_may_get_another_address(tmp_path):
 
 
 def test_seven_commands_lead_to_three_nodes(tmp_path):
-    """The one that was typed, and those that it says come next."""
+    """The count includes `cluster new` and the commands that it prints."""
     made = make(tmp_path / "ledger")
     after = [line for line in made.stdout.splitlines() if line.startswith("    ")]
     assert 7 >= 1 + len(after)
@@ -156,7 +156,7 @@ def test_certificates_are_for_shared_names_too_until_others_are_given(tmp_path):
     assert ["10.0.0.1", "other.example"] == certified_hosts(certificates[0])
 
 
-def test_authority_of_ones_own_signs(tmp_path):
+def test_an_external_authority_signs(tmp_path):
     company = Authority.create("company")
     (tmp_path / "ca.pem").write_text(company.certificate_pem)
     (tmp_path / "ca.key").write_text(company.key_pem)
@@ -319,7 +319,7 @@ def test_new_authority_keeps_a_certificate_of_another_authority(tmp_path):
 
 
 def test_there_is_one_unit_file():
-    """The page's is a link to what `cluster new` copies."""
+    """The unit file in docs is a link to the file that `cluster new` copies."""
     units = [ROOT / place / "bitnexus.service" for place in ("cluster/new", "docs")]
     assert units[0].samefile(units[1])
 
@@ -336,7 +336,7 @@ def test_systemd_accepts_the_unit(tmp_path):
 
 
 def may_mount():
-    """Whether this is root with a mount namespace to spare."""
+    """Return whether the process is root and can create a mount namespace."""
     if os.geteuid() != 0 or shutil.which("unshare") is None:
         return False
     return subprocess.run([*NAMESPACE, "true"], capture_output=True, check=False).returncode == 0
@@ -344,7 +344,7 @@ def may_mount():
 
 @pytest.mark.skipif(not may_mount(), reason="needs root and mount namespaces")
 def test_installed_service_may_read_its_files(tmp_path):
-    """In a mount namespace, where /etc and /var/lib are copies and systemctl writes its calls."""
+    """Runs in a mount namespace with copies of /etc and /var/lib, and a fake systemctl."""
     make(tmp_path / "ledger")
     script = INSTALL.replace("{base}", str(tmp_path))
     done = subprocess.run(

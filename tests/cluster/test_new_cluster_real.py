@@ -1,4 +1,4 @@
-"""A cluster from one command: real nodes run from its folders, on loopback."""
+"""Real nodes run on loopback from the directories that `cluster new` creates."""
 
 import os
 import socket
@@ -27,14 +27,14 @@ TIMEOUT_S = 30.0
 NOBODY = 65_534
 AS_NOBODY = (
     *("setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"),
-    # To reach a Python in root's home; writing still takes an owner.
+    # Allows reading a Python in root's home. Writing still requires ownership.
     *("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"),
 )
 
 
 @pytest.fixture
 def base():
-    """A folder that other users may enter, as pytest's may not."""
+    """Yield a directory that other users can enter, unlike pytest's `tmp_path`."""
     with tempfile.TemporaryDirectory(prefix="bitnexus-") as name:
         Path(name).chmod(0o755)
         yield Path(name)
@@ -57,7 +57,7 @@ class Site:
 
     @property
     def env(self):
-        """What client.sh sets, as a shell understands it."""
+        """Return the environment variables that client.sh sets."""
         script = ". ./client.sh && env"
         done = subprocess.run(
             ["sh", "-c", script], cwd=self.folder, capture_output=True, text=True, check=True
@@ -71,7 +71,7 @@ class Site:
         return result
 
     def served_certificate(self, url):
-        """What the node at this address shows to a client that trusts ca.crt alone."""
+        """Return the certificate that a node serves to a client that trusts only ca.crt."""
         parts = urlsplit(url)
         address = (parts.hostname, parts.port)
         with (
@@ -91,7 +91,7 @@ def strict_context(ca_file):
 
 @contextmanager
 def running(folder, *, prefix=()):
-    """The node of a folder; the program `prefix` starts it."""
+    """Run the node in `folder`, under the command `prefix` if given."""
     command = (*prefix, sys.executable, "-m", "bitnexus.node", "--data-dir", str(folder))
     with subprocess.Popen(command, cwd="/") as process:
         try:
@@ -139,7 +139,7 @@ def test_renewal_under_load_fails_no_request(base):
 
 
 def test_member_is_replaced_by_a_new_folder(base):
-    """It has the lost one's addresses, and may have its name."""
+    """The new member has the lost member's addresses, and may have its name."""
     site = Site(base / "shop")
     peer, http = (site.nodes[2][use].rpartition(":")[2] for use in ("peer", "http"))
     with ExitStack() as stack:
@@ -188,7 +188,7 @@ def test_folders_move_to_another_path_and_user(base):
     moved = base / "elsewhere"
     site.folder = site.folder.rename(moved)
     is_root = os.geteuid() == 0
-    if is_root:  # nobody else can give files away
+    if is_root:  # only root can change a file's owner
         for file in (moved, *moved.rglob("*")):
             os.chown(file, NOBODY, NOBODY)
     with ExitStack() as stack:

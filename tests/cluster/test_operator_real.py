@@ -1,12 +1,11 @@
-"""The life of a cluster as an operator types it, by the commands of the documentation alone.
+"""Operates a cluster using only the documented commands.
 
-    ./tools/dev test tests/cluster/test_operator_real.py --thorough -s
+`./tools/dev test tests/cluster/test_operator_real.py --thorough -s` prints each command and the
+table in docs/new-cluster.md, with the command count and duration of each step.
 
-prints each command, and how many each step took and how long: the table of docs/new-cluster.md.
-A machine is a namespace of `Hosts`. Its disk is a folder that lies over /etc, /opt, /var/lib and
-/usr/local/bin while something runs there. `ssh`, `scp` and `systemctl` are small stand-ins that do
-what the documented commands ask of them. The upgrade relies on the commit of release 0.1 and on a
-package index.
+A machine is a network namespace of `Hosts`. Its disk is a directory that is mounted over /etc,
+/opt, /var/lib and /usr/local/bin. `ssh`, `scp` and `systemctl` are small fakes. The upgrade test
+needs the commit of release 0.1 and a package index.
 """
 
 import json
@@ -105,10 +104,10 @@ class Step:
 
 
 class Machines:
-    """Three machines, and the one where the operator sits, which is `client0` of the hosts."""
+    """Three server machines and the operator's machine, which is the host `client0`."""
 
     def __init__(self, stack, base, installed):
-        """`installed` are the environments in /opt; `bitnexus` is that of the first one."""
+        """`installed` lists the environments in /opt. The first provides `bitnexus`."""
         self.base = base
         self.steps = []
         self.hosts = Hosts(stack, base)
@@ -140,19 +139,19 @@ class Machines:
         write_program(self.base / "machines" / address, f'#!/bin/sh\nexec {enter} "$@"\n')
 
     def end_processes(self, *names):
-        """Cut the power of these machines, or of all."""
+        """Kill all processes on the named machines, or on all machines."""
         for name in names or self.hosts.places:
             place = self.hosts.places[name]
             found = subprocess.run(
                 ["ip", "netns", "pids", place], capture_output=True, text=True, check=False
             )
             for process in found.stdout.split():
-                with suppress(ProcessLookupError):  # it ended with the one before
+                with suppress(ProcessLookupError):  # it exited with the previous process
                     os.kill(int(process), signal.SIGKILL)
 
     @contextmanager
     def step(self, title):
-        """What is typed within is one row of the table."""
+        """Count and time the commands in the `with` block as one row of the table."""
         say(f"\n{title}")
         self.steps.append(Step(title))
         started_s = time.monotonic()
@@ -165,7 +164,7 @@ class Machines:
 
 
 class Terminal:
-    """A shell that stays open, on a machine or where the operator sits."""
+    """A persistent shell on a server or on the operator's machine."""
 
     def __init__(self, stack, machines, where=None):
         self.machines = machines
@@ -188,13 +187,13 @@ class Terminal:
         stack.callback(self.process.kill)
 
     def type(self, command):
-        """Run a command of the operator's, which has to succeed; what it says."""
+        """Run an operator's command, assert that it succeeds, and return its output."""
         self.machines.steps[-1].commands += 1
         say(f"    {self.where or ''}$ {command}")
         return self.ask(command)
 
     def ask(self, command):
-        """The same for the test's own sake: neither shown nor counted."""
+        """Run a command like `type`, without printing or counting it."""
         self.process.stdin.write(f"{{ {command}\n}} < /dev/null; code=$?; echo; echo =$code=\n")
         self.process.stdin.flush()
         lines = []
@@ -228,7 +227,7 @@ def old_release(tmp_path_factory):
 
 
 def begin(machines, desk, name, options=""):
-    """The seven commands, and the one by which others use the cluster."""
+    """Run the seven commands that set up a cluster, and the command that configures clients."""
     with machines.step("three secured nodes from nothing"):
         desk.type(f"bitnexus cluster new {name} --nodes {','.join(ADDRESSES)} {options}")
         for number, address in enumerate(ADDRESSES, 1):
@@ -244,7 +243,7 @@ def begin(machines, desk, name, options=""):
 
 @contextmanager
 def load(machines, desk):
-    """Record and read all the while; no call may fail. Yields what will be the receipts' ids."""
+    """Record and read continuously, allowing no failure. Yields a list for the recorded ids."""
     lines = desk.ask("env").splitlines()
     env = dict(line.split("=", 1) for line in lines if line.startswith(("BITNEXUS", "SSL")))
     program = Path(__file__).with_name("run_recorder.py")
@@ -269,7 +268,7 @@ def load(machines, desk):
 
 
 def check(desk, recorded):
-    """Every node's chain holds, and has each acknowledged transaction once."""
+    """Assert that every chain verifies and has each acknowledged transaction once."""
     desk.ask("bitnexus verify")
     desk.ask(f"bitnexus export --node https://{ADDRESSES[0]}:8001 --output all.jsonl")
     lines = desk.ask("cat all.jsonl && rm all.jsonl*").splitlines()

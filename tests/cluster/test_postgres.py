@@ -34,7 +34,7 @@ needs_root = pytest.mark.skipif(not IS_ROOT, reason="only root runs it as anothe
 
 @pytest.fixture(scope="module")
 def prepared(tmp_path_factory):
-    """A data folder with a stopped cluster in it: initdb is what takes time."""
+    """Return a data directory with a stopped database cluster, because initdb is slow."""
     folder = tmp_path_factory.mktemp("prepared") / "data"
 
     async def prepare():
@@ -76,7 +76,7 @@ async def ask(dsn, query):
 
 
 def is_alive(pid):
-    """Say whether a process runs."""
+    """Return whether a process is running."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0]
     except FileNotFoundError:
@@ -110,7 +110,7 @@ async def gone(pids):
 
 @pytest.mark.asyncio
 async def test_data_persist_from_start_to_start(tmp_path):
-    """A new cluster takes SQL over its socket alone, and keeps it under the data folder."""
+    """A new server accepts connections only on its Unix socket and stores data in its directory."""
     folder = tmp_path / "data"
     server = EmbeddedPostgres(folder)
     async with started(server) as dsn:
@@ -137,7 +137,7 @@ def test_it_runs_on_uvloop(data_dir):
 
 @pytest.mark.asyncio
 async def test_it_works_behind_closed_folders_and_changes_no_mode(prepared, tmp_path, monkeypatch):
-    """A home of mode 0700 above the data folder and the wheel stays as it is."""
+    """The data directory and the programs are under a home directory with mode 0700."""
     home = tmp_path / "home"
     folder = copy_of(prepared, home / "checkout" / "data")
     programs = copy_programs(find_programs(), home / "site-packages")
@@ -153,7 +153,7 @@ async def test_it_works_behind_closed_folders_and_changes_no_mode(prepared, tmp_
 
 @pytest.fixture
 def further_groups():
-    """Root may be in more groups than its own; they are not the server's."""
+    """Give root supplementary groups, which the server must not inherit."""
     before = os.getgroups()
     if IS_ROOT:
         os.setgroups([0, 4])
@@ -164,7 +164,7 @@ def further_groups():
 
 @pytest.mark.asyncio
 async def test_it_never_runs_as_root(data_dir, further_groups):
-    """Root hands it to another account; anybody else runs it as themselves."""
+    """Root runs the server under another account, and other users run it as themselves."""
     server = EmbeddedPostgres(data_dir)
     async with started(server):
         account = pwd.getpwnam("nobody") if IS_ROOT else pwd.getpwuid(os.geteuid())
@@ -179,7 +179,7 @@ async def test_it_never_runs_as_root(data_dir, further_groups):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", ["x" * 120, "a, b"])
 async def test_a_path_that_cannot_name_a_socket_works(prepared, tmp_path, name):
-    """The socket is then named through a short private folder, which goes away with the server."""
+    """The socket is reached through a short private directory that is removed with the server."""
     folder = copy_of(prepared, tmp_path / name)
     async with started(EmbeddedPostgres(folder)) as dsn:
         assert 1 == await ask(dsn, "SELECT 1")
@@ -189,7 +189,7 @@ async def test_a_path_that_cannot_name_a_socket_works(prepared, tmp_path, name):
 
 
 def test_temporary_files_of_a_killed_supervisor_are_removed():
-    """The next folder made takes away those that nobody holds any more, and no others."""
+    """Creating a run directory removes the unlocked run directories and no others."""
     used = RunDirectory.make(is_public=False)
     left = RunDirectory.make(is_public=False)
     (left.path / "file").touch()
@@ -203,7 +203,7 @@ def test_temporary_files_of_a_killed_supervisor_are_removed():
 
 @pytest.mark.asyncio
 async def test_a_server_keeps_its_temporary_files_from_being_removed(prepared, tmp_path):
-    """Not only its supervisor holds them: the server still needs them when that was killed."""
+    """The server holds the lock too, because it needs the files after its supervisor is killed."""
     folder = copy_of(prepared, tmp_path / ("x" * 120))
     server = EmbeddedPostgres(folder)
     async with started(server) as dsn:
@@ -215,7 +215,7 @@ async def test_a_server_keeps_its_temporary_files_from_being_removed(prepared, t
 
 @pytest.mark.asyncio
 async def test_kill_9_of_everything_does_not_block_the_next_start(data_dir):
-    """Not even where the process id that is left behind is somebody else's by now."""
+    """The start succeeds even if another process has reused the stale process id."""
     server = EmbeddedPostgres(data_dir)
     dsn = await server.start()
     pids = processes_of(server.pid)
@@ -225,12 +225,12 @@ async def test_kill_9_of_everything_does_not_block_the_next_start(data_dir):
     assert -signal.SIGKILL == await server.wait()
     await gone(pids)
 
-    with start_somebody((data_dir / "cluster").stat().st_uid) as somebody:
+    with start_unrelated_process((data_dir / "cluster").stat().st_uid) as somebody:
         pid_file = data_dir / "cluster" / "postmaster.pid"
         lines = pid_file.read_text(encoding="utf-8").splitlines()
         pid_file.write_text("\n".join([str(somebody.pid), *lines[1:]]) + "\n", encoding="utf-8")
         try:
-            # The same DSN: clients that survived it need not be told.
+            # The DSN is unchanged, so surviving clients can reconnect.
             async with started(server) as again:
                 assert dsn == again
                 assert 1 == await ask(dsn, "SELECT 1")
@@ -238,8 +238,8 @@ async def test_kill_9_of_everything_does_not_block_the_next_start(data_dir):
             somebody.kill()
 
 
-def start_somebody(uid):
-    """Start a process of the user `uid` that has nothing to do with us."""
+def start_unrelated_process(uid):
+    """Start an unrelated process as user `uid`."""
     return subprocess.Popen(["sleep", "600"], user=uid if IS_ROOT else None)
 
 
@@ -275,7 +275,6 @@ async def test_no_process_outlives_a_killed_supervisor(data_dir):
 
 @pytest.mark.asyncio
 async def test_a_second_server_on_the_same_folder_is_refused(data_dir):
-    """The first one does not notice."""
     async with started(EmbeddedPostgres(data_dir)) as dsn:
         second = EmbeddedPostgres(data_dir, lock_timeout_s=0)
         with pytest.raises(PostgresInUseError, match="already running in"):
@@ -285,8 +284,8 @@ async def test_a_second_server_on_the_same_folder_is_refused(data_dir):
 
 
 @pytest.mark.asyncio
-async def test_a_server_that_cannot_start_says_why_in_one_line(data_dir):
-    """The end of its log is in the error, and nothing is left running or in the way."""
+async def test_a_failed_start_reports_the_cause_in_one_line(data_dir):
+    """The error quotes the end of the log, and no process or lock remains."""
     settings = data_dir / "cluster" / "postgresql.conf"
     good = settings.read_text(encoding="utf-8")
     settings.write_text("no_such_setting = 1\n", encoding="utf-8")
@@ -302,17 +301,15 @@ async def test_a_server_that_cannot_start_says_why_in_one_line(data_dir):
 
 
 class NeverReady(EmbeddedPostgres):
-    """A server that is up and does not say so."""
+    """A server that starts but never reports that it is ready."""
 
     def _is_ready(self, pid):
-        """Note who is asked for."""
         self.started_pid = pid
         return False
 
 
 @pytest.mark.asyncio
 async def test_a_server_that_is_not_ready_in_time_is_ended(data_dir):
-    """It does not stay behind as a process that nobody watches."""
     server = NeverReady(data_dir, start_timeout_s=0.2)
     with pytest.raises(PostgresStartError, match="not ready after"):
         await server.start()
@@ -321,7 +318,6 @@ async def test_a_server_that_is_not_ready_in_time_is_ended(data_dir):
 
 @pytest.mark.asyncio
 async def test_an_initdb_that_fails_leaves_no_half_made_cluster(tmp_path, monkeypatch):
-    """A cluster is there whole or not at all."""
     monkeypatch.setattr(module, "_INITDB_ARGUMENTS", ("--no-such-argument",))
     with pytest.raises(PostgresStartError, match=r"initdb failed with status 1: .*no-such"):
         await EmbeddedPostgres(tmp_path / "data").start()
@@ -330,7 +326,7 @@ async def test_an_initdb_that_fails_leaves_no_half_made_cluster(tmp_path, monkey
 
 @pytest.mark.asyncio
 async def test_data_of_another_major_version_are_set_aside(data_dir):
-    """Only the version that wrote them can read them; the chain is copied into a new cluster."""
+    """Only the version that wrote the data can read it, so the chain is copied again."""
     (data_dir / "cluster" / "PG_VERSION").write_text("15\n", encoding="utf-8")
     earlier, aside = data_dir / "cluster.postgresql-15", data_dir / "cluster.postgresql-15.1"
     earlier.mkdir()
@@ -349,7 +345,7 @@ async def test_data_of_another_major_version_are_set_aside(data_dir):
 
 @pytest.mark.asyncio
 async def test_data_without_a_version_are_left_alone(data_dir):
-    """They are damaged, or no cluster at all."""
+    """The directory is damaged or is not a database cluster."""
     (data_dir / "cluster" / "PG_VERSION").write_text("", encoding="utf-8")
     with pytest.raises(
         PostgresError, match="PG_VERSION does not contain a valid PostgreSQL version"
@@ -360,15 +356,14 @@ async def test_data_without_a_version_are_left_alone(data_dir):
 
 @pytest.mark.asyncio
 async def test_a_folder_that_cannot_be_made_is_one_clear_line(tmp_path):
-    """The path and the reason, and no trace."""
     (tmp_path / "file").touch()
     with pytest.raises(PostgresError, match=r"cannot use .*/file/data: Not a directory$"):
         await EmbeddedPostgres(tmp_path / "file" / "data").start()
 
 
 @pytest.mark.asyncio
-async def test_a_server_that_hangs_is_stopped_the_hard_way(data_dir, monkeypatch):
-    """A stopped process hears neither SIGINT nor SIGQUIT."""
+async def test_a_server_that_hangs_is_killed(data_dir, monkeypatch):
+    """A process suspended by SIGSTOP handles neither SIGINT nor SIGQUIT."""
     monkeypatch.setattr(module, "_QUIT_TIMEOUT_S", 0.1)
     server = EmbeddedPostgres(data_dir, stop_timeout_s=0.1)
     await server.start()
@@ -393,11 +388,11 @@ async def test_a_stop_during_a_start_ends_the_server(data_dir):
 
 @pytest.mark.asyncio
 async def test_a_start_that_is_cancelled_leaves_nothing_running(tmp_path):
-    """Ctrl-C in the middle of initdb; the next start begins it anew."""
+    """The start is cancelled during initdb, and the next start runs initdb again."""
     start = asyncio.create_task(EmbeddedPostgres(tmp_path / "data").start())
     async with asyncio.timeout(30):
         begun = tmp_path / "data" / "cluster.new" / "PG_VERSION"
-        while not begun.exists():  # noqa: ASYNC110 - initdb tells no event
+        while not begun.exists():  # noqa: ASYNC110 - initdb triggers no event
             await asyncio.sleep(0)
     start.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -409,7 +404,7 @@ async def test_a_start_that_is_cancelled_leaves_nothing_running(tmp_path):
 
 @pytest.mark.asyncio
 async def test_stop_does_not_wait_for_clients(data_dir):
-    """A fast shutdown cuts them off."""
+    """A fast shutdown disconnects the clients."""
     server = EmbeddedPostgres(data_dir)
     async with await psycopg.AsyncConnection.connect(await server.start()) as connection:
         await server.stop()
@@ -429,15 +424,14 @@ def test_root_runs_it_as_the_owner_of_the_data(tmp_path):
 
 @needs_root
 def test_root_needs_another_account(tmp_path):
-    """One clear line where there is none."""
     with pytest.raises(PostgresError, match="there is no user nosuchuser"):
         account_for(tmp_path / "cluster", "nosuchuser")
     with pytest.raises(PostgresError, match="user root is root"):
         account_for(tmp_path / "cluster", "root")
 
 
-def test_copied_programs_are_for_everybody_to_run(tmp_path):
-    """Whatever the wheel's modes and this process's umask are."""
+def test_copied_programs_are_executable_by_all_users(tmp_path):
+    """The modes do not depend on the wheel's modes or the umask."""
     before = os.umask(0o077)
     try:
         programs = copy_programs(find_programs(), tmp_path)

@@ -1,4 +1,4 @@
-"""One supervised process: restarts with back-off, permanent ends, stops, logs, its open files."""
+"""A supervised process: restarts with backoff, permanent exits, stops, logs and file limits."""
 
 import asyncio
 import resource
@@ -33,7 +33,7 @@ def quick_backoff():
 
 
 class Fixture:
-    """A supervised one-line Python program and what was reported of it."""
+    """A supervised one-line Python program and the supervisor's reports."""
 
     def __init__(self, folder, source, **program):
         self.reports = []
@@ -46,13 +46,13 @@ class Fixture:
         )
 
     async def until(self, condition):
-        """Wait for a condition that the event loop makes true."""
+        """Poll until `condition()` is true."""
         async with asyncio.timeout(DEADLINE_S):
             while not condition():  # noqa: ASYNC110 - the output of another process
                 await asyncio.sleep(0.005)
 
     async def until_up(self, times=1):
-        """Wait until the program has said so often that it is up."""
+        """Wait until the program has logged "up" `times` times."""
         await self.until(lambda: last_lines(self.log, 9).count("up") >= times)
 
 
@@ -82,7 +82,7 @@ def test_a_minute_of_health_resets_the_backoff():
 
 @pytest.mark.asyncio
 async def test_a_killed_process_comes_back(tmp_path):
-    """SIGKILL is followed by a new process and one line that says why and where its log is."""
+    """The supervisor reports the cause and the log's path in one line."""
     async with supervised(tmp_path, SLEEP) as fixture:
         await fixture.until_up()
         first = fixture.process.pid
@@ -99,7 +99,6 @@ async def test_a_killed_process_comes_back(tmp_path):
 
 @pytest.mark.asyncio
 async def test_a_process_that_keeps_dying_waits_longer(tmp_path):
-    """The delays in the reports are those of the back-off."""
     async with supervised(tmp_path, "raise SystemExit(1)") as fixture:
         await fixture.until(lambda: len(fixture.reports) >= 3)
         delays = [line.split(" in ")[1].split(" s ")[0] for line in fixture.reports[:3]]
@@ -123,7 +122,6 @@ async def test_no_restart_leaves_it_dead_until_it_is_started(tmp_path):
 
 @pytest.mark.asyncio
 async def test_a_permanent_exit_code_is_not_tried_again(tmp_path):
-    """A program that says another start is useless is believed."""
     source = "raise SystemExit(3)"
     async with supervised(tmp_path, source, permanent_codes={3}) as fixture:
         await fixture.process.wait_dead()
@@ -134,7 +132,7 @@ async def test_a_permanent_exit_code_is_not_tried_again(tmp_path):
 
 @pytest.mark.asyncio
 async def test_a_stop_is_graceful_and_final(tmp_path):
-    """SIGTERM comes first; what ends by it is not reported and does not come back."""
+    """A process that exits on SIGTERM is neither reported nor restarted."""
     async with supervised(tmp_path, GRACEFUL) as fixture:
         await fixture.until_up()
         await fixture.process.stop(deadline_s=DEADLINE_S)
@@ -153,8 +151,7 @@ async def test_process_that_ignores_the_stop_is_killed_at_the_deadline(tmp_path)
 
 
 @pytest.mark.asyncio
-async def test_a_second_thought_ends_a_stop_at_once(tmp_path):
-    """`kill_now` while a stop waits makes the stop return, long before its deadline."""
+async def test_kill_now_ends_a_pending_stop(tmp_path):
     async with supervised(tmp_path, STUBBORN) as fixture:
         await fixture.until_up()
         stopping = asyncio.create_task(fixture.process.stop(deadline_s=1_000.0))
@@ -167,7 +164,6 @@ async def test_a_second_thought_ends_a_stop_at_once(tmp_path):
 
 @pytest.mark.asyncio
 async def test_a_stop_during_the_backoff_ends_it(tmp_path):
-    """A stop does not wait for a start that will not come."""
     fixture = Fixture(tmp_path, "raise SystemExit(1)")
     fixture.process._backoff = Backoff(first_s=1_000.0, limit_s=1_000.0)
     await fixture.process.start()
@@ -179,7 +175,7 @@ async def test_a_stop_during_the_backoff_ends_it(tmp_path):
 
 @pytest.mark.asyncio
 async def test_a_start_that_fails_is_tried_again(tmp_path):
-    """Where the log cannot be opened for a while, the process comes back when it can."""
+    """The process restarts as soon as its log can be opened again."""
     async with supervised(tmp_path, SLEEP) as fixture:
         await fixture.until_up()
         fixture.log.unlink()
@@ -209,7 +205,7 @@ async def test_a_process_leads_a_session_of_its_own(tmp_path):
         (-77, "was killed by signal 77"),
     ],
 )
-def test_an_exit_is_put_into_words(code, expected):
+def test_an_exit_status_is_described(code, expected):
     assert describe_exit(code) == expected
 
 
@@ -235,7 +231,7 @@ def test_an_empty_or_small_log_stays(tmp_path):
 
 
 def test_the_last_lines_of_a_log(tmp_path):
-    """They come without line ends; bytes that are no text do no harm; no log is no lines."""
+    """Line ends are stripped, invalid bytes are replaced, and a missing log has no lines."""
     log = tmp_path / "log"
     assert last_lines(log, 3) == ()
     log.write_bytes(b"one\ntwo\n\xff\nfour")
@@ -252,7 +248,7 @@ def test_the_last_lines_of_a_log(tmp_path):
     ],
 )
 def test_the_soft_limit_is_raised(monkeypatch, limits, needed, raised):
-    """To plenty, or to what is needed, or to what is allowed; the hard one stays."""
+    """The soft limit rises to the default or the need, up to the unchanged hard limit."""
     found = []
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits)
     monkeypatch.setattr(resource, "setrlimit", lambda _, pair: found.append(pair))

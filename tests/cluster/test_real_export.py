@@ -1,4 +1,4 @@
-"""What an auditor does, with the commands as they are documented, against a real node."""
+"""An auditor's documented commands, run against a real node."""
 
 import pytest
 
@@ -10,7 +10,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_an_auditor_can_check_what_a_real_node_exports(tmp_path):
-    """A head is kept, the chain exported, verified, gone on with, and compared with the head."""
+    """Saves a head, exports and verifies the chain, resumes, and compares with the head."""
     options = ("--nodes", "1", "--http-port", "0", "--postgres", "none")
     with up(tmp_path / "data", *options) as started:
         (node,) = started.next_line()["nodes"]

@@ -1,4 +1,4 @@
-"""`bitnexus up` as it is: three real nodes and a real PostgreSQL, killed, stopped and resumed."""
+"""`bitnexus up` with three real nodes and PostgreSQL: kills, stops and restarts."""
 
 import os
 import signal
@@ -9,14 +9,14 @@ import httpx
 import pytest
 
 from bitnexus.node.cli.errors import ExitCode
-from tests.cluster.up_stage import DEADLINE_S, ROOT, family_of, running, wait_for_ends
+from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, running, wait_for_ends
 from tests.node.cli_stage import run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.postgres]
 
 
 def up(data_dir, *arguments):
-    """Start the real thing."""
+    """Start `bitnexus up` with real nodes."""
     return running(
         data_dir,
         "-m",
@@ -30,7 +30,7 @@ def up(data_dir, *arguments):
 
 
 def nodes_of(ready):
-    """The options that name the nodes of a cluster that is up."""
+    """Return the `--node` options for a running cluster."""
     return [part for node in ready["nodes"] for part in ("--node", node["http"])]
 
 
@@ -47,7 +47,7 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
         assert run(*submit, "--user", "after").code == 0
         assert f"{leader['name']} was killed by SIGKILL" in first.next_line()["event"]
         assert run("status", *nodes).code == 0
-        members = family_of(first.process.pid)
+        members = descendants_of(first.process.pid)
         first.process.send_signal(signal.SIGINT)
         assert first.process.wait(DEADLINE_S) == 0
         wait_for_ends(members)
@@ -63,7 +63,7 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
         folder = again["nodes"][0]["data_dir"]
         compared = run("verify", "--data-dir", folder, "--postgres", again["postgres_dsn"])
         assert compared.code == 0
-        members = family_of(second.process.pid)
+        members = descendants_of(second.process.pid)
         assert len(members) >= 7
         second.process.kill()
         wait_for_ends(members)
@@ -89,14 +89,13 @@ def test_cors_origin_allows_a_web_page(tmp_path):
     ],
 )
 def test_invalid_arguments_give_one_line_of_error(tmp_path, arguments, code, words):
-    """Each has its exit code, and nothing is started."""
     result = run("up", "--data-dir", tmp_path / "data", *arguments)
     assert (result.code, result.stdout) == (code, "")
     assert words in result.error
 
 
-def test_people_are_told_what_to_type_next(tmp_path):
-    """Plain text where there is no terminal: the addresses, the folders, the commands."""
+def test_up_prints_the_next_commands(tmp_path):
+    """Without a terminal, the addresses, directories and commands are printed as plain text."""
     command = [
         sys.executable,
         "-m",

@@ -1,4 +1,4 @@
-"""Backups of nodes that run, and clusters that come back from them, with real sockets and disks."""
+"""Backups of running nodes, and restores from them, with real sockets and disks."""
 
 import asyncio
 import shutil
@@ -12,7 +12,7 @@ from bitnexus.node.config import load_config
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
-from tests.cluster.member_stage import TIMEOUT_S, Load, Town, voters
+from tests.cluster.member_stage import TIMEOUT_S, InProcessCluster, Load, voters
 from tests.node.archive_stage import NEW_NODE, chain_of
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
 
 
 async def bitnexus(*arguments, warns=False):
-    """Run a command as a process of its own: LMDB lets one process open a chain only once."""
+    """Run a command in a subprocess, because LMDB lets a process open a chain only once."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *("-m", "bitnexus.cluster.cli.app", *map(str, arguments)),
@@ -39,7 +39,7 @@ async def bitnexus(*arguments, warns=False):
 
 
 async def test_a_backup_under_load_makes_a_member_that_fetches_only_the_rest(tmp_path, monkeypatch):
-    """It holds all that was acknowledged before; the restored node votes and has the same chain."""
+    """The backup has every earlier receipt, and the restored node votes and has the same chain."""
     saved = {}
 
     def save(store, *, save=ChainStore.save, **what):
@@ -47,28 +47,28 @@ async def test_a_backup_under_load_makes_a_member_that_fetches_only_the_rest(tmp
         indexes += [block.index for block in what["blocks"]]
         save(store, **what)
 
-    async with Town(tmp_path / "town") as town:
-        await town.start()
-        async with Load(town) as load:
+    async with InProcessCluster(tmp_path / "cluster") as cluster:
+        await cluster.start()
+        async with Load(cluster) as load:
             for _ in range(100):
                 await load.record()
-            leader = await town.leader()
-            follower = next(name for name in town.nodes if name != leader)
-            await asked_for_backup(town, follower, tmp_path / "b")
+            leader = await cluster.leader()
+            follower = next(name for name in cluster.nodes if name != leader)
+            await back_up_running_node(cluster, follower, tmp_path / "b")
         backup = chain_of(tmp_path / "b")
         monkeypatch.setattr(ChainStore, "save", save)
-        await town.join("node4", tmp_path / "b")
+        await cluster.join("node4", tmp_path / "b")
         await load.record()
-        node = town.nodes["node4"]
+        node = cluster.nodes["node4"]
         indexes = saved[node.config.chain_dir]
         assert [*range(len(backup), len(backup) + len(indexes))] == indexes
         assert backup == [(await node.block(index)).encode() for index in range(len(backup))]
-        await town.check(load.receipts)
+        await cluster.check(load.receipts)
 
 
-async def asked_for_backup(town, name, output):
-    """Back a running node up; what its disk knew to be committed must be in it."""
-    node = town.nodes[name]
+async def back_up_running_node(cluster, name, output):
+    """Back up a running node, and assert that the backup has its committed blocks."""
+    node = cluster.nodes[name]
     before = node._chain.hard_state.commit_index
     # An embedded node has no HTTP server that could confirm that it is current.
     await bitnexus("backup", "--data-dir", node.config.data_dir, "--output", output, warns=True)
@@ -78,7 +78,7 @@ async def asked_for_backup(town, name, output):
 
 @pytest.fixture
 def checkpointed(monkeypatch):
-    """How far PostgreSQL has come, each time it has."""
+    """Return a queue that receives the last block index of each append to PostgreSQL."""
     queue = asyncio.Queue()
 
     async def append(store, blocks, *, append=CheckpointStore.append):
@@ -90,46 +90,46 @@ def checkpointed(monkeypatch):
 
 
 @pytest.mark.postgres
-async def test_a_cluster_that_lost_every_chain_goes_on_from_postgresql_and_one_key(
+async def test_a_cluster_that_lost_every_chain_recovers_from_postgresql_and_one_key(
     tmp_path, database, checkpointed
 ):
-    """Nothing that was checkpointed is lost, and the old members' keys are of no use any more."""
-    async with Town(tmp_path / "town") as town:
-        config = town.configs["node1"]
-        town.configs["node1"] = msgspec.structs.replace(config, postgres_dsn=database)
-        await town.start()
-        load = Load(town)
+    """Every checkpointed block survives, and the old members' keys are no longer valid."""
+    async with InProcessCluster(tmp_path / "cluster") as cluster:
+        config = cluster.configs["node1"]
+        cluster.configs["node1"] = msgspec.structs.replace(config, postgres_dsn=database)
+        await cluster.start()
+        load = Load(cluster)
         for _ in range(10):
             await load.record()
-        height = await town.same_height()
+        height = await cluster.same_height()
         async with asyncio.timeout(TIMEOUT_S):
             while await checkpointed.get() < height:
                 pass
-        await town.stop(*list(town.nodes))
+        await cluster.stop(*list(cluster.nodes))
         chain = chain_of(config.data_dir)[: height + 1]
-        for lost in town.configs.values():
+        for lost in cluster.configs.values():
             shutil.rmtree(lost.chain_dir)
         restored = tmp_path / "n7"
         arguments = ("--data-dir", restored, *NEW_NODE)
         await bitnexus("checkpoint", "restore", "--postgres", database, *arguments)
         assert chain == chain_of(restored)[: height + 1]
-        await reads_alone(restored, load)
+        await check_standalone_reads(restored, load)
         assert 0 == run("backup", "--data-dir", restored, "--output", tmp_path / "b").code
         text = f'name = "node1"\nhttp_port = {free_ports(1)[0]}\n'
         (config.data_dir / "node.toml").write_text(text)
         source = ("--data-dir", config.data_dir, "--from-backup", tmp_path / "b")
         assert 0 == run("node", "recover", "--unsafe", "--yes", *source).code
-        town.configs["node1"] = config
-        await town.start("node1")
+        cluster.configs["node1"] = config
+        await cluster.start("node1")
         await load.record()
-        await town.join("node5", tmp_path / "b")
+        await cluster.join("node5", tmp_path / "b")
         await load.record()
-        assert 2 == len(voters(town.nodes["node1"]))
-        await town.check(load.receipts)
+        assert 2 == len(voters(cluster.nodes["node1"]))
+        await cluster.check(load.receipts)
 
 
-async def reads_alone(folder, load):
-    """A restored node without a cluster answers what its chain has, and leads nothing."""
+async def check_standalone_reads(folder, load):
+    """Assert that a restored node without a cluster serves its chain and has no leader."""
     async with Node(load_config(folder)) as node:
         height = len(load.receipts)
         rows = await node.history("user0", after=None, limit=height, newest_first=False)

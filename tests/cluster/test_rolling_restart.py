@@ -1,4 +1,4 @@
-"""Every node of a cluster of processes is restarted in turn, under load: clients notice nothing."""
+"""A rolling restart under load fails no request, and loses or duplicates no transaction."""
 
 import asyncio
 import sys
@@ -16,33 +16,32 @@ pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
 CLIENTS = 4
 DEADLINE_S = 30.0
 LONGEST_GAP_S = 5.0
-"""Loose: a machine with other work must pass. What it was is printed."""
+"""A loose bound, so that a busy machine passes. The measured gap is printed."""
 
 
 async def call(callers, urls, number):
-    """One client; each prefers another node."""
+    """Run one client. Each client prefers a different node."""
     first = number % len(urls)
     async with LedgerClient([*urls[first:], *urls[:first]]) as ledger:
-        # A flood would only cost time: every block is read in the end.
+        # More load would only slow the test, because it reads every block at the end.
         await callers.run(ledger, number, pause_s=0.05)
 
 
 async def caught_up(cluster, name):
-    """Wait until a node that was started knows its leader and has applied what is committed."""
+    """Wait until a restarted node has a leader and has applied all committed blocks."""
     url = cluster.urls[cluster.names.index(name)]
     view = await cluster.wait_for_leader(timeout_s=DEADLINE_S)
     async with asyncio.timeout(DEADLINE_S), LedgerClient([url]) as ledger:
         while True:
             own = await ledger.cluster()
             if own.leader is not None and own.term >= view.term:
-                # A linearizable read waits until all that is committed now is applied there.
+                # A linearizable read waits until the node has applied all committed blocks.
                 await ledger.history_page("nobody", limit=1)
                 return
             await asyncio.sleep(0.01)  # another process: there is no event to wait for
 
 
 async def test_a_rolling_restart_is_not_noticed(tmp_path):
-    """No request fails, and nothing is lost or recorded twice."""
     reports = []
     options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(nodes=3, http_port=0))
     cluster = LocalCluster(options, report=reports.append)
@@ -77,7 +76,7 @@ async def test_a_rolling_restart_is_not_noticed(tmp_path):
 
 
 async def recorded(url):
-    """Every transaction of the chain, by its id; none is there twice."""
+    """Return every transaction of the chain by id, asserting that ids are unique."""
     found = {}
     async with LedgerClient([url]) as ledger:
         await ledger.history_page("nobody", limit=1)

@@ -1,4 +1,4 @@
-"""`bitnexus up` as a process: what it says, and that nothing outlives it. The nodes are fake."""
+"""The output and shutdown of the `bitnexus up` process, with fake nodes."""
 
 import os
 import re
@@ -15,7 +15,7 @@ FAKE_CLUSTER = Path(__file__).with_name("run_fake_cluster.py")
 
 
 def prepare(data_dir):
-    """Make the cluster's folder, or find that it is free."""
+    """Create the cluster directory, or check that it is unlocked."""
     open_directory(data_dir, Shape(http_port=FREE_PORT)).close()
 
 
@@ -24,7 +24,7 @@ def up(data_dir, *arguments):
     return running(data_dir, FAKE_CLUSTER, data_dir, *arguments)
 
 
-def test_up_says_where_everything_is(tmp_path):
+def test_up_prints_its_addresses_and_directories(tmp_path):
     with up(tmp_path) as running_up:
         ready = running_up.next_line()
         assert ready["leader"] == "node1"
@@ -56,7 +56,7 @@ def test_up_warns_if_it_turns_authentication_off(tmp_path):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_stops_everything(tmp_path, number):
-    """Ctrl-C and its kin end the nodes, then the supervisor, with exit code 0 and no lock left."""
+    """The nodes stop first. The supervisor then releases its lock and exits with 0."""
     with up(tmp_path) as running_up:
         running_up.next_line()
         pidfds = [os.pidfd_open(pid) for pid in running_up.node_pids()]
@@ -70,7 +70,7 @@ def test_a_signal_stops_everything(tmp_path, number):
 
 @pytest.mark.parametrize("options", [(), ("--for-people",)])
 def test_closed_output_does_not_prevent_a_restart(tmp_path, options):
-    """A node that dies after the reader of the lines has gone is started again all the same."""
+    """A node is restarted even after the reader has closed the supervisor's stdout."""
     with up(tmp_path, *options) as running_up:
         assert running_up.process.stdout.readline()
         pid_file = tmp_path / "node2" / "pid"
@@ -84,7 +84,7 @@ def test_closed_output_does_not_prevent_a_restart(tmp_path, options):
 
 
 def test_a_signal_while_starting_stops_everything(tmp_path):
-    """Nothing is left of a start that is interrupted before there is a leader."""
+    """The signal arrives before there is a leader."""
     prepare(tmp_path)
     (tmp_path / "node1" / "exit-code").write_text("1")
     with up(tmp_path) as running_up:
@@ -98,7 +98,6 @@ def test_a_signal_while_starting_stops_everything(tmp_path):
 
 
 def test_a_second_signal_forces_the_end(tmp_path):
-    """A node that does not stop is killed at once when asked twice."""
     prepare(tmp_path)
     (tmp_path / "node2" / "stubborn").touch()
     with up(tmp_path, "--stop-deadline-s", "1000") as running_up:
@@ -113,7 +112,7 @@ def test_a_second_signal_forces_the_end(tmp_path):
 
 
 def test_a_killed_supervisor_leaves_no_orphan(tmp_path):
-    """SIGKILL of the supervisor ends its nodes, stubborn ones too, and the folder is free."""
+    """SIGKILL also ends nodes that ignore SIGTERM, and the directory is unlocked."""
     prepare(tmp_path)
     (tmp_path / "node2" / "stubborn").touch()
     with up(tmp_path) as running_up:

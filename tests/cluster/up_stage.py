@@ -1,4 +1,4 @@
-"""Starts supervisors as processes of their own, reads what they say and sees that all ends."""
+"""Starts supervisor processes, reads their output, and checks that their children exit."""
 
 import json
 import os
@@ -15,14 +15,14 @@ DEADLINE_S = 30.0
 
 
 class Up:
-    """A supervisor as a process of its own, and what it says."""
+    """A supervisor process and its output."""
 
     def __init__(self, process, data_dir):
         self.process = process
         self._data_dir = data_dir
 
     def next_line(self):
-        """The next line of JSON it says, or a failure with what it complains about."""
+        """Return the next JSON line, or fail the test with the process's output."""
         ready, _, _ = select.select([self.process.stdout], [], [], DEADLINE_S)
         line = self.process.stdout.readline() if ready else ""
         if not line:
@@ -37,7 +37,7 @@ class Up:
 
 
 def wait_for_file(file):
-    """The content of a file that another process makes."""
+    """Wait for another process to create a file, and return its content."""
     poller = select.poll()
     for _ in range(int(DEADLINE_S / 0.01)):
         if file.exists():
@@ -48,7 +48,7 @@ def wait_for_file(file):
 
 @contextmanager
 def running(data_dir, *command):
-    """Start a Python program that speaks as `up --json` does; kill it if it is there in the end."""
+    """Run a Python program with the output format of `up --json`, and kill it at the end."""
     with subprocess.Popen(
         [sys.executable, *(str(part) for part in command)],
         cwd=ROOT,
@@ -63,13 +63,13 @@ def running(data_dir, *command):
             process.kill()
 
 
-def family_of(supervisor):
-    """Pidfds of all processes below a supervisor, however deep."""
+def descendants_of(supervisor):
+    """Return pidfds for all descendants of a supervisor."""
     parents = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with suppress(FileNotFoundError, ProcessLookupError):
-                # After the name, which may hold anything: state, then the parent. See proc(5).
+                # The state and the parent follow the name, which may contain anything. See proc(5).
                 parents[int(entry.name)] = int(
                     (entry / "stat").read_text().rpartition(")")[2].split()[1]
                 )

@@ -11,24 +11,24 @@ from bitnexus.node.rights import Right
 from tests.node.fake_ledger import FakeNode
 
 TLS = Path(__file__).parent / "tls"
-"""Certificates of localhost, each in one file with its key. They are for tests, and no secrets."""
+"""Test certificates for localhost, each in one file with its key. They are not secret."""
 CERTIFICATE = TLS / "localhost.pem"
 RIGHTS = {f"token-to-{right}": frozenset({right}) for right in Right}
 """One token for each right."""
 
 
 def write_clients(file, rights=RIGHTS):
-    """Write an access file; each client is called as its token."""
+    """Write an access file in which each client's name is also its token."""
     file.write_text("".join(access_entry(token, token, right) for token, right in rights.items()))
 
 
 def bearer(token):
-    """How a request shows a token."""
+    """Return the header that sends a bearer token."""
     return {"authorization": f"Bearer {token}"}
 
 
 def credentials_in(folder, certificate=None):
-    """What a node is served with that lets the clients of RIGHTS in."""
+    """Return credentials that authenticate the clients in RIGHTS."""
     write_clients(folder / "access.toml")
     config = NodeConfig(
         data_dir=folder,
@@ -42,7 +42,7 @@ def credentials_in(folder, certificate=None):
 
 @asynccontextmanager
 async def guarded(folder, certificate=None):
-    """The api of a node held in memory, with the clients of RIGHTS."""
+    """Serve the API of an in-memory node to the clients in RIGHTS."""
     credentials = credentials_in(folder, certificate)
     server = HttpServer(FakeNode(), "127.0.0.1", 0, credentials=credentials)
     await server.start()

@@ -1,4 +1,4 @@
-"""The HTTP API of a node held in memory, on a free port, and an HTTP client to speak to it."""
+"""The HTTP API of an in-memory node on a free port, with an HTTP client."""
 
 import ssl
 from contextlib import asynccontextmanager
@@ -16,7 +16,7 @@ PROBLEM = "application/problem+json"
 
 @dataclass
 class Stage:
-    """A node, its api, and a client of it."""
+    """A node, its HTTP server and a client."""
 
     node: FakeNode
     server: HttpServer
@@ -36,11 +36,10 @@ class Stage:
         return await self.http.post(f"{TRANSACTIONS}{query}", content=body, headers=all_headers)
 
     async def get(self, path, **parameters):
-        """Get a path."""
         return await self.http.get(path, params=parameters)
 
     async def pages(self, path, **parameters):
-        """Get a path page by page to its end."""
+        """Return all pages of a path."""
         pages = []
         while not pages or parameters["after"] is not None:
             pages.append((await self.get(path, **parameters)).json())
@@ -50,13 +49,13 @@ class Stage:
 
 @asynccontextmanager
 async def api_stage():
-    """A fresh node behind its api; whatever was left undone is ended."""
+    """Serve a new in-memory node, and stop the server at the end."""
     node = FakeNode()
     faults = []
     server = HttpServer(node, "127.0.0.1", 0, on_fault=faults.append)
     await server.start()
     try:
-        # A context that trusts nobody takes no time to make, and TLS is not spoken here.
+        # A context without trusted certificates is quick to create, and TLS is not used here.
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         async with httpx.AsyncClient(base_url=server.url, trust_env=False, verify=tls) as http:
             yield Stage(node, server, http, faults)
@@ -67,13 +66,12 @@ async def api_stage():
 
 @pytest_asyncio.fixture
 async def stage():
-    """One of them for a test."""
     async with api_stage() as fresh:
         yield fresh
 
 
 def problem_of(response, status, name):
-    """Check that an answer is problem details of a kind, and return it."""
+    """Assert that a response has problem details of the given type, and return them."""
     assert (status, PROBLEM) == (response.status_code, response.headers["content-type"])
     problem = response.json()
     assert (status, f"urn:bitnexus:problem:{name}") == (problem["status"], problem["type"])

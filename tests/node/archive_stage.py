@@ -1,7 +1,4 @@
-"""Data folders to back up, to restore and to export, and commands that are stopped half-way.
-
-Relies on real chains on disk, and on the progress that each long command shows.
-"""
+"""Data directories for backup, restore and export tests, and commands paused halfway."""
 
 import json
 from contextlib import closing, contextmanager
@@ -14,7 +11,7 @@ from tests.node.cli_stage import run
 from tests.storage.builders import make_key, start_python
 
 BLOCKS = 60
-"""Their transactions make more JSON than a buffered file keeps back."""
+"""Enough blocks for their JSON to overflow a file's write buffer."""
 HALF_WAY = 50
 NEW_NODE = ("--name", "n7", "--peer", "127.0.0.1:7107", "--http", "127.0.0.1:8107")
 
@@ -47,7 +44,7 @@ app(args=sys.argv[2:])
 
 
 def make_folder(folder, blocks, *, committed, number=2, term=9):
-    """The data folder of a member that has run, with these blocks; the key is that of `number`."""
+    """Create the data directory of member `number` with these blocks."""
     folder.mkdir()
     (folder / "node.toml").write_text(f'name = "n{number}"\nhttp_port = {8000 + number}\n')
     key = folder / "identity.key"
@@ -61,23 +58,22 @@ def make_folder(folder, blocks, *, committed, number=2, term=9):
 
 
 def chain_of(folder):
-    """Every byte of every block in a folder."""
+    """Return the encoded blocks in a data directory."""
     with closing(ChainStore.open(folder / "chain", readonly=True)) as chain:
         return [chain.block(index).encode() for index in range(chain.last_index + 1)]
 
 
 def bytes_of(blocks):
-    """The same of blocks in memory."""
+    """Return the encoding of each block."""
     return [block.encode() for block in blocks]
 
 
 def back_up(folder, output, *options):
-    """Run `backup`."""
     return run("backup", "--data-dir", folder, "--output", output, *options)
 
 
 def edit_manifest(backup, change):
-    """Change the manifest, and have it agree with the files."""
+    """Update the manifest's sizes and checksums from the files, then apply `change` to it."""
     manifest = json.loads((backup / "manifest.json").read_text())
     for file in manifest["files"]:
         content = (backup / file["name"]).read_bytes()
@@ -88,7 +84,7 @@ def edit_manifest(backup, change):
 
 @contextmanager
 def stopped_half_way(*arguments, at=HALF_WAY):
-    """Run the real command until its progress has come to `at`, where it stays."""
+    """Run a command and pause it when its progress reaches `at`."""
     with start_python(_STOP_HALF_WAY, str(at), *map(str, arguments)) as process:
         try:
             assert "half-way\n" == process.stdout.readline()
@@ -98,7 +94,7 @@ def stopped_half_way(*arguments, at=HALF_WAY):
 
 
 def interrupt(number, *arguments):
-    """Send a signal to the command half-way; the exit code, negative where it was killed."""
+    """Signal a paused command and return its exit code, which is negative if it was killed."""
     with stopped_half_way(*arguments) as process:
         process.send_signal(number)
         process.communicate()

@@ -1,7 +1,4 @@
-"""Runs commands as a terminal would, against ledgers held in memory behind the real HTTP API.
-
-Relies on typer's runner, and on a thread of its own for the servers.
-"""
+"""Runs CLI commands against in-memory ledgers behind the real HTTP API."""
 
 import asyncio
 import json
@@ -23,7 +20,7 @@ DEADLINE_S = 20.0
 
 @dataclass(frozen=True)
 class Result:
-    """How a command ended and what it said."""
+    """The exit code and output of a command."""
 
     code: int
     stdout: str
@@ -58,7 +55,7 @@ def run(*arguments, env=None, stdin=None):
 
 @contextmanager
 def serving(*nodes, by_ports=False, credentials=None):
-    """Serve each node on a free port of its own, HTTP or a client port; yields their URLs."""
+    """Serve each node over HTTP or a client port on a separate thread, and yield the URLs."""
     started = threading.Event()
     urls = []
     loop = asyncio.new_event_loop()
@@ -98,7 +95,6 @@ def serving(*nodes, by_ports=False, credentials=None):
 
 @pytest.fixture
 def node():
-    """A ledger in memory."""
     return FakeNode()
 
 

@@ -1,4 +1,4 @@
-"""The fixtures of this folder: a real PostgreSQL and a chain to copy into it; clients that wait."""
+"""Shared fixtures: a real PostgreSQL, a chain to copy into it, and longer client timeouts."""
 
 import pytest
 
@@ -11,7 +11,7 @@ __all__ = ["chain", "database", "postgres"]
 
 @pytest.fixture(autouse=True)
 def long_timeout(monkeypatch):
-    """Let a client ask no second node because this machine is busy: each is a ledger of its own."""
+    """Prevent failover on a busy machine, because each fake node is a separate ledger."""
     monkeypatch.setattr("bitnexus.node.client.retrying.SILENCE_S", 60.0)
 
 

@@ -1,10 +1,10 @@
-"""A checkpointer that kills itself at a boundary, over and over, each time in a process of its own.
+"""Runs a checkpointer in child processes that kill themselves at chosen points.
 
-Run with a connection string it waits for lines `BOUNDARY`, and for each forks a child that runs the
-shipped checkpointer until it has copied everything, one block in each SQL transaction, or until
-SIGKILL at that boundary: before each exchange with the server, counted from 0. To the server it is
-one whether an answer was heard and nothing done, or not heard.
-`copied N` is said when a block is known to be there, `end STATUS` when a child has ended.
+The argument is a connection string. For each input line `BOUNDARY`, a forked child copies one block
+per SQL transaction until it finishes, or until it sends itself SIGKILL before the exchange with
+that number, counted from 0. Killing it after an exchange would look the same to the server.
+
+The program prints `copied N` when a block is confirmed and `end STATUS` when a child exits.
 """
 
 import asyncio
@@ -22,12 +22,12 @@ from tests.postgres_fixture import Chain
 BLOCKS = 2
 
 
-class Copied(Exception):  # noqa: N818 - no error: the end of the way
+class Copied(Exception):  # noqa: N818 - signals completion
     """Everything is in the database."""
 
 
-class Telling(Checkpointer):
-    """Says what is copied as soon as it is known."""
+class ReportingCheckpointer(Checkpointer):
+    """A checkpointer that prints its progress after each confirmed batch."""
 
     def _note_copied(self, blocks):
         super()._note_copied(blocks)
@@ -37,14 +37,14 @@ class Telling(Checkpointer):
 
 
 def make_chain():
-    """The same in every process."""
+    """Return a chain that is identical in every process."""
     chain = Chain()
     chain.grow(blocks=BLOCKS)
     return chain
 
 
 def dying_at(kill_at, wait):
-    """An exchange with the server that may not come to be."""
+    """Wrap `wait` so that the process kills itself before exchange number `kill_at`."""
     count = 0
 
     async def bounded(*given, **named):
@@ -60,7 +60,7 @@ def dying_at(kill_at, wait):
 async def run(dsn):
     """Copy everything."""
     chain = make_chain()
-    checkpointer = Telling(
+    checkpointer = ReportingCheckpointer(
         dsn, chain, cluster_id=chain.cluster_id, random=Random(1), sleep=lambda _: asyncio.sleep(0)
     )
     try:

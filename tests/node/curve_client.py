@@ -1,7 +1,6 @@
-"""A client of CurveZMQ made by hand, without I/O: what it sends can be wrong wherever a test likes.
+"""A CurveZMQ client without I/O that can send malformed frames on demand.
 
-Written from RFC 23, 26 and 37, and against libzmq, not against `node.zmq_port.curve`. Relies on
-PyNaCl.
+It follows RFC 23, 26 and 37 and libzmq, and is independent of `node.zmq_port.curve`.
 """
 
 from dataclasses import dataclass, field
@@ -20,13 +19,13 @@ DEALER = b"\x0bSocket-Type\x00\x00\x00\x06DEALER"
 
 
 def greeting(*, major=3, minor=1, mechanism=b"CURVE"):
-    """64 bytes, as a client has them."""
+    """Return a client's 64-byte greeting."""
     signature = b"\xff" + bytes(8) + b"\x7f"
     return signature + bytes((major, minor)) + mechanism.ljust(20, b"\0") + bytes(32)
 
 
 def frame(body, flags=0):
-    """One frame; long where it must be."""
+    """Return one frame, in the long form if necessary."""
     if len(body) < 256 and not flags & LONG:
         return bytes((flags, len(body))) + body
     return bytes((flags | LONG,)) + len(body).to_bytes(8, "big") + body
@@ -46,7 +45,7 @@ def frames(data):
 
 @dataclass
 class CurveClient:
-    """One connection's client. The calls come in the order of the handshake."""
+    """The client side of one connection. Call the methods in handshake order."""
 
     server_key: bytes
     secret: bytes = b"c" * 32
@@ -60,7 +59,6 @@ class CurveClient:
 
     @property
     def public_key(self):
-        """The long-term one."""
         return crypto_scalarmult_base(self.secret)
 
     def _next(self):
@@ -95,7 +93,7 @@ class CurveClient:
         return frame(b"\x08INITIATE" + cookie + nonce + box, COMMAND)
 
     def take_ready(self, data):
-        """Read the READY frame; the metadata."""
+        """Read the READY frame and return its metadata."""
         ((flags, body),) = frames(data)
         assert (COMMAND, b"\x05READY") == (flags, body[:6])
         return crypto_box_open_afternm(body[14:], b"CurveZMQREADY---" + body[6:14], self.shared)

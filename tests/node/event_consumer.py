@@ -1,4 +1,4 @@
-"""A client of the stream of blocks, without a network, and blocks for it."""
+"""An event stream subscriber without a network, and a helper that seals blocks for it."""
 
 import asyncio
 from contextlib import closing
@@ -25,7 +25,7 @@ def seal(node, *, count=1, size=10):
 
 
 class Consumer:
-    """One client of a feed, which reads as far as the test lets it."""
+    """A subscriber whose reading the test can pause."""
 
     def __init__(self, feed, query=b"", *headers, source="127.0.0.1"):
         self.data = b""
@@ -41,14 +41,14 @@ class Consumer:
         self.task = asyncio.create_task(self._wait())
 
     async def _wait(self):
-        """Return when the stream has ended, however that was."""
+        """Wait until the stream ends for any reason."""
         try:
             await asyncio.wait({self._stream})
         finally:
             self._stream.cancel()
 
     async def _follow(self, feed, query, headers, source):
-        """Do as a connection does."""
+        """Run the handler and its stream as an HTTP connection would."""
         try:
             wanted = parse_query(query, EVENT_PARAMETERS)
             asked = ApiRequest({}, wanted, headers=headers, source=source, abort=self._cut)
@@ -68,7 +68,7 @@ class Consumer:
         self._news.set()
 
     async def until(self, is_so):
-        """Wait until it is so after something was sent."""
+        """Wait until `is_so()` is true, checking after each write."""
         async with asyncio.timeout(10):
             while not is_so():
                 self._news.clear()
@@ -86,7 +86,7 @@ class Consumer:
 
     @property
     def events(self):
-        """What has come whole, by field; comments are left out."""
+        """The complete events received so far, as dicts of fields, without comments."""
         parts = self.data.decode().split("\n\n")[:-1]
         lines = [[line for line in part.split("\n") if line[0] != ":"] for part in parts]
         return [dict(line.split(": ", 1) for line in event) for event in lines if event]

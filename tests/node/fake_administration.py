@@ -1,6 +1,6 @@
-"""The administrative calls of a ledger held in memory: the core's own rules, at once or never.
+"""Administrative calls of an in-memory ledger, which apply the real membership rules at once.
 
-What is refused, lost or slow is set by the test. Relies on `consensus.membership.changes`.
+Tests can inject refusals, lost outcomes and delays.
 """
 
 from bitnexus.consensus.membership.changes import (
@@ -24,23 +24,20 @@ class FakeAdministration:
         """Each call in words: `add node4`."""
         self.timeouts_s = []
         self.clients = []
-        """Who asked, as the HTTP API tells it."""
+        """The client name that the HTTP API passed with each call."""
         self.faults = []
-        """Each is raised by one call, in their order."""
+        """Errors to raise, one per call, in order."""
         self.looks_to_promote = None
-        """A learner votes once its cluster was looked at so often after it was added."""
+        """The number of status requests after which a new learner is promoted."""
         self.on_look = None
 
     async def add(self, member, *, timeout_s, client=""):
-        """Add a learner."""
         return self._make(f"add {member.name}", Change(ChangeKind.ADD, member), timeout_s, client)
 
     async def promote(self, name, *, timeout_s, client=""):
-        """Make a learner a voter."""
         return self._named(ChangeKind.PROMOTE, name, timeout_s, client)
 
     async def remove(self, name, *, timeout_s, client=""):
-        """Remove a member."""
         return self._named(ChangeKind.REMOVE, name, timeout_s, client)
 
     async def move(self, name, *, peer, http, timeout_s, client=""):
@@ -62,7 +59,7 @@ class FakeAdministration:
         return self._make("set-recovery-key", RecoveryKeyChange(public_key), timeout_s, client)
 
     async def transfer_leadership(self, to=None, *, timeout_s, client=""):
-        """Hand over to a member, or to the next one by name."""
+        """Transfer leadership to `to`, or to the next member by name."""
         self._begin(f"transfer {to}", timeout_s, client)
         others = [one.name for one in self._node.membership.members if one != self._node.member]
         if to is not None:
@@ -73,7 +70,7 @@ class FakeAdministration:
         return self._node.leader
 
     def look(self):
-        """The cluster is looked at."""
+        """Count a status request, and promote the learner when that is due."""
         if self.on_look is not None:
             self.on_look()
         if self.looks_to_promote is None or not self._node.membership.learners:

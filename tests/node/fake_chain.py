@@ -1,6 +1,6 @@
-"""The chain of the ledger in memory, as far as proofs and streams of blocks read it.
+"""The chain of the in-memory ledger, for proofs and event streams.
 
-Its history tree is computed from all leaves anew for each question. Relies on the core alone.
+The history tree is recomputed from all leaves for each query.
 """
 
 import asyncio
@@ -12,16 +12,16 @@ from bitnexus.storage.errors import DamagedBlockError
 
 
 class FakeChain:
-    """What `node.proofs.make` asks of a `Chain`, and streams of events of `AppliedBlocks`.
+    """Implements `Chain` for `node.proofs.make`, and `AppliedBlocks` for event streams.
 
-    `held` has the `blocks`, and knows which are `damaged`.
+    `held` provides `blocks` and the set of `damaged` indexes.
     """
 
     def __init__(self, held):
         self._held = held
         self.news = asyncio.Event()
         self.reads = []
-        """Where each page that was read began."""
+        """The first index of each page that was read."""
 
     def block(self, index):
         """A block, unless the test has damaged it."""
@@ -30,7 +30,6 @@ class FakeChain:
         return self._held.blocks[index]
 
     def tip(self, index):
-        """Walk the chain."""
         tip = None
         for block in self._held.blocks[: index + 1]:
             tip = tip_after(tip, block)
@@ -38,15 +37,12 @@ class FakeChain:
         return tip
 
     def change_indexes(self):
-        """Look at every block."""
         return [block.index for block in self._held.blocks if is_membership_change(block)]
 
     def history_inclusion(self, index, size):
-        """Over all leaves."""
         return inclusion_proof(self._leaves(size), index)
 
     def history_consistency(self, old_size, new_size):
-        """Over all leaves."""
         return consistency_proof(self._leaves(new_size), old_size)
 
     @property
@@ -55,14 +51,14 @@ class FakeChain:
         return len(self._held.blocks) - 1
 
     async def wait_committed(self, beyond):
-        """Wait for the next seal, where there is no such block."""
+        """Wait until a block after `beyond` is sealed."""
         while self.commit_index <= beyond:
             self.news.clear()
             await self.news.wait()
         return self.commit_index
 
     async def committed_blocks(self, first, max_bytes):
-        """Three blocks at a time, whatever their size, but none from a damaged one on."""
+        """Return up to three blocks regardless of size, stopping before a damaged block."""
         self.reads.append(first)
         blocks = [self.block(first)]
         for index in range(first + 1, min(first + 2, self.commit_index) + 1):

@@ -1,7 +1,6 @@
-"""A ledger of one node held in memory, for tests of the HTTP API and of the client.
+"""An in-memory single-node ledger for tests of the HTTP API and the client.
 
-Blocks are real: made by the sealer, one for each submit call. What the node should refuse, delay or
-fail at is set by the test. Relies on the core alone.
+Each submit call seals real blocks. Tests can inject refusals, delays and failures.
 """
 
 import asyncio
@@ -47,7 +46,7 @@ START_US = 1_700_000_000_000_000
 
 
 def _is_between(wanted, before, place):
-    """Whether a place comes after another one in the order that is asked for."""
+    """Return whether `place` comes after `before` in the requested order."""
     return place < before if wanted.newest_first else place > before
 
 
@@ -64,7 +63,7 @@ class _NoAccounts:
 
 
 class FakeNode:
-    """What the HTTP API asks of a `Node`, without disk, peers or consensus."""
+    """The part of `Node` that the HTTP API uses, without disk, peers or consensus."""
 
     def __init__(self, cluster="test"):
         key = SigningKey(bytes(32))
@@ -100,9 +99,9 @@ class FakeNode:
         self.calls = {}
         self.abandoned = []
         self.at_hand = True
-        """Whether receipts are known without a disk."""
+        """Whether receipts are available without a disk read."""
         self.refusals = {}
-        """By user id."""
+        """Injected refusals by user id."""
         self.fault = None
         self.gate = None
         self.leader = "node1"
@@ -140,17 +139,15 @@ class FakeNode:
 
     @property
     def commit_index(self):
-        """The last block, or as far beyond it as the test says."""
+        """The last block's index plus `commit_ahead`."""
         return self.applied_index + self.commit_ahead
 
     @property
     def ready(self):
-        """As the real one."""
         return self.leader is not None and self.commit_ahead == 0
 
     @property
     def unready_reason(self):
-        """As the real one."""
         if self.obstacle is not None or self.ready:
             return self.obstacle
         behind = f"{self.commit_ahead} blocks are not applied yet"
@@ -162,7 +159,7 @@ class FakeNode:
         return sum(len(transactions) for transactions, _, _ in self.submits)
 
     async def submit(self, transactions, *, wait, timeout_s, is_ordered=False):
-        """Seal all that is new at once."""
+        """Seal all new transactions immediately."""
         assert not is_ordered, "this node records only plain records"
         if self.fault is not None:
             raise self.fault
@@ -184,7 +181,7 @@ class FakeNode:
         return [self._outcome(raw, refused) for raw in transactions]
 
     def begin_submit(self, transactions, *, wait, timeout_s, on_done=None, on_settled=None):
-        """As `submit`, in a task; a fault is raised here."""
+        """Run `submit` in a task. An injected fault is raised synchronously."""
         if self.fault is not None:
             raise self.fault
         call = Submission(transactions, wait=wait, on_done=on_done, on_settled=on_settled)
@@ -233,13 +230,13 @@ class FakeNode:
         return receipt
 
     async def read_barrier(self, *, timeout_s):
-        """Confirm at once, or never."""
+        """Return the applied index, or fail immediately if there is no leader."""
         if self.leader is None:
             raise NoLeaderError(f"no leader confirmed the read within {timeout_s:g} s")
         return self.applied_index
 
     async def wait_applied(self, index, *, timeout_s):
-        """What is not there at once never comes."""
+        """Fail immediately if block `index` is not applied yet."""
         if index > self.applied_index:
             raise BehindError(f"block {index} is not applied here within {timeout_s:g} s")
         return self.applied_index
@@ -248,7 +245,7 @@ class FakeNode:
         self.damage.append(error.index)
 
     async def select(self, wanted, *, limit):
-        """Walk all blocks; of those of one kind, a call looks at `searched` transactions."""
+        """Scan the blocks. A search by kind examines at most `searched` transactions per call."""
         rows = [
             HistoryRow(Place(block.index, position), raw, block.timestamp_us)
             for block in self.blocks
@@ -270,18 +267,15 @@ class FakeNode:
         return HistoryPart(found, part[-1].place if len(part) < len(rows) else None)
 
     def users(self, prefix, *, after, limit):
-        """Walk all blocks."""
         if self.fault is not None:
             raise self.fault
         names = {decode_transaction(raw).user_id for one in self.blocks for raw in one.transactions}
         return sorted(name for name in names if name.startswith(prefix) and name > after)[:limit]
 
     async def first_block_at(self, timestamp_us):
-        """Look at all blocks."""
         return sum(block.timestamp_us < timestamp_us for block in self.blocks)
 
     async def receipt_status(self, transaction_id):
-        """Committed, pending or unknown."""
         if transaction_id in self._receipts:
             receipt, _ = self._receipts[transaction_id]
             return ReceiptStatus(TransactionState.COMMITTED, receipt)
@@ -295,7 +289,7 @@ class FakeNode:
         return None
 
     def receipts_at_hand(self, transaction_ids):
-        """Those that are committed, unless the test says that they are on a disk."""
+        """Return the committed receipts, unless `at_hand` is false."""
         if self.fault is not None:
             raise self.fault
         return [
@@ -314,11 +308,10 @@ class FakeNode:
         return self.blocks[index]
 
     async def find_block(self, block_hash):
-        """The block with that hash."""
         return next((block for block in self.blocks if block.hash == block_hash), None)
 
     def status(self):
-        """One member that leads, unless the test says otherwise."""
+        """Report this node as the leader, unless the test has changed `leader`."""
         self.administration.look()
         return ClusterStatus(
             cluster_id=self.cluster_id,

@@ -1,7 +1,7 @@
-"""The requests of the corpus: what clients of every kind send, as bytes.
+"""The corpus of raw HTTP requests.
 
-Each case is played to a node that has the same few blocks. `answers` is how many come before the
-client asks once more, to see whether the connection is still open.
+Each case is sent to a node with the same few blocks. After `answers` responses, the client sends
+another request to check whether the connection is still open.
 """
 
 from collections.abc import Callable
@@ -57,20 +57,20 @@ def chunks(*parts, trailer=b""):
 
 @dataclass(frozen=True)
 class Case:
-    """What is sent, each part once the server has read the one before it."""
+    """A request in parts. Each part is sent after the server has read the previous part."""
 
     name: str
     sends: tuple[bytes, ...]
     answers: int = 1
     token: str | None = None
-    """Shown to a node that lets only some in; None where it lets everybody in."""
+    """The token to send, or None for a node without authentication."""
     tls: bool = False
     late: bool = False
-    """Whether the client then sends nothing for as long as a request may take."""
+    """Whether the client then stays idle until the request timeout."""
     until: bytes = b""
-    """Where an answer without an end is left."""
+    """The bytes after which the client stops reading an endless response."""
     any_body: bool = False
-    """Whether the body is another one with each release."""
+    """Whether the body changes between releases."""
     arrange: Callable[[FakeNode], None] = field(default=lambda _node: None)
 
 

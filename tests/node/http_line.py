@@ -1,4 +1,4 @@
-"""One connection to a server, seen from both ends, and requests as clients send them."""
+"""Raw HTTP requests, and a connection of which tests can inspect both ends."""
 
 import asyncio
 import re
@@ -14,7 +14,7 @@ WITH_ID = b'{"id":"%b","user_id":"alice","kind":"deposit","payload":1}' % ID
 HOST = b"Host: localhost\r\n"
 LIVE = b"GET /livez HTTP/1.1\r\n" + HOST + b"\r\n"
 LONG = LIVE[:-2] + b"X-Long: " + b"x" * 1_400 + b"\r\n\r\n"
-"""Some of them fill every buffer on the way, at the cost of few answers."""
+"""A padded request, so that few requests and responses are needed to fill every buffer."""
 HISTORY = b"GET " + TRANSACTIONS + b"/alice HTTP/1.1\r\n" + HOST + b"\r\n"
 RECEIPT = b"GET /api/v1/ledger/receipts/" + ID + b" HTTP/1.1\r\n" + HOST + b"\r\n"
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
@@ -28,12 +28,12 @@ def submit(body=GOOD, fields=b""):
 
 
 def let_pass(server, seconds):
-    """Have a server look at its connections as it will after so long."""
+    """Run the server's timeout check as if `seconds` had passed."""
     server.check_timeouts(asyncio.get_running_loop().time() + seconds)
 
 
 async def until(condition):
-    """Let the loop turn until something is so."""
+    """Run the event loop until `condition()` is true."""
     for _ in range(100_000):
         if condition():
             return
@@ -65,21 +65,20 @@ class Line:
         return self
 
     async def ask(self, request):
-        """Send a request and read its answer, which is JSON or a problem."""
+        """Send a request and read its JSON response."""
         self.writer.write(request)
         return await self.answer()
 
     async def answer(self):
-        """Read one answer."""
+        """Read one response."""
         head = await self.reader.readuntil(b"\r\n\r\n")
         length = re.search(rb"content-length: (\d+)", head)
         return head + await self.reader.readexactly(int(length[1]))
 
     async def statuses(self, count):
-        """Read so many answers and return their statuses."""
+        """Read `count` responses and return their status codes."""
         return [int((await self.answer())[9:12]) for _ in range(count)]
 
     async def close(self):
-        """Hang up."""
         self.writer.close()
         await self.writer.wait_closed()

@@ -1,4 +1,4 @@
-"""Plays requests to a server as bytes, and writes down what a client sees of the answers."""
+"""Sends raw requests to a server and records a transcript of the responses."""
 
 import asyncio
 import re
@@ -15,7 +15,7 @@ from tests.node.http_line import let_pass
 LATE_S = 31
 PROBE = (b"Connection: close", b"X-Probe: 1")
 ON_EVERY_ANSWER = ("date", "cache-control: no-store", "x-content-type-options")
-"""Not written down, since every answer has them."""
+"""Headers that are omitted from transcripts because every response has them."""
 
 
 def played_node():
@@ -33,7 +33,7 @@ def played_node():
 
 @asynccontextmanager
 async def serving(case, folder):
-    """A server before a node as the case wants it."""
+    """Serve a node that is configured for `case`."""
     node = played_node()
     case.arrange(node)
     credentials = None
@@ -48,14 +48,14 @@ async def serving(case, folder):
 
 
 class Client:
-    """One connection, and what came over it."""
+    """One connection and the data received on it."""
 
     def __init__(self, server, case):
         self._server = server
         self._case = case
 
     async def play(self):
-        """Send everything and return the transcript; the last line tells what became of it."""
+        """Send all parts and return the transcript, whose last line is the connection's state."""
         case, server = self._case, self._server
         tls = ssl.create_default_context(cafile=CERTIFICATE) if case.tls else None
         name = "localhost" if case.tls else None
@@ -86,7 +86,7 @@ class Client:
         return re.sub(rb"(HTTP/1\.\d)(?=\r\n)", lambda match: match[1] + shown, part)
 
     async def _let_read(self):
-        """Return once the server has had its turn with what was sent."""
+        """Wait until the server has read what was sent."""
         if self._case.tls or (len(self._case.sends) == 1 and not self._case.late):
             return
         reader, writer = await asyncio.open_connection(self._server.host, self._server.port)
@@ -95,10 +95,10 @@ class Client:
         writer.close()
 
     async def _answer(self, *, is_head=False):
-        """Read one answer, as far as its end, or to where the case leaves it."""
+        """Read one response to its end, or to the case's `until` marker."""
         head = (await self._reader.readuntil(b"\r\n\r\n")).decode("latin-1")
         status, *fields = head.rstrip().split("\r\n")
-        status = status[: len("HTTP/1.1 200")]  # the words differ between versions of Python
+        status = status[: len("HTTP/1.1 200")]  # reason phrases differ between Python versions
         kept = sorted(one for one in fields if not one.lower().startswith(ON_EVERY_ANSWER))
         if status.endswith(" 100"):
             return "\n".join([status, await self._answer()])
@@ -114,7 +114,7 @@ class Client:
             return await self._reader.readexactly(int(length[1]))
         if self._case.until:
             body = await self._reader.readuntil(self._case.until)
-            return re.sub(rb"(?:^|\r\n)[0-9a-f]+\r\n", b"", body)  # how it is cut does not matter
+            return re.sub(rb"(?:^|\r\n)[0-9a-f]+\r\n", b"", body)  # chunk boundaries do not matter
         if "transfer-encoding: chunked" not in head:
             return await self._reader.read()
         body = b""
@@ -124,7 +124,7 @@ class Client:
         return body
 
     async def _end(self):
-        """Whether the connection is open for another request, and what else came."""
+        """Report whether the connection accepts another request, and any extra data received."""
         if self._case.until:
             return "-- left"
         self._writer.write(self._with_token(get(b"/livez", *PROBE)))
@@ -138,7 +138,7 @@ class Client:
 
 
 async def status_of(server, method, path, token=""):
-    """How a request without anything else is answered: its status, and what it allows."""
+    """Return the status and the allowed methods for a minimal request."""
     reader, writer = await asyncio.open_connection(server.host, server.port)
     fields = [HOST, b"Connection: close"]
     if token:

@@ -1,10 +1,10 @@
-"""Whether work leaves the event loop to others, told by how often they have their turn."""
+"""Measures whether work yields to the event loop by counting loop iterations."""
 
 import asyncio
 
 
 async def turns_during(work):
-    """How often others had their turn until `work` was done, and its result."""
+    """Return the number of event-loop iterations during `work`, and its result."""
     turns = 0
 
     async def take_turns():

@@ -1,6 +1,6 @@
-"""Addresses at which nobody listens: the tests hold their ports, so that nobody else can.
+"""Addresses that refuse connections.
 
-A bound socket that does not listen refuses connections.
+Their sockets are bound but not listening, so that no other process can take the ports.
 """
 
 import atexit

@@ -1,7 +1,4 @@
-"""A client port in front of a node held in memory, and raw clients that speak to it as they like.
-
-Relies on `curve_client.py` for what raw clients send; sockets are real, on free ports.
-"""
+"""A client port in front of an in-memory node, and raw clients on real sockets."""
 
 import asyncio
 import contextlib
@@ -26,7 +23,7 @@ IDENTITY = Identity.of(SigningKey(b"i" * 32))
 
 @dataclass
 class PortStage:
-    """A node, its port, and what went wrong in the loop."""
+    """A node, its client port, and the errors that the event loop reported."""
 
     node: FakeNode
     port: ClientPort
@@ -35,7 +32,7 @@ class PortStage:
 
     @staticmethod
     def limits(**changed):
-        """The usual limits but some."""
+        """Return the default limits with the given overrides."""
         return PortLimits(**changed)
 
     @property
@@ -44,22 +41,22 @@ class PortStage:
         return f"tcp://127.0.0.1:{self.port.port}"
 
     async def until(self, is_true):
-        """Give the loop turns until something is true."""
+        """Run the event loop until the condition is true."""
         async with asyncio.timeout(DEADLINE_S):
-            while not is_true():  # noqa: ASYNC110 - what sockets do has no event of its own
+            while not is_true():  # noqa: ASYNC110 - socket activity triggers no event
                 await asyncio.sleep(0)
 
     async def at_rest(self):
-        """Wait until the port has nothing to do but wait, either."""
+        """Wait until the port is idle."""
         port = self.port
         await self.until(lambda: not (port._is_turn_due or port._is_flush_due or port._awake))
 
     async def heard_frames(self, count):
-        """Wait until the only client has sent so many frames."""
+        """Wait until the port has received `count` frames from its only client."""
         await self.until(lambda: self._session().frames_taken >= count)
 
     async def pongs(self, count):
-        """Wait until the only client has sent so many frames more."""
+        """Wait until the port has received `count` more frames from its only client."""
         await self.heard_frames(self._session().frames_taken + count)
 
     async def until_dropped(self, reason, count=1):
@@ -73,7 +70,7 @@ class PortStage:
 
 @asynccontextmanager
 async def port_stage(*, client_keys=(), limits=None):
-    """A fresh node behind its port; at the end nothing is left, and the loop saw no error."""
+    """Serve a new node on a client port, and check for leaks and loop errors at the end."""
     node = FakeNode()
     port = ClientPort(
         node,
@@ -100,7 +97,7 @@ async def port_stage(*, client_keys=(), limits=None):
 
 
 class RawClient:
-    """A TCP connection to the port whose every byte the test decides. `async with`."""
+    """A raw TCP connection to the client port, used as an async context manager."""
 
     def __init__(self, stage, **faults):
         self.stage = stage
@@ -116,18 +113,18 @@ class RawClient:
         self.writer.transport.abort()
 
     def send(self, data):
-        """Send bytes; the network takes its time."""
+        """Send bytes without waiting."""
         self.writer.write(data)
 
     async def push(self, data):
-        """Send bytes, and wait a little where the network takes no more."""
+        """Send bytes, and wait briefly if the send buffer is full."""
         self.send(data)
         with contextlib.suppress(TimeoutError, ConnectionError):
             async with asyncio.timeout(0.01):
                 await self.writer.drain()
 
     def read_nothing(self):
-        """Leave what the node sends where it is. The kernel keeps little of it: it fills soon."""
+        """Stop reading, and shrink the socket buffers so that they fill quickly."""
         self.reader._transport.pause_reading()
         own = self.writer.get_extra_info("socket")
         own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
@@ -136,7 +133,7 @@ class RawClient:
             its.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
 
     async def frame(self):
-        """The next frame, whole, as it came."""
+        """Return the next complete raw frame."""
         async with asyncio.timeout(DEADLINE_S):
             head = await self.reader.readexactly(2)
             if head[0] & 2:
@@ -145,7 +142,7 @@ class RawClient:
             return head + await self.reader.readexactly(head[1])
 
     async def greet(self):
-        """The handshake as far as the INITIATE, which is not sent."""
+        """Perform the handshake up to, but not including, INITIATE."""
         self.send(greeting())
         async with asyncio.timeout(DEADLINE_S):
             await self.reader.readexactly(64)
@@ -170,14 +167,14 @@ class RawClient:
         return decode_answers(content)
 
     async def answers_to(self, count):
-        """So many answers, by their numbers."""
+        """Read `count` responses and return them by request number."""
         found = {}
         while len(found) < count:
             found |= {answer.number: answer for answer in await self.answers()}
         return found
 
     async def ended(self):
-        """Wait until the node has hung up; what it said before that."""
+        """Wait until the node closes the connection, and return the remaining data."""
         async with asyncio.timeout(DEADLINE_S):
             try:
                 return await self.reader.read()
@@ -185,7 +182,7 @@ class RawClient:
                 return b""
 
     async def is_served(self):
-        """Whether the connection is still answered."""
+        """Return whether the port still responds to a PING."""
         self.send(self.curve.message(b"\x04PING\0\0?", inner=2))
         async with asyncio.timeout(DEADLINE_S):
             return self.curve.opened(await self.frame()) == [(2, b"\x04PONG?")]

@@ -1,7 +1,4 @@
-"""Data folders of real clusters, and nodes that run on them in the test's own process.
-
-Relies on free ports, and on the node as it is: sockets, LMDB, the index process.
-"""
+"""Data directories of real clusters, and nodes that run on them in the test's process."""
 
 import socket
 from contextlib import ExitStack
@@ -22,7 +19,7 @@ def free_ports(count):
 
 
 def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9):
-    """The set-up data folders of a new cluster; `hosts` are those of the peer addresses."""
+    """Create the data directories of a new cluster. `hosts` are the peer addresses' hosts."""
     identities = {}
     for number in range(1, size + 1):
         folder = base / f"node{number}"

@@ -1,7 +1,7 @@
-"""Replicas of one cluster in one process, in virtual time: no sockets, disks, threads or clocks.
+"""Replicas of one cluster in virtual time, without sockets, disks, threads or clocks.
 
-Messages travel in the order sent, one hop a step; saves complete when `settle` comes to them. Each
-member's chain is `MemoryChain` and its index a dictionary, so a restart forgets what was not saved.
+Messages arrive in order, one hop per step, and saves complete during `settle`. Each member has a
+`MemoryChain` and a dictionary as its index, so a restart loses unsaved state.
 """
 
 import uuid
@@ -33,11 +33,9 @@ class EmptyIndex:
     applied_index = 0
 
     def places(self, ids):
-        """Nothing is known."""
         return [None] * len(ids)
 
     def history(self, user_id, *, after, limit, newest_first):
-        """Nothing is known."""
         return []
 
     def open_holds(self, *, after, limit):
@@ -48,7 +46,6 @@ class Host:
     """One member: what survives a crash (key and chain), and the replica that runs now."""
 
     def __init__(self, key, chain):
-        """Not started yet."""
         self.key = key
         self.member = bytes(key.verify_key)
         self.chain = chain
@@ -108,7 +105,7 @@ class ReplicaNetwork:
         return host.replica
 
     def crash(self, member):
-        """Ends a member; a save under way is lost."""
+        """Crashes a member and drops its save in flight."""
         host = self.hosts[member]
         host.replica = None
         host.save = None
@@ -120,7 +117,6 @@ class ReplicaNetwork:
                 self.cut |= {(member, other), (other, member)}
 
     def heal(self):
-        """Every link works again."""
         self.cut.clear()
 
     @property
@@ -135,7 +131,7 @@ class ReplicaNetwork:
         return max(leaders, key=lambda replica: replica.raft.term)
 
     def followers(self):
-        """Everyone who runs and does not lead."""
+        """The running replicas other than the leader."""
         return [replica for replica in self.running if replica is not self.leader]
 
     def settle(self):
@@ -154,7 +150,7 @@ class ReplicaNetwork:
             self.settle()
 
     def elect(self):
-        """Runs until there is a leader that everyone who runs follows."""
+        """Runs until all running replicas follow one leader."""
         for _ in range(100):
             self.run_for(100_000)
             known = {replica.raft.leader for replica in self.running}
@@ -163,7 +159,7 @@ class ReplicaNetwork:
         raise AssertionError("no leader within ten seconds")
 
     def submit(self, replica, *transactions, wait=Wait.COMMITTED, is_ordered=False):
-        """Submits; the list is filled once every outcome is there."""
+        """Submits transactions and returns a list that is filled when all outcomes are known."""
         outcomes = []
         self.last_submission = Submission(
             transactions, wait=wait, is_ordered=is_ordered, on_done=outcomes.extend
@@ -176,7 +172,7 @@ class ReplicaNetwork:
         return [replica.raft.log.block(index) for index in range(replica.applied_index + 1)]
 
     def committed_ids(self, replica):
-        """The ids in those blocks, but for genesis."""
+        """Returns the ids in the applied blocks after genesis."""
         return [one for block in self.chain_of(replica)[1:] for one in ids_of(block)]
 
     def _pump_all(self):
@@ -236,4 +232,4 @@ def transaction(number, payload=None, *, user_id="ada"):
 
 
 def _ignored(_error):
-    """These disks keep what they were given."""
+    """Ignores damage reports, because in-memory chains are never damaged."""

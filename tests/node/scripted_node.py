@@ -1,7 +1,6 @@
-"""A server that answers HTTP requests from a script, for the client's retries.
+"""A minimal HTTP/1.1 server that responds from a script, for tests of client retries.
 
-Each step of the script answers one request: with a status, headers and a body, or by closing the
-connection without a word. Relies on asyncio streams alone; it knows just enough HTTP/1.1.
+Each step handles one request. It sends a status, headers and a body, or closes the connection.
 """
 
 import asyncio
@@ -12,7 +11,7 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Answer:
-    """A step that answers. The body is JSON unless it is given as bytes."""
+    """A step that sends a response. The body is JSON unless it is given as bytes."""
 
     status: int
     body: Any = b""
@@ -24,12 +23,12 @@ class HangUp:
 
 
 class Silence:
-    """A step that never answers."""
+    """A step that never responds."""
 
 
 @dataclass(frozen=True)
 class Seen:
-    """A request as it came."""
+    """A received request."""
 
     method: str
     target: str
@@ -37,7 +36,7 @@ class Seen:
 
     @property
     def json(self):
-        """The body, read."""
+        """The decoded JSON body."""
         return json.loads(self.body)
 
     @property
@@ -53,7 +52,7 @@ SCRIPTED_URLS = set()
 
 
 class ScriptedNode:
-    """Listens on a free port; `async with`. A step may be made from the request it answers."""
+    """An async context manager that listens on a free port. A step may be a request callback."""
 
     def __init__(self, *script):
         self._script = list(script)
@@ -82,7 +81,7 @@ class ScriptedNode:
             headers = dict(line.lower().split(": ", 1) for line in lines if line)
             body = await reader.readexactly(int(headers.get("content-length", "0")))
             method, target, _ = request_line.split(" ")
-            if target == "/livez":  # what a client asks before it sends a change
+            if target == "/livez":  # the client's probe before it sends a change
                 writer.write(_encode(Answer(200)))
                 continue
             self.seen.append(Seen(method, target, body))

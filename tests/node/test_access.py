@@ -1,4 +1,4 @@
-"""The access file: whom it lets in, what it refuses, and how `bitnexus token new` writes it."""
+"""Parsing the access file, and editing it with `bitnexus token`."""
 
 import errno
 import os
@@ -26,8 +26,8 @@ DIGEST = "sha256:" + "ab" * 32
 ENTRY = f'[shop]\ntoken = "{DIGEST}"\nmay = ["record"]\n'
 
 
-def test_a_client_is_known_by_its_token(tmp_path):
-    """What is written for a token is found by it, with its rights; the token is not written."""
+def test_a_client_is_identified_by_its_token(tmp_path):
+    """A token finds its client and rights, but the token itself is not stored."""
     file = tmp_path / "access.toml"
     first = add_client(file, "a", ALL_RIGHTS)
     file.chmod(0o640)
@@ -73,7 +73,7 @@ def test_a_client_is_known_by_its_token(tmp_path):
     ],
 )
 def test_a_mistake_is_named(tmp_path, text, key, detail):
-    """By file and client."""
+    """The error names the file and the client."""
     file = tmp_path / "access.toml"
     file.write_text(text)
     with pytest.raises(ConfigError) as caught:
@@ -122,7 +122,7 @@ def test_the_command_adds_one_client_after_the_other(tmp_path):
         ("\u00e9", "e\u0301", False),
     ],
 )
-def test_a_client_is_held_to_users_by_their_exact_text(tmp_path, pattern, user_id, is_held):
+def test_a_client_is_scoped_to_users_by_exact_match(tmp_path, pattern, user_id, is_held):
     file = tmp_path / "access.toml"
     add_client(file, "shop", frozenset({Right.RECORD}), [pattern])
     (client,) = load_clients(file).values()
@@ -131,7 +131,7 @@ def test_a_client_is_held_to_users_by_their_exact_text(tmp_path, pattern, user_i
     assert (frozenset(), {Right.RECORD}) == (client.rights, client.rights_for_users)
 
 
-def test_a_pattern_at_fault_makes_no_client(tmp_path):
+def test_an_invalid_pattern_creates_no_client(tmp_path):
     file = tmp_path / "access.toml"
     for pattern in ("", "*", "a*b", "\udcff"):
         refused = run("token", "new", "shop", "--may", "read", "--user", pattern, "--file", file)
@@ -197,7 +197,7 @@ def test_a_client_is_removed_however_it_is_written(tmp_path, text):
     assert ["bank"] == [client.name for client in load_clients(file).values()]
 
 
-def test_a_client_whose_lines_cannot_be_told_stays(tmp_path):
+def test_a_client_whose_lines_cannot_be_isolated_is_kept(tmp_path):
     file = tmp_path / "access.toml"
     text = f'"\\u0073hop" = {{token = "{DIGEST}", may = ["read"]}}\n'
     file.write_text(text)
@@ -207,7 +207,7 @@ def test_a_client_whose_lines_cannot_be_told_stays(tmp_path):
     assert text == file.read_text()
 
 
-def test_commands_at_one_time_lose_nothing(tmp_path):
+def test_concurrent_commands_lose_no_client(tmp_path):
     file = tmp_path / "access.toml"
     for number in range(5):
         add_client(file, f"old{number}", ALL_RIGHTS)
@@ -229,7 +229,7 @@ def test_commands_at_one_time_lose_nothing(tmp_path):
     assert {"old4"} | {f"new{one}-{number}" for one in range(4) for number in range(5)} == names
 
 
-def test_a_command_waits_for_another_and_not_for_ever(tmp_path, monkeypatch):
+def test_a_command_waits_a_limited_time_for_the_lock(tmp_path, monkeypatch):
     monkeypatch.setattr(access, "_LOCK_TIMEOUT_S", 0)
     file = tmp_path / "access.toml"
     with access._locked(file):
@@ -238,7 +238,7 @@ def test_a_command_waits_for_another_and_not_for_ever(tmp_path, monkeypatch):
     assert "another command has held access.toml.lock" in result.error
 
 
-def test_a_link_to_the_access_file_stays_one(tmp_path):
+def test_a_symlink_to_the_access_file_is_preserved(tmp_path):
     (tmp_path / "shared").mkdir()
     link, file = tmp_path / "access.toml", tmp_path / "shared" / "access.toml"
     link.symlink_to(file)
@@ -291,7 +291,7 @@ def test_clients_are_listed_and_removed(tmp_path):
     assert {} == load_clients(file)
 
 
-def test_the_difference_of_two_files_is_told_by_names(tmp_path):
+def test_the_difference_of_two_files_lists_client_names(tmp_path):
     one, other = tmp_path / "one.toml", tmp_path / "other.toml"
     for file in (one, other):
         for name in ("same", "token", *(["gone"] if file is one else ["new", "new2"])):

@@ -1,4 +1,4 @@
-"""A node's process keeps the memory that it frees, unless the operator has said otherwise."""
+"""A node process retains freed memory unless the operator has tuned the allocator."""
 
 import os
 import platform
@@ -31,6 +31,6 @@ print(getrusage(RUSAGE_SELF).ru_minflt - before)
         ({"GLIBC_TUNABLES": "glibc.malloc.trim_threshold=0"}, False),
     ],
 )
-def test_a_batch_finds_the_pages_of_the_one_before(tuned, is_kept):
+def test_a_batch_reuses_the_pages_of_the_previous_batch(tuned, is_kept):
     faults = subprocess.check_output([sys.executable, "-c", PROGRAM], env=os.environ | tuned)
     assert is_kept == (int(faults) < PAGES // 100)

@@ -1,4 +1,4 @@
-"""What a node knows of its cluster before its chain can tell: which incarnation it belongs to."""
+"""How a node determines its incarnation and checks its key before its chain is complete."""
 
 import shutil
 from random import Random
@@ -20,8 +20,8 @@ from tests.storage.builders import Author, make_genesis, make_key
 NEW = Member("n2", bytes(make_key(8).verify_key), "127.0.0.1:7002", "127.0.0.1:8002")
 
 
-class Story:
-    """A chain to which a member was added, and in which the first one then went on alone."""
+class RecoveredChain:
+    """A chain with an added member, followed by a forced recovery of the first member."""
 
     def __init__(self):
         self.author = Author()
@@ -39,17 +39,17 @@ class Story:
         return block
 
 
-def standing(story, incarnation):
-    """A node that was invited to an incarnation."""
+def invited_node(story, incarnation):
+    """Return the bootstrap state of a node that was invited to `incarnation`."""
     genesis = genesis_of(story.author.genesis)
     invitation = Invitation(incarnation, 7, genesis.members)
     return Bootstrap(Identity.of(make_key(9)), genesis, invitation, None)
 
 
-def test_an_invitation_counts_until_the_chain_has_come_to_its_incarnation():
-    """A node that restarts half-way must still be understood by those that it fetches from."""
-    story = Story()
-    invited = standing(story, story.recovered.hash)
+def test_an_invitation_applies_until_the_chain_reaches_its_incarnation():
+    """Peers must still accept a node that restarts before it has caught up."""
+    story = RecoveredChain()
+    invited = invited_node(story, story.recovered.hash)
     blocks = [story.added, story.recovered]
     rosters = [Roster(story.author.genesis, blocks[:count]) for count in range(3)]
     seen = [invited.incarnation(roster.incarnations) for roster in rosters]
@@ -57,14 +57,14 @@ def test_an_invitation_counts_until_the_chain_has_come_to_its_incarnation():
 
 
 def test_an_old_invitation_is_forgotten():
-    """A node that goes on alone belongs to the incarnation that it begins."""
-    story = Story()
-    invited = standing(story, story.author.genesis.hash)
+    """A recovered node belongs to the incarnation that its recovery starts."""
+    story = RecoveredChain()
+    invited = invited_node(story, story.author.genesis.hash)
     assert story.recovered.hash == invited.incarnation(story.roster.incarnations)
 
 
 def test_a_key_whose_chain_is_gone_is_refused(tmp_path):
-    """It would have forgotten its votes; the message says how to come back."""
+    """The node would have forgotten its votes. The message explains how to rejoin."""
     config = cluster_folders(tmp_path, 1)[0]
     open_chain(config, make_genesis()).close()
     shutil.rmtree(config.chain_dir)
@@ -74,13 +74,13 @@ def test_a_key_whose_chain_is_gone_is_refused(tmp_path):
 
 
 def renew_key(config):
-    """Give the folder a key that no node has run under, as `node init` makes it."""
+    """Replace the key with an unused key, as `node init` creates it."""
     config.identity_file.unlink()
     create_identity(config.identity_file)
 
 
 def test_a_kept_key_put_over_an_unused_one_is_refused(tmp_path):
-    """What says that a key is unused says it of that key alone."""
+    """The unused marker applies only to the key that it names."""
     config = cluster_folders(tmp_path, 1)[0]
     open_chain(config, make_genesis()).close()
     kept = config.identity_file.read_bytes()
@@ -95,8 +95,8 @@ def test_a_kept_key_put_over_an_unused_one_is_refused(tmp_path):
     assert not config.chain_dir.exists()
 
 
-def test_a_key_of_which_an_earlier_version_said_that_it_is_unused_is_refused(tmp_path):
-    """That may have been said of another key; a chain that is there is taken all the same."""
+def test_an_unused_marker_of_an_earlier_version_is_refused(tmp_path):
+    """The old marker may belong to another key. An existing chain is still accepted."""
     config = cluster_folders(tmp_path, 1)[0]
     earlier = b"No node has run under this key yet. The first one to run removes this file.\n"
     unused_file(config.identity_file).write_bytes(earlier)
@@ -109,8 +109,8 @@ def test_a_key_of_which_an_earlier_version_said_that_it_is_unused_is_refused(tmp
     assert not unused_file(config.identity_file).exists()
 
 
-def test_another_members_chain_is_taken_up_under_an_unused_key_alone(tmp_path):
-    """It remembers the votes of its own member; from then on those of the one that took it up."""
+def test_only_an_unused_key_can_adopt_another_members_chain(tmp_path):
+    """The chain stores its owner's votes, and the node that adopts it becomes its owner."""
     first, second = cluster_folders(tmp_path, 2)
     for config in (first, second):
         open_chain(config, make_genesis()).close()
@@ -127,8 +127,8 @@ def test_another_members_chain_is_taken_up_under_an_unused_key_alone(tmp_path):
         open_chain(first, make_genesis())
 
 
-def test_a_chain_of_an_earlier_version_is_its_nodes_own_from_the_next_start_on(tmp_path):
-    """It says of nobody that it is theirs."""
+def test_a_chain_of_an_earlier_version_gets_its_owner_at_the_next_start(tmp_path):
+    """Older versions did not record a chain's owner."""
     first, second = cluster_folders(tmp_path, 2)
     for config in (first, second):
         open_chain(config, make_genesis()).close()

@@ -1,4 +1,4 @@
-"""The text of clients' keys: as ZeroMQ's own tools write them, or in hex."""
+"""Parsing client keys in Z85 and hex."""
 
 import pytest
 from hypothesis import given
@@ -19,7 +19,7 @@ def test_a_key_is_read_in_both_forms(key):
 
 
 def test_the_key_of_the_rfc():
-    """RFC 26 shows a server's public key in both."""
+    """RFC 26 gives a server's public key in both forms."""
     expected = "8e0bdd697628b91d8f245587ee95c5b04d48963f79259877b49cd9063aead3b7"
     assert expected == parse_key("JTKVSB%%)wK0E.X)V>+}o?pNmC{O&4W4b!Ni{Lh6").hex()
 

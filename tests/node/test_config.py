@@ -1,4 +1,4 @@
-"""`node.toml`: what is read from it, and which line of error each mistake gets."""
+"""Parsing `node.toml`, and the error for each mistake."""
 
 from pathlib import Path
 
@@ -61,14 +61,13 @@ initial_recovery_key = "abababababababababababababababababababababababababababab
 
 
 def write(folder, text):
-    """Write a `node.toml` into a folder."""
     file = folder / "node.toml"
     file.write_text(text, encoding="utf-8")
     return file
 
 
-def test_the_shortest_file_gives_the_defaults_of_the_design(tmp_path):
-    """Name and port are enough; timing and limits are those of the design."""
+def test_a_minimal_file_gives_the_defaults(tmp_path):
+    """Only the name and the port are required."""
     config = load_config(write(tmp_path, GOOD))
     assert config.data_dir == tmp_path
     assert config.genesis_file == tmp_path / "genesis.json"
@@ -93,7 +92,7 @@ def test_every_key_is_read(tmp_path):
         name="n-2",
         genesis_file=tmp_path / "../genesis.json",
         identity_file=Path("/etc/bitnexus/identity.key"),
-        http_host="0.0.0.0",  # noqa: S104 - the case is about it
+        http_host="0.0.0.0",  # noqa: S104 - the address under test
         http_port=9002,
         access_file=tmp_path / "access.toml",
         tls_certificate=Path("/etc/bitnexus/http.pem"),
@@ -150,20 +149,19 @@ def test_an_invalid_chain_setting_is_named(tmp_path, line):
         load_config(write(tmp_path, f"{GOOD}\n{line}"))
 
 
-def test_http_is_open_to_others_with_both_keys_and_certificate(tmp_path):
-    """An access file over plain HTTP would show the tokens, TLS alone lets everybody in."""
+def test_public_http_needs_an_access_file_and_a_certificate(tmp_path):
+    """Plain HTTP would expose the tokens, and TLS alone would not authenticate clients."""
     text = GOOD + SEEN_BY_ALL + 'access_file = "a"\ntls_certificate = "c"'
     assert not load_config(write(tmp_path, text)).insecure_http
 
 
-def test_a_data_folder_stands_for_the_file_in_it(tmp_path):
-    """The folder may be named instead of the file."""
+def test_a_data_directory_can_be_given_instead_of_the_file(tmp_path):
     file = write(tmp_path, GOOD)
     assert load_config(tmp_path) == load_config(file)
 
 
 def test_a_relative_folder_becomes_absolute(tmp_path, monkeypatch):
-    """A later change of the working folder moves nothing."""
+    """A later change of the working directory must not affect the paths."""
     write(tmp_path, GOOD)
     monkeypatch.chdir(tmp_path)
     assert load_config(Path()).genesis_file == tmp_path / "genesis.json"
@@ -237,7 +235,6 @@ def test_a_relative_folder_becomes_absolute(tmp_path, monkeypatch):
     ],
 )
 def test_a_mistake_is_named_by_file_and_key(tmp_path, text, key, detail):
-    """Each mistake is one line: the file, the key, and what is wrong with it."""
     file = write(tmp_path, text)
     with pytest.raises(ConfigError) as caught:
         load_config(file)
@@ -251,8 +248,7 @@ def test_a_mistake_is_named_by_file_and_key(tmp_path, text, key, detail):
     ("content", "detail"),
     [(b"name = ", "is not valid TOML"), (b'name = "\xff"', "is not UTF-8 text")],
 )
-def test_a_file_that_is_no_toml_is_named(tmp_path, content, detail):
-    """What cannot be parsed at all names the file."""
+def test_a_file_with_invalid_toml_is_named(tmp_path, content, detail):
     file = tmp_path / "node.toml"
     file.write_bytes(content)
     with pytest.raises(ConfigError, match=detail) as caught:
@@ -261,14 +257,13 @@ def test_a_file_that_is_no_toml_is_named(tmp_path, content, detail):
 
 
 def test_an_absent_file_is_named(tmp_path):
-    """A folder without `node.toml` is no node's folder."""
     with pytest.raises(ConfigError, match="no such file") as caught:
         load_config(tmp_path / "node.toml")
     assert caught.value.file == tmp_path / "node.toml"
 
 
 def test_a_folder_in_the_files_place_is_named(tmp_path):
-    """Any other reason why a file cannot be read is given in the system's words."""
+    """Other read errors are reported with the operating system's message."""
     (tmp_path / "node.toml").mkdir()
     with pytest.raises(ConfigError, match="Is a directory"):
         load_config(tmp_path)
@@ -288,7 +283,7 @@ def test_a_configuration_made_in_python_is_checked_too(tmp_path):
         ("127.8.8.8", True),
         ("::1", True),
         ("localhost", True),
-        ("0.0.0.0", False),  # noqa: S104 - the case is about it
+        ("0.0.0.0", False),  # noqa: S104 - the address under test
         ("::", False),
         ("10.0.0.1", False),
         ("localhost.example", False),
@@ -301,7 +296,6 @@ def test_only_this_machines_addresses_are_loopback(host, expected):
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "ledger.example:65535", "[::1]:7001"])
 def test_an_address_splits_and_joins(address):
-    """Joining is the inverse of splitting."""
     assert join_address(*split_address(address)) == address
 
 
@@ -316,7 +310,7 @@ def test_an_address_splits_and_joins(address):
     ],
 )
 def test_an_address_as_url_works_from_this_machine(address, expected):
-    """What listens on every address is reached by loopback."""
+    """A wildcard address is reached through loopback."""
     assert url_of(address) == expected
 
 
@@ -337,14 +331,14 @@ def test_malformed_address_is_refused(address):
         {"client_keys": ("ab" * 32,)},
     ],
 )
-def test_a_client_port_is_guarded_where_others_reach_it(tmp_path, more):
-    """By keys, unless the operator says otherwise; on loopback everybody is let in."""
+def test_a_public_client_port_requires_keys(tmp_path, more):
+    """A public port needs client keys unless the operator opts out. Loopback needs none."""
     config = NodeConfig(data_dir=tmp_path, name="n", http_port=1, **more)
     assert more == {key: getattr(config, key) for key in more}
 
 
 def test_a_password_is_not_shown(tmp_path):
-    """Such as in a traceback or a log."""
+    """The repr can appear in a traceback or a log."""
     dsn = "postgresql://ada:secret@db/ledger"
     config = NodeConfig(data_dir=tmp_path, name="node1", http_port=0, postgres_dsn=dsn)
     assert "secret" not in repr(config)

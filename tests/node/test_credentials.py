@@ -26,7 +26,7 @@ def config_for(folder, **settings):
 
 
 async def certificate_of(server, trusted, *, source="127.0.0.1"):
-    """The certificate that a new connection is shown, once it was verified."""
+    """Return the verified certificate that the server presents to a new connection."""
     context = ssl.create_default_context(cafile=trusted)
     _, writer = await asyncio.open_connection(
         server.host, server.port, ssl=context, local_addr=(source, 0)
@@ -56,15 +56,15 @@ async def certificate_of(server, trusted, *, source="127.0.0.1"):
     ],
 )
 def test_unusable_credentials_prevent_the_start(tmp_path, files, detail):
-    """The file is named, and nobody is asked for a passphrase."""
+    """The error names the file, and there is no passphrase prompt."""
     folder = shutil.copytree(TLS, tmp_path / "node")
     write_clients(folder / "access.toml")
     with pytest.raises(ConfigError, match=detail):
         Credentials(config_for(folder, **{key: folder / name for key, name in files.items()}))
 
 
-def test_a_file_that_turns_bad_leaves_what_was_there(tmp_path):
-    """It is an alarm until it is fixed; what has not changed is not read again."""
+def test_an_invalid_update_keeps_the_previous_credentials(tmp_path):
+    """An alarm is raised until the file is fixed. Unchanged files are not read again."""
     file = tmp_path / "access.toml"
     write_clients(file)
     credentials = Credentials(config_for(tmp_path, access_file=file))
@@ -83,7 +83,7 @@ def test_a_file_that_turns_bad_leaves_what_was_there(tmp_path):
     assert ["new"] == [client.name for client in (credentials.clients or {}).values()]
 
 
-def test_log_names_the_clients_that_came_and_went(tmp_path):
+def test_log_names_added_and_removed_clients(tmp_path):
     file = tmp_path / "access.toml"
     write_clients(file, {"a": frozenset({Right.READ}), "b": frozenset({Right.READ})})
     with capture_logs() as lines:
@@ -101,7 +101,7 @@ def test_log_names_the_clients_that_came_and_went(tmp_path):
 
 
 def test_a_file_that_could_not_be_read_is_read_again(tmp_path, monkeypatch):
-    """Nobody writes it anew because the node had no descriptor left, or no leave to read."""
+    """After a descriptor or permission error, the retry must not wait for the file to change."""
     file = tmp_path / "access.toml"
     write_clients(file)
     credentials = Credentials(config_for(tmp_path, access_file=file))
@@ -115,7 +115,7 @@ def test_a_file_that_could_not_be_read_is_read_again(tmp_path, monkeypatch):
 
 
 def test_an_access_file_that_everybody_can_write_is_not_used(tmp_path):
-    """Neither at the start nor later: who is let in stays as it was."""
+    """The file is refused at startup, and a reload keeps the previous clients."""
     file = tmp_path / "access.toml"
     write_clients(file)
     credentials = Credentials(config_for(tmp_path, access_file=file))
@@ -128,12 +128,12 @@ def test_an_access_file_that_everybody_can_write_is_not_used(tmp_path):
     )
     with pytest.raises(ConfigError, match="is world-writable"):
         Credentials(config_for(tmp_path, access_file=file))
-    file.chmod(0o644)  # anybody may read digests
+    file.chmod(0o644)  # digests may be world-readable
     assert (True, None) == (credentials.refresh(), credentials.alarm)
 
 
-def test_secrets_that_others_can_read_are_told_and_used(tmp_path):
-    """A running cluster goes on; the alarm has the remedy, and ends with it."""
+def test_readable_secrets_raise_an_alarm_but_are_used(tmp_path):
+    """The node keeps running, and raises an alarm with the remedy until the mode is fixed."""
     key = shutil.copyfile(CERTIFICATE, tmp_path / "key.pem")
     string, node_file = tmp_path / "dsn", tmp_path / "node.toml"
     string.touch(mode=0o604)
@@ -165,8 +165,8 @@ def test_secrets_that_others_can_read_are_told_and_used(tmp_path):
         (None, False),
     ],
 )
-def test_a_configuration_that_others_can_read_is_told_with_a_password_alone(tmp_path, dsn, is_told):
-    """The rest of it is no secret."""
+def test_a_readable_configuration_raises_an_alarm_only_with_a_password(tmp_path, dsn, is_told):
+    """The rest of the file is not secret."""
     (tmp_path / "node.toml").touch()
     (tmp_path / "node.toml").chmod(0o644)
     alarm = Credentials(config_for(tmp_path, postgres_dsn=dsn)).alarm or ""
@@ -175,7 +175,7 @@ def test_a_configuration_that_others_can_read_is_told_with_a_password_alone(tmp_
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
 def test_a_group_that_was_chosen_for_a_file_may_read_it(tmp_path):
-    """Root's files and a user's own group are no others; a group of many users is."""
+    """The group of a root-owned file and a user's private group are safe. A shared group is not."""
     key = shutil.copyfile(CERTIFICATE, tmp_path / "key.pem")
     key.chmod(0o640)
     for owner, group, is_told in ((0, 42, False), (1234, 1234, False), (1234, 100, True)):
@@ -191,12 +191,12 @@ def test_a_group_that_was_chosen_for_a_file_may_read_it(tmp_path):
 
 
 def test_a_file_that_keeps_its_size_and_time_is_read_again(tmp_path):
-    """As what unpacks an archive writes it."""
+    """Unpacking an archive can preserve both."""
     file = tmp_path / "access.toml"
     write_clients(file, {"old": frozenset({Right.READ})})
     credentials = Credentials(config_for(tmp_path, access_file=file))
     written = file.stat().st_mtime_ns
-    time.sleep(0.01)  # the clock of files ticks some hundred times a second
+    time.sleep(0.01)  # file timestamps have a resolution of a few milliseconds
     write_clients(file, {"new": frozenset({Right.READ})})
     os.utime(file, ns=(written, written))
     assert credentials.refresh()
@@ -204,7 +204,7 @@ def test_a_file_that_keeps_its_size_and_time_is_read_again(tmp_path):
 
 
 def test_bad_certificate_does_not_prevent_a_revocation(tmp_path, monkeypatch):
-    """Who is taken off the access file is out all the same; nor does it end the node."""
+    """The revocation takes effect, and the node keeps running."""
     access, certificate = tmp_path / "access.toml", tmp_path / "http.pem"
     write_clients(access)
     shutil.copy(CERTIFICATE, certificate)
@@ -213,7 +213,7 @@ def test_bad_certificate_does_not_prevent_a_revocation(tmp_path, monkeypatch):
     before = credentials.tls
     monkeypatch.setattr(
         "bitnexus.node.http.tls._check_readable", Mock()
-    )  # it goes right after that
+    )  # the file disappears right after this check
     certificate.unlink()
     write_clients(access, {"new": frozenset({Right.READ})})
     assert credentials.refresh()
@@ -223,7 +223,7 @@ def test_bad_certificate_does_not_prevent_a_revocation(tmp_path, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_renewed_certificate_is_shown_without_a_restart(tmp_path):
-    """To new connections; the alarm of one that cannot be used is the node's."""
+    """New connections get the new certificate. An unusable certificate raises an alarm."""
     file = tmp_path / "http.pem"
     file.touch(mode=0o600)
     shutil.copyfile(CERTIFICATE, file)
@@ -241,8 +241,8 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_the_client_speaks_tls_and_shows_its_token(tmp_path, monkeypatch):
-    """A certificate that nobody vouches for is none, and without a token nothing opens."""
+async def test_the_client_uses_tls_and_sends_its_token(tmp_path, monkeypatch):
+    """An untrusted certificate and a missing token both fail."""
     new = {"user_id": "alice", "kind": "deposit", "payload": 1}
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         assert server.url.startswith("https://")
@@ -265,14 +265,13 @@ async def test_the_client_speaks_tls_and_shows_its_token(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("token", ["", " a", "a b", "a\n", "\xe4"])
 def test_malformed_token_is_not_sent(token):
-    """It would break the head of a request, or be taken for another one."""
     with pytest.raises(ValueError, match="one word of ASCII"):
         LedgerClient("http://[::1]:1", token=token)
 
 
 @pytest.mark.asyncio
 async def test_clients_without_a_handshake_do_not_block_others(tmp_path, monkeypatch):
-    """Other clients get in though one source has used up the connection limit."""
+    """Other clients can connect although one source has used up the connection limit."""
     monkeypatch.setattr("bitnexus.node.http.server._MAX_ENCRYPTED", 8)
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         silent = [await asyncio.open_connection(server.host, server.port) for _ in range(20)]
@@ -283,7 +282,7 @@ async def test_clients_without_a_handshake_do_not_block_others(tmp_path, monkeyp
 
 @pytest.mark.asyncio
 async def test_plain_http_client_is_told_to_use_tls(tmp_path):
-    """Also where a body is under way, which would take the answer along if it were not read."""
+    """The server drains the request body, because otherwise a reset would discard the response."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         url = server.url.replace("https", "http")
         async with httpx.AsyncClient(trust_env=False) as http:
@@ -292,8 +291,7 @@ async def test_plain_http_client_is_told_to_use_tls(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_silent_client_is_hung_up_on(tmp_path, monkeypatch):
-    """A handshake that does not begin in time ends the connection."""
+async def test_a_client_that_starts_no_handshake_is_disconnected(tmp_path, monkeypatch):
     monkeypatch.setattr(handshakes, "HANDSHAKE_S", 0.01)
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         reader, writer = await asyncio.open_connection(server.host, server.port)

@@ -38,24 +38,22 @@ def write(path, content, mode=384):
 
 
 def test_identity_round_trips(path):
-    """The file gives back the identity that was made with it."""
     assert create_identity(path) == load_identity(path)
 
 
-def test_every_identity_is_another(tmp_path):
-    """Two nodes never share a key."""
+def test_new_identities_are_distinct(tmp_path):
     first, second = create_identity(tmp_path / "a"), create_identity(tmp_path / "b")
     assert first.public_key != second.public_key
 
 
 def test_the_file_is_the_seed_in_hex_and_a_newline(path):
-    """The format on disk is fixed, so that a key can be carried by hand."""
+    """The file format is fixed, so that a key can be copied manually."""
     identity = create_identity(path)
     assert bytes(identity.signing_key).hex().encode() + b"\n" == path.read_bytes()
 
 
 def test_a_known_seed_has_known_keys(path):
-    """Derivations never change: members know each other by their results."""
+    """The derivations must never change, because members identify each other by these keys."""
     identity = load_identity(write(path, SEED.hex().encode() + b"\n"))
     assert PUBLIC_KEY == identity.public_key.hex()
     assert CURVE_PUBLIC == identity.curve_public_z85
@@ -63,7 +61,7 @@ def test_a_known_seed_has_known_keys(path):
 
 @pytest.mark.parametrize("umask", [0o000, 0o777])
 def test_only_the_owner_may_read_the_file(path, umask):
-    """The mode is 0600, whatever the umask takes away or leaves."""
+    """The mode is 0600 regardless of the umask."""
     before = os.umask(umask)
     try:
         create_identity(path)
@@ -73,7 +71,6 @@ def test_only_the_owner_may_read_the_file(path, umask):
 
 
 def test_an_identity_is_never_overwritten(path):
-    """A second creation is refused, and the first key is still there."""
     identity = create_identity(path)
     with pytest.raises(IdentityError, match="an identity already exists"):
         create_identity(path)
@@ -101,13 +98,11 @@ def test_a_failed_write_leaves_no_file(path, monkeypatch):
 
 
 def test_a_missing_folder_is_one_clear_error(tmp_path):
-    """The error names the path and the cause."""
     with pytest.raises(IdentityError, match=r"gone/identity\.key: cannot write .* No such file"):
         create_identity(tmp_path / "gone" / "identity.key")
 
 
 def test_a_missing_file_is_one_clear_error(path):
-    """Loading what is not there names the path and the cause."""
     with pytest.raises(
         IdentityError, match=r"identity\.key: cannot read .* No such file.*replace the node"
     ):
@@ -116,14 +111,13 @@ def test_a_missing_file_is_one_clear_error(path):
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o610, 0o777])
 def test_a_file_open_to_others_is_refused(path, mode):
-    """A key that others can read or replace is no identity."""
     write(path, SEED.hex().encode() + b"\n", mode)
     with pytest.raises(IdentityError, match=f"mode {mode:04o} exposes the key to other users"):
         load_identity(path)
 
 
 def test_a_group_that_the_folder_gives_to_its_files_may_read_the_key(path):
-    """Kubernetes does that at each mount. It is still no business of everybody else."""
+    """Kubernetes sets this group at each mount. Access by other users is still refused."""
     write(path, SEED.hex().encode() + b"\n", 0o660)
     path.parent.chmod(0o2770)
     load_identity(path)
@@ -152,14 +146,13 @@ def test_a_group_that_the_folder_gives_to_its_files_may_read_the_key(path):
     ids=repr,
 )
 def test_malformed_content_is_refused(path, content):
-    """Only what `create_identity` writes is an identity."""
     with pytest.raises(IdentityError, match="not an identity"):
         load_identity(write(path, content))
 
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir])
 def test_pipe_or_folder_as_key_file_is_refused_at_once(path, make):
-    """A pipe does not hold the node, and a folder in the file's place is one clear error."""
+    """Opening a pipe must not block the node."""
     make(path, 0o700)
     with pytest.raises(IdentityError, match="not a regular file"):
         load_identity(path)
@@ -178,14 +171,12 @@ def test_curve_keys_fit_each_other():
     [b"", bytes(31), bytes(32), bytes(33), b"\xff" * 32, b"\x01" + bytes(31)],
     ids=repr,
 )
-def test_a_key_that_is_no_point_is_refused(public_key):
-    """Bytes that no key pair can have are not taken for a member."""
+def test_a_key_that_is_not_a_curve_point_is_refused(public_key):
     with pytest.raises(IdentityError, match="not an Ed25519 public key"):
         curve_public_z85(public_key)
 
 
-def test_secrets_do_not_show():
-    """An identity in a log line or a traceback gives nothing away."""
+def test_repr_hides_the_secrets():
     identity = Identity.of(SigningKey(SEED))
     assert SEED.hex() not in repr(identity)
     assert repr(identity.curve_secret_z85) not in repr(identity)
@@ -193,14 +184,14 @@ def test_secrets_do_not_show():
 
 
 def test_secret_of_the_index_belongs_to_one_key():
-    """The same after each start, or the index would be made anew each time."""
+    """The secret must be stable, or the index would be rebuilt at every start."""
     secret = Identity.of(SigningKey(SEED)).index_secret
     assert secret == Identity.of(SigningKey(SEED)).index_secret
     assert secret not in {SEED, Identity.of(SigningKey(SEED[::-1])).index_secret}
 
 
 def test_a_key_is_unused_until_a_node_has_run_under_it(path):
-    """That is said of one key, and of no other one that comes to its place."""
+    """The marker does not apply to another key that replaces the file."""
     create_identity(path)
     assert is_unused(path)
     fresh = path.read_bytes()
@@ -212,7 +203,6 @@ def test_a_key_is_unused_until_a_node_has_run_under_it(path):
 
 
 def test_unreadable_marker_of_an_unused_key_is_an_error(path):
-    """Else one clear error."""
     create_identity(path)
     unused_file(path).unlink()
     unused_file(path).mkdir()

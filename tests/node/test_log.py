@@ -1,4 +1,4 @@
-"""What stands in the log of a node that runs as a process."""
+"""The log output of a node process."""
 
 import os
 import subprocess

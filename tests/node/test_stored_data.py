@@ -1,7 +1,7 @@
-"""The data folder that version 0.1.0 wrote (commit 652f510) opens as it is.
+"""A data directory written by version 0.1.0 (commit 652f510) opens unchanged.
 
-`vectors/data-folder-0.1` is one node's: two lives of it, with six transactions of two users. Its
-key is for this test alone, so that new versions can run on it.
+`vectors/data-folder-0.1` comes from two runs of one node, with six transactions of two users. Its
+key is used only by this test, so that new versions can run on the directory.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ LAST_INDEX = 8
 
 @pytest.fixture
 def folder(tmp_path):
-    """A copy, for a node writes to it."""
+    """Return a copy of the directory, because a node writes to it."""
     copied = Path(shutil.copytree(WRITTEN, tmp_path / "node1"))
     (copied / "identity.key").chmod(0o600)
     return copied
 
 
 async def read_and_write(folder):
-    """Run a node on the folder, record one more transaction, and compare what it tells."""
+    """Run a node on the directory, record a transaction, and check what the node serves."""
     (port,) = free_ports(1)
     config = NodeConfig(data_dir=folder, name="node1", http_port=0, peer_bind=f"127.0.0.1:{port}")
     async with Node(config) as node:

@@ -1,4 +1,4 @@
-"""Transports under test with all they told, a stranger's client, a bad network, and a resolver."""
+"""Helpers for transport tests: members, a raw client, an unreliable relay and a resolver."""
 
 import asyncio
 import socket
@@ -19,23 +19,23 @@ from bitnexus.node.peers.transport import Transport
 CLUSTER = bytes(range(32))
 DEADLINE_S = 10.0
 NOWHERE = "127.0.0.1:1"
-"""An address where nobody listens: no port that the system gives out is 1."""
+"""An address without a listener. The system never assigns port 1."""
 
 
 async def soon(awaitable):
-    """Wait for an event; one that does not come is a failure."""
+    """Await with a deadline."""
     return await asyncio.wait_for(awaitable, DEADLINE_S)
 
 
 async def until(condition):
-    """Give the loop turns until the condition holds."""
+    """Run the event loop until the condition is true."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition():
             await turn()
 
 
 async def turn():
-    """Let the loop go round once."""
+    """Run one event-loop iteration."""
     loop = asyncio.get_running_loop()
     gone_round = loop.create_future()
     loop.call_soon(gone_round.set_result, None)
@@ -48,7 +48,7 @@ def open_descriptors():
 
 
 class Member:
-    """A transport, and everything that it told."""
+    """A transport and the events that it reported."""
 
     def __init__(self, *, identity=None, cluster_id=CLUSTER, bind="127.0.0.1:0", look_up=look_up):
         self.identity = Identity.of(SigningKey.generate()) if identity is None else identity
@@ -69,7 +69,6 @@ class Member:
         )
 
     def on_message(self, member, payload):
-        """Keep a message."""
         self.inbox.put_nowait((member, payload))
 
     @property
@@ -82,17 +81,16 @@ class Member:
         self.transport.set_peers({other.id: other.address for other in others})
 
     def nothing_failed(self):
-        """Fail where the transport reported a fault that no test asked for."""
+        """Raise any transport failure that the test has not consumed."""
         if not self.failures.empty():
             raise self.failures.get_nowait()
 
     def send(self, other, payload, channel=Channel.CONTROL):
-        """Send without waiting."""
         return self.transport.send(other.id, channel, payload)
 
 
 class Members(AsyncExitStack):
-    """Opens members, and closes them at the end of a test; nothing of theirs may have failed."""
+    """Opens members, and at the end closes them and checks that none has failed."""
 
     async def open(self, *, identity=None, cluster_id=CLUSTER, bind="127.0.0.1:0", look_up=look_up):
         """Start a member that has no peers yet."""
@@ -112,38 +110,38 @@ class Members(AsyncExitStack):
         return first, second
 
 
-class Names:
-    """A resolver that knows what a test tells it, and hangs where the test wants it to."""
+class FakeResolver:
+    """A fake resolver whose results and hangs the test controls."""
 
     def __init__(self):
         self.answers = {}
         self.asked = []
-        """Names, and when they were asked for, in seconds."""
+        """Each looked-up name with the time of the lookup in seconds."""
         self.threads = []
         self._held = {}
 
     def hold(self, *names):
-        """Hang where one of these is asked for."""
+        """Block lookups of these names."""
         self._held.update((name, threading.Event()) for name in names)
 
     def release(self):
-        """Let everything go that hangs."""
+        """Unblock all lookups."""
         held, self._held = self._held, {}
         for gate in held.values():
             gate.set()
 
     def times_asked(self, name):
-        """How often somebody wanted to know a name."""
+        """Return the number of lookups of `name`."""
         return [asked for asked, _ in self.asked].count(name)
 
     def close(self):
-        """Leave no thread behind."""
+        """Unblock and join all lookup threads."""
         self.release()
         for thread in self.threads:
             thread.join(DEADLINE_S)
 
     def __call__(self, host, _port):
-        """Answer, in the thread that asks."""
+        """Resolve `host` in the calling thread."""
         self.threads.append(threading.current_thread())
         self.asked.append((host, time.monotonic()))
         gate = self._held.get(host)
@@ -155,7 +153,7 @@ class Names:
 
 
 class RawClient:
-    """A socket of a stranger's own making, with the events of its connection."""
+    """A ZeroMQ socket that is not a member, with a monitor for its connection events."""
 
     def __init__(self, kind=zmq.PUSH):
         self.context = zmq.Context()
@@ -170,7 +168,6 @@ class RawClient:
         self.socket.setsockopt(zmq.CURVE_SERVERKEY, server.curve_public_z85)
 
     def connect(self, address):
-        """Connect to "host:port"."""
         self.socket.connect(f"tcp://{address}")
 
     async def event(self, *wanted):
@@ -185,7 +182,6 @@ class RawClient:
                 return
 
     def close(self):
-        """Close everything."""
         self.socket.disable_monitor()
         self.monitor.close()
         self.socket.close()
@@ -200,7 +196,7 @@ class Connection:
         self.carried_bytes = 0
 
     def cut(self):
-        """Break it, as a router does that forgets it."""
+        """Abort the connection, like a router that has lost its state."""
         for writer in self._writers:
             writer.transport.abort()
 
@@ -230,7 +226,7 @@ class Relay:
         await asyncio.gather(*self._pumps)
 
     def fall_silent(self):
-        """Carry nothing more, and close nothing either."""
+        """Stop forwarding data without closing any connection."""
         self._flowing.clear()
 
     async def _accept(self, reader, writer):
@@ -250,13 +246,13 @@ class Relay:
         connection.cut()
 
 
-def somebody():
-    """The id of a member that is nowhere."""
+def unknown_member():
+    """Return the id of a member that does not exist."""
     return Identity.of(SigningKey.generate()).public_key
 
 
 async def only_message_is_from(receiver, sender):
-    """A legitimate message is the first that the receiver hears: nothing else got through."""
+    """Send a valid message, and assert that the receiver got no other message."""
     assert sender.send(receiver, b"legitimate")
     assert (sender.id, b"legitimate") == await soon(receiver.inbox.get())
     assert receiver.inbox.empty()

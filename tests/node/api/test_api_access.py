@@ -28,13 +28,13 @@ async def api(tmp_path):
 
 @pytest_asyncio.fixture
 async def http(api):
-    """Somebody who shows no token by themselves."""
+    """An HTTP client that sends no token by default."""
     async with httpx.AsyncClient(base_url=api[0].url, trust_env=False) as client:
         yield client
 
 
 async def test_a_page_is_refused_without_the_browsers_own_dialog(http):
-    """Its scripts say so with each call; the challenge of Basic would open the dialog."""
+    """The page's scripts send this header, because a Basic challenge would open the dialog."""
     headers = {"x-requested-with": "XMLHttpRequest"}
     response = await http.get("/api/v1/cluster", headers=headers)
     problem_of(response, 401, "unauthenticated")
@@ -42,8 +42,8 @@ async def test_a_page_is_refused_without_the_browsers_own_dialog(http):
     assert "Basic" not in response.headers["www-authenticate"]
 
 
-async def test_a_client_learns_who_it_is(http):
-    """Its name and its rights, by either way to show a token."""
+async def test_the_access_route_identifies_the_client(http):
+    """The response has the client's name and rights, with Bearer or Basic authentication."""
     basic = {"authorization": "Basic " + b64encode(b"anybody:token-to-read").decode()}
     for headers in (bearer("token-to-read"), basic):
         assert {"guarded": True, "name": "token-to-read", "may": ["read"], "users": []} == (
@@ -52,7 +52,7 @@ async def test_a_client_learns_who_it_is(http):
 
 
 async def test_a_change_is_made_in_the_name_of_its_client(api, http):
-    """Each call of those that change the cluster."""
+    """This applies to every call that changes the cluster."""
     headers = bearer("token-to-administer")
     member = {"name": "node4", "public_key": "ab" * 32, "peer": "h:1", "http": "h:2"}
     for method, path, body in (
@@ -81,24 +81,21 @@ async def test_a_change_is_made_in_the_name_of_its_client(api, http):
         ("", 401),
     ],
 )
-async def test_a_token_is_shown_in_two_ways(http, shown, status):
-    """As RFC 6750 and RFC 7617 have it, and in no other."""
+async def test_a_token_is_accepted_as_bearer_or_basic(http, shown, status):
+    """Only Bearer (RFC 6750) and Basic (RFC 7617) are accepted."""
     headers = [(b"authorization", shown.encode("latin-1"))]
     assert status == (await http.get(f"{TRANSACTIONS}/alice", headers=headers)).status_code
 
 
-async def test_two_tokens_are_none(http):
-    """What stands in front may look at the other one."""
+async def test_two_authorization_headers_are_refused(http):
+    """A proxy might check a different token than the node does."""
     headers = [("authorization", "Bearer token-to-read")] * 2
     assert 401 == (await http.get("/api/v1/cluster", headers=headers)).status_code
 
 
 @pytest.mark.parametrize("path", [f"{TRANSACTIONS}/alice", "/api/v1/ledger/blocks/latest"])
 async def test_revoked_client_is_refused(api, http, tmp_path, path):
-    """Even on a connection that is already open; a client that was added is let in.
-
-    The last client too: a file without any lets nobody in.
-    """
+    """Revocation applies to open connections, and an empty file admits no client."""
     headers = bearer("token-to-read")
     assert 200 == (await http.get(path, headers=headers)).status_code
     write_clients(tmp_path / "access.toml", {"new": frozenset({Right.READ})})
@@ -136,7 +133,7 @@ async def test_client_revoked_during_its_upload_is_refused(
         f"Authorization: Bearer token-to-{right}\r\n{more}Content-Length: {len(body)}\r\n\r\n"
     )
     writer.write(head.encode() + body[:-1])
-    await until(lambda: bool(asked))  # it was let in
+    await until(lambda: bool(asked))  # the request was authenticated
     write_clients(tmp_path / "access.toml", {"new": frozenset({Right.READ})})
     api[0]._renew()
     writer.write(body[-1:])
@@ -145,8 +142,8 @@ async def test_client_revoked_during_its_upload_is_refused(
     writer.transport.abort()
 
 
-async def test_a_stream_ends_with_the_clients_it_began_with(api, http, tmp_path):
-    """Who follows the chain asks again, and is refused once taken off the file."""
+async def test_a_stream_ends_when_the_access_file_changes(api, http, tmp_path):
+    """The subscriber must reconnect, and is then refused if it was removed from the file."""
     headers = bearer("token-to-read")
     async with http.stream("GET", "/api/v1/ledger/events", headers=headers) as response:
         write_clients(tmp_path / "access.toml", {"new": frozenset({Right.READ})})

@@ -1,4 +1,4 @@
-"""The calls that change the cluster: what they do, and whom they refuse or send elsewhere."""
+"""The calls that change the cluster, with their refusals and redirects."""
 
 import asyncio
 
@@ -29,21 +29,20 @@ CALLS = [
 
 
 def lead_elsewhere(stage, **changes):
-    """Let node2 lead, at other addresses than its own where that is said."""
+    """Make node2 the leader, optionally with different addresses."""
     leader = msgspec.structs.replace(NODE2, **changes)
     stage.node.membership = Membership((stage.node.member, leader))
     stage.node.leader = "node2"
 
 
 async def call(stage, method, path, body, **headers):
-    """Make one of the calls."""
     return await stage.http.request(method, path, json=body, headers=headers)
 
 
 @pytest.mark.parametrize(("method", "path", "body"), CALLS)
 @pytest.mark.asyncio
-async def test_the_time_allowed_is_the_clients(stage, method, path, body):
-    """In milliseconds, 10 s where nothing is said."""
+async def test_the_client_sets_the_timeout(stage, method, path, body):
+    """The timeout is in milliseconds and defaults to 10 s."""
     stage.node.membership = Membership((stage.node.member, NODE2), frozenset({NODE2.public_key}))
     await call(stage, method, path + "?timeout_ms=250", body)
     await call(stage, method, path, body)
@@ -62,8 +61,8 @@ async def test_the_time_allowed_is_the_clients(stage, method, path, body):
     ],
 )
 @pytest.mark.asyncio
-async def test_a_wildcard_is_no_address_to_go_to(stage, peer, http, expected):
-    """The peer address's host is the same machine, or the name this machine was reached by."""
+async def test_a_redirect_replaces_a_wildcard_address(stage, peer, http, expected):
+    """The redirect uses the peer host, or the request's host if both nodes share a machine."""
     lead_elsewhere(stage, peer=peer, http=http)
     host = f"localhost:{httpx.URL(stage.server.url).port}"
     response = await call(stage, "POST", TRANSFER, {}, host=host)
@@ -72,7 +71,7 @@ async def test_a_wildcard_is_no_address_to_go_to(stage, peer, http, expected):
 
 @pytest.mark.asyncio
 async def test_no_redirect_to_another_machines_loopback(stage):
-    """There the client would find itself, or this very node again."""
+    """The client would reach its own machine, or this node again."""
     lead_elsewhere(stage, peer="10.0.0.2:7001", http="127.0.0.1:8001")
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
     assert "the leader node2 accepts HTTP only on loopback" in problem["detail"]
@@ -80,7 +79,7 @@ async def test_no_redirect_to_another_machines_loopback(stage):
 
 @pytest.mark.asyncio
 async def test_no_redirect_to_the_nodes_own_address(stage):
-    """Where the leader has this node's own address the client would come back at once."""
+    """The redirect would loop."""
     lead_elsewhere(stage, http=stage.node.member.http)
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unavailable")
     expected = "node2 is the leader, but it has the same address as this node (127.0.0.1:8001)"
@@ -90,8 +89,8 @@ async def test_no_redirect_to_the_nodes_own_address(stage):
 
 @pytest.mark.parametrize("leader", [None, "node1", "node9"])
 @pytest.mark.asyncio
-async def test_without_a_known_leader_there_is_nowhere_to_go(stage, leader):
-    """503 with Retry-After, also where this node has just stopped leading."""
+async def test_no_redirect_without_a_known_leader(stage, leader):
+    """The response is 503 with Retry-After, even if this node has just lost leadership."""
     stage.node.administration.faults = [ChangeError(ChangeRefusal.NOT_LEADER, "not any more")]
     stage.node.leader = leader
     response = await call(stage, "POST", TRANSFER, {})
@@ -114,7 +113,7 @@ async def test_without_a_known_leader_there_is_nowhere_to_go(stage, leader):
 )
 @pytest.mark.asyncio
 async def test_a_refusal_has_its_reason(stage, reason, status, kind, retry_after):
-    """For programs one word, for people the detail; Retry-After where it passes by itself."""
+    """The problem has a reason code and a detail, and Retry-After if the refusal is transient."""
     for method, path, body in CALLS:
         stage.node.administration.faults = [ChangeError(reason, "for a test")]
         response = await call(stage, method, path, body)
@@ -131,26 +130,26 @@ async def test_a_refusal_has_its_reason(stage, reason, status, kind, retry_after
     ],
 )
 @pytest.mark.asyncio
-async def test_a_change_may_stay_open(stage, fault, kind, words):
-    """What is not known is never called failed."""
+async def test_a_change_can_have_an_unknown_outcome(stage, fault, kind, words):
+    """An unknown outcome is never reported as a failure."""
     for method, path, body in CALLS:
-        # Anew: a raised one keeps its traceback, and with it the connection that heard it.
+        # Use a new exception, because a raised one keeps the connection alive in its traceback.
         stage.node.administration.faults = [type(fault)(*fault.args)]
         problem = problem_of(await call(stage, method, path, body), 503, kind)
         assert words in problem["detail"]
 
 
 @pytest.mark.asyncio
-async def test_a_handover_that_takes_too_long_stays_open(stage):
-    """Another's election may still be under way."""
+async def test_a_slow_leadership_transfer_has_an_unknown_outcome(stage):
+    """The other node's election may still be in progress."""
     stage.node.administration.faults = [NoLeaderError("nobody took over within 1 s")]
     problem = problem_of(await call(stage, "POST", TRANSFER, {}), 503, "unknown")
     assert "nobody took over" in problem["detail"]
 
 
 @pytest.mark.asyncio
-async def test_a_change_under_way_when_the_node_stops_is_unknown(stage, monkeypatch):
-    """It may be committed all the same."""
+async def test_a_change_in_flight_when_the_node_stops_is_unknown(stage, monkeypatch):
+    """The change may still be committed."""
     begun = asyncio.Event()
 
     async def never(name, *, timeout_s, client):
@@ -188,7 +187,7 @@ async def test_a_change_under_way_when_the_node_stops_is_unknown(stage, monkeypa
 )
 @pytest.mark.asyncio
 async def test_invalid_member_is_refused(stage, body, status, kind, path):
-    """With the place of the fault; the node is not asked."""
+    """The problem names the invalid field, and the node is not called."""
     raw = body if isinstance(body, bytes) else msgspec.json.encode(NODE4 | body)
     headers = {"content-type": "application/json"}
     response = await stage.http.post(MEMBERS, content=raw, headers=headers)
@@ -207,7 +206,7 @@ async def test_invalid_member_is_refused(stage, body, status, kind, path):
 )
 @pytest.mark.asyncio
 async def test_invalid_move_is_refused(stage, body, path):
-    """There must be an address, it must be one, and nothing but addresses changes."""
+    """The body must contain a valid address and no other field."""
     response = await call(stage, "PATCH", MEMBERS + "/node1", body)
     problem = problem_of(response, 422, "invalid-content")
     assert path == problem["errors"][0]["path"]
@@ -216,8 +215,8 @@ async def test_invalid_move_is_refused(stage, body, path):
 
 @pytest.mark.parametrize("path", [MEMBERS, MEMBERS + "/node1", TRANSFER])
 @pytest.mark.asyncio
-async def test_a_body_must_say_that_it_is_json(stage, path):
-    """A page of another origin may send anything else without leave."""
+async def test_a_body_needs_the_json_content_type(stage, path):
+    """A cross-origin page can send other content types without a CORS preflight."""
     method = "PATCH" if path.endswith("node1") else "POST"
     for headers in ({}, {"content-type": "text/plain"}):
         response = await stage.http.request(method, path, content=b"{}", headers=headers)
@@ -227,7 +226,7 @@ async def test_a_body_must_say_that_it_is_json(stage, path):
 
 @pytest.mark.asyncio
 async def test_a_body_that_is_too_long_is_refused(stage):
-    """Whether it says so or not."""
+    """The limit applies with and without Content-Length."""
     long = b" " * 20_000
 
     async def parts():
@@ -246,8 +245,7 @@ async def test_a_body_that_is_too_long_is_refused(stage):
     ("method", "path"), [("DELETE", MEMBERS + "/node1"), ("POST", MEMBERS + "/node1/promote")]
 )
 @pytest.mark.asyncio
-async def test_a_body_that_means_nothing_is_refused(stage, method, path):
-    """Whoever sends one expects something of it."""
+async def test_an_unexpected_body_is_refused(stage, method, path):
     problem_of(await call(stage, method, path, {"force": True}), 400, "invalid-request")
     assert [] == stage.node.administration.calls
 
@@ -256,7 +254,7 @@ async def test_a_body_that_means_nothing_is_refused(stage, method, path):
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
 @pytest.mark.asyncio
 async def test_a_page_of_another_origin_is_refused(stage, method, path, body, origin):
-    """A browser names the origin; a page of this very node may, and so may any program."""
+    """Requests from the node's own page and requests without an Origin header are allowed."""
     stage.node.membership = Membership((stage.node.member, NODE2))
     response = await call(stage, method, path, body, origin=origin)
     problem_of(response, 403, "cross-origin")
@@ -266,8 +264,8 @@ async def test_a_page_of_another_origin_is_refused(stage, method, path, body, or
 
 
 @pytest.mark.asyncio
-async def test_half_a_body_asks_for_nothing(stage):
-    """What has come may mean something, and not what the client was about to ask for."""
+async def test_a_truncated_body_changes_nothing(stage):
+    """A truncated body may be valid JSON that differs from the intended request."""
     stage.node.membership = Membership((stage.node.member, NODE2))
     _, writer = await asyncio.open_connection(stage.server.host, stage.server.port)
     head = f"POST {TRANSFER} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"

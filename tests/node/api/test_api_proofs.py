@@ -1,4 +1,4 @@
-"""Heads, proofs and consistency over HTTP: what is answered, waited for and refused."""
+"""Heads, inclusion proofs and consistency proofs over HTTP."""
 
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -43,7 +43,7 @@ FAULTS = [
 @pytest.mark.parametrize(("path", "status", "kind", "place"), FAULTS)
 @pytest.mark.asyncio
 async def test_impossible_proof_is_answered_with_a_problem(stage, path, status, kind, place):
-    """It names the parameter, or says that the node has not come so far."""
+    """The problem names the parameter, or reports that the node is behind."""
     await stage.record(id=ID)
     response = await stage.http.get(f"{LEDGER}/{path}")
     problem = problem_of(response, status, kind)
@@ -53,7 +53,7 @@ async def test_impossible_proof_is_answered_with_a_problem(stage, path, status, 
 
 @pytest.mark.asyncio
 async def test_no_leader_no_linearizable_proof(stage):
-    """As every read; a local one is given, and so is a head."""
+    """Local proofs and heads are still served."""
     await stage.record(id=ID)
     stage.node.leader = None
     problem_of(await stage.get(f"{LEDGER}/proofs/{ID}"), 503, "no-leader")
@@ -63,7 +63,7 @@ async def test_no_leader_no_linearizable_proof(stage):
 
 @pytest.mark.asyncio
 async def test_a_proof_waits_for_its_slot_as_pages_do(stage):
-    """It takes whole blocks; a head takes none, and is given meanwhile."""
+    """A proof reads whole blocks. A head reads none, so it does not wait."""
     await stage.record(id=ID)
     async with AsyncExitStack() as taken:
         while stage.server.service.api.pages._free:
@@ -76,8 +76,8 @@ async def test_a_proof_waits_for_its_slot_as_pages_do(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_damaged_block_is_no_proof(stage, monkeypatch):
-    """503, and reported so that it is repaired; a damaged tree is 503 as well."""
+async def test_a_damaged_block_makes_a_proof_unavailable(stage, monkeypatch):
+    """The response is 503, and the block is reported for repair. A damaged tree gives 503 too."""
     await stage.record(id=ID)
     stage.node.damaged = {1}
     problem_of(await stage.get(f"{LEDGER}/proofs/{ID}"), 503, "unavailable")
@@ -93,7 +93,7 @@ async def test_a_damaged_block_is_no_proof(stage, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_real_node_proves_its_own_chain(tmp_path):
-    """From its files, through its history tree, against its genesis."""
+    """The proofs come from the node's files and are verified against its genesis."""
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         receipts = [
             await node.record_transaction(user_id="ada", kind="note", payload=number)

@@ -44,7 +44,7 @@ READS = [route for route in ROUTES if route.method == "GET"]
 
 
 def path_of(path):
-    """A path of the table with something that is there in the place of each parameter."""
+    """Fill each parameter of a route's path with a sample value."""
     return path.format(user_id="alice", id=ID, index="0", name="none.css", account="ada")
 
 
@@ -66,8 +66,8 @@ async def test_pages_follow_each_other(stage, order, sign):
 
 
 @pytest.mark.asyncio
-async def test_a_name_in_another_spelling_is_no_empty_history(stage):
-    """Who asks for a name that nobody can have is told the one to ask for."""
+async def test_an_unnormalized_name_is_refused(stage):
+    """The error suggests the normalized spelling."""
     await stage.record("Zo\u00eb")
     answer = await stage.get(f"{TRANSACTIONS}/{quote('Zoe' + chr(0x308))}")
     assert "write it as" in problem_of(answer, 400, "invalid-request")["detail"]
@@ -89,7 +89,7 @@ async def test_a_name_in_another_spelling_is_no_empty_history(stage):
 )
 @pytest.mark.asyncio
 async def test_invalid_user_id_is_refused(stage, encoded, status, name):
-    """404 for none at all; 400 for what no user id can be."""
+    """A missing user id gives 404, and a malformed user id gives 400."""
     target = stage.http.build_request("GET", f"{TRANSACTIONS}/x")
     target.url = target.url.copy_with(raw_path=f"{TRANSACTIONS}/{encoded}".encode())
     problem_of(await stage.http.send(target), status, name)
@@ -115,15 +115,13 @@ async def test_invalid_user_id_is_refused(stage, encoded, status, name):
 )
 @pytest.mark.asyncio
 async def test_a_bad_history_parameter_is_named(stage, parameters, path):
-    """400 naming the parameter."""
     response = await stage.get(f"{TRANSACTIONS}/alice", **parameters)
     problem = problem_of(response, 400, "invalid-request")
     assert [path] == [fault["path"] for fault in problem["errors"]]
 
 
 @given(st.integers(0, 2**40 - 1), st.integers(0, 2**16 - 1), st.text(min_size=1, max_size=8))
-def test_a_cursor_comes_back(index, position, user):
-    """Any place of any user."""
+def test_a_cursor_round_trips(index, position, user):
     user = user.encode("utf-8", "replace").decode()
     place = Place(index, position)
     assert place == decode_cursor(encode_cursor(place, user), user)
@@ -131,7 +129,7 @@ def test_a_cursor_comes_back(index, position, user):
 
 @given(st.integers(0, 21), st.sampled_from("AQgwz09-_+/= \n\N{SNOWMAN}"))
 def test_a_cursor_that_was_altered_is_refused(at, letter):
-    """One letter, wherever it is; also the spare bits of the last one."""
+    """Changing any one character is detected, including the spare bits of the last."""
     cursor = encode_cursor(Place(7, 3), "alice")
     altered = cursor[:at] + letter + cursor[at + 1 :]
     if altered != cursor:
@@ -140,7 +138,7 @@ def test_a_cursor_that_was_altered_is_refused(at, letter):
 
 
 def test_a_cursor_of_another_user_is_refused():
-    """It would skip rows without a word."""
+    """Accepting it would silently skip rows."""
     with pytest.raises(CursorError, match="for this user"):
         decode_cursor(encode_cursor(Place(7, 3), "bob"), "alice")
 
@@ -148,7 +146,7 @@ def test_a_cursor_of_another_user_is_refused():
 @pytest.mark.parametrize("path", [f"{TRANSACTIONS}/alice", f"/api/v1/ledger/receipts/{ID}"])
 @pytest.mark.asyncio
 async def test_linearizable_reads_need_a_leader(stage, path):
-    """503 that says what else to do; local reads go on."""
+    """The 503 response suggests a local read, which still works."""
     stage.node.leader = None
     response = await stage.get(path, timeout_ms="1500")
     detail = problem_of(response, 503, "no-leader")["detail"]
@@ -176,7 +174,6 @@ async def test_linearizable_reads_need_a_leader(stage, path):
 )
 @pytest.mark.asyncio
 async def test_invalid_transaction_id_is_refused(stage, text):
-    """400 naming it, as strictly as where a transaction is submitted."""
     response = await stage.get(f"/api/v1/ledger/receipts/{text}")
     problem = problem_of(response, 400, "invalid-request")
     assert ["path.id"] == [fault["path"] for fault in problem["errors"]]
@@ -187,7 +184,7 @@ async def test_invalid_transaction_id_is_refused(stage, text):
 
 @pytest.mark.asyncio
 async def test_a_block_shows_every_field_of_its_header(stage):
-    """By its own name, with hash, signature and transactions beside."""
+    """The response also has the hash, the signature and the transactions."""
     await stage.record(payload={"n": 2**64 - 1}, id=ID)
     shown = (await stage.get("/api/v1/ledger/blocks/1")).json()
     block = stage.node.blocks[1]
@@ -213,7 +210,7 @@ async def test_a_block_shows_every_field_of_its_header(stage):
 )
 @pytest.mark.asyncio
 async def test_a_block_that_is_not_there(stage, index, status, name):
-    """404 beyond the end, 400 for what is no index."""
+    """An index past the end gives 404, and a malformed index gives 400."""
     problem_of(await stage.get(f"/api/v1/ledger/blocks/{index}"), status, name)
 
 
@@ -229,7 +226,7 @@ async def test_a_block_that_is_not_there(stage, index, status, name):
 )
 @pytest.mark.asyncio
 async def test_blocks_come_in_order(stage, parameters, expected):
-    """The last ones, or from an index on; without their transactions."""
+    """The list has the latest blocks, or starts at an index. It omits transactions."""
     for _ in range(3):
         await stage.record()
     page = (await stage.get("/api/v1/ledger/blocks", **parameters)).json()
@@ -243,7 +240,7 @@ async def test_blocks_come_in_order(stage, parameters, expected):
 
 @pytest.mark.asyncio
 async def test_the_cluster_is_shown(stage):
-    """The members with their roles, how far it fetches, the alarms, and how PostgreSQL is."""
+    """The view includes roles, catch-up progress, alarms and the PostgreSQL status."""
     stage.node.alarms = ("NOSPACE",)
     stage.node.checkpoint = CheckpointStatus(-1, 1, 0, "connection refused")
     stage.node.catching_up_to = 70
@@ -297,7 +294,7 @@ async def test_the_cluster_is_shown(stage):
 
 @pytest.mark.asyncio
 async def test_a_node_is_ready_with_a_leader_and_nothing_left_to_apply(stage):
-    """Live all the while; not ready without a leader, behind, or stopped."""
+    """A node that is leaderless, behind or stopped is live but not ready."""
     assert {"status": "ready"} == (await stage.get("/readyz")).json()
     stage.node.leader = None
     assert "no leader" in problem_of(await stage.get("/readyz"), 503, "unavailable")["detail"]
@@ -314,7 +311,7 @@ async def test_a_node_is_ready_with_a_leader_and_nothing_left_to_apply(stage):
 
 @pytest.mark.asyncio
 async def test_metrics_are_what_prometheus_reads(stage):
-    """The node's counters and gauges, and the answers of this api by status."""
+    """The metrics include the node's counters and gauges, and HTTP responses by status."""
     await stage.get("/nowhere")
     await stage.record()
     text = (await stage.get("/metrics")).text
@@ -332,7 +329,6 @@ async def test_metrics_are_what_prometheus_reads(stage):
 
 @pytest.mark.asyncio
 async def test_unknown_parameters_are_refused(stage):
-    """A misspelt parameter never goes unnoticed, on any route."""
     for route in READS:
         response = await stage.get(path_of(route.path), colour="red")
         problem = problem_of(response, 400, "invalid-request")
@@ -340,8 +336,7 @@ async def test_unknown_parameters_are_refused(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_fault_of_our_own_in_a_read_is_answered_and_told(stage, monkeypatch):
-    """It is answered with 500."""
+async def test_an_internal_error_in_a_read_gives_500_and_is_reported(stage, monkeypatch):
     fault = ZeroDivisionError("a secret")
 
     def fail():
@@ -362,7 +357,7 @@ def test_times_always_have_six_digits(moment):
 
 
 @pytest.mark.parametrize("query", [b"limit=7", b"limit=7&", b"&limit=7", b"limit=7&&order=asc"])
-def test_empty_parts_say_nothing(query):
+def test_empty_query_parts_are_ignored(query):
     assert 7 == parse_query(query, HISTORY_PARAMETERS).integer("limit")
 
 
@@ -379,7 +374,6 @@ _BLOCKS = st.tuples(
     ),
 )
 def test_receipts_are_written_as_they_are_encoded(blocks, rows):
-    """Whatever blocks follow each other in it."""
     receipts = []
     for identifier, chosen, position in rows:
         index, block_hash, timestamp_us = blocks[chosen % len(blocks)]
@@ -424,7 +418,7 @@ async def test_a_node_finds_every_block_of_its_chain_by_its_hash(tmp_path, monke
 )
 @pytest.mark.asyncio
 async def test_a_page_ends_before_it_is_too_large(stage, rows, payload_bytes, expected_pages):
-    """A limit of 1,000 large rows gives a page of some megabytes, and a cursor to go on."""
+    """A request for 1,000 large rows returns a few megabytes and a cursor."""
     raws = [
         encode_transaction(
             transaction_id=uuid.uuid4().bytes,
@@ -443,18 +437,18 @@ async def test_a_page_ends_before_it_is_too_large(stage, rows, payload_bytes, ex
 
 
 async def turns_of_the_loop_during(answer):
-    """How often others had their turn until an answer was made, and what it says."""
+    """Return the number of event-loop iterations until the response, and its decoded body."""
     turns, reply = await turns_during(answer)
     return turns, json.loads(reply.body)
 
 
 NESTED = [[]] * 65_000
-"""Few bytes, and 70 times as many as objects."""
+"""A payload that takes 70 times more memory as Python objects than encoded."""
 
 
 @pytest.mark.asyncio
 async def test_a_large_page_does_not_hold_the_loop(stage, monkeypatch):
-    """Rows are made to JSON one after the other, and others have their turn in between."""
+    """The handler yields to the event loop between rows."""
     raw = encode_transaction(transaction_id=bytes(16), user_id="a", kind="k", payload=NESTED)
 
     async def select(*_, **__):
@@ -470,7 +464,6 @@ async def test_a_large_page_does_not_hold_the_loop(stage, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_large_block_does_not_hold_the_loop(stage):
-    """As a page of a history."""
     raws = [
         encode_transaction(transaction_id=bytes([n] * 16), user_id="a", kind="k", payload=NESTED)
         for n in range(12)

@@ -18,7 +18,7 @@ __all__ = ["stage"]
 
 TOTALS = "/api/v1/ledger/totals"
 START = "2023-11-14T22:13:20Z"
-"""When the blocks of the node in memory begin: one follows each second."""
+"""The time of the in-memory node's first block. Blocks are one second apart."""
 assert START_US == 1_700_000_000_000_000
 
 
@@ -85,14 +85,14 @@ async def test_pages_of_a_period_follow_each_other(stage, order):
 )
 @pytest.mark.parametrize("path", [TRANSACTIONS, TOTALS])
 @pytest.mark.asyncio
-async def test_a_parameter_at_fault_is_named(stage, path, parameters, fault):
+async def test_an_invalid_parameter_is_named(stage, path, parameters, fault):
     problem = problem_of(await stage.get(f"{path}/ada", **parameters), 400, "invalid-request")
     assert [fault] == [one["path"] for one in problem["errors"]]
 
 
 @pytest.mark.asyncio
-async def test_a_rare_kind_is_looked_for_in_parts(stage, monkeypatch):
-    """A page that would take too long ends early, and its cursor goes on from there."""
+async def test_a_rare_kind_is_searched_across_pages(stage, monkeypatch):
+    """A slow search returns a short page, and its cursor resumes the search."""
     monkeypatch.setattr("bitnexus.node.api.reads.MAX_PIECES", 2)
     stage.node.searched = 3
     seal(stage, "old", kind="refund")
@@ -106,8 +106,8 @@ async def test_a_rare_kind_is_looked_for_in_parts(stage, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_a_period_without_rows_is_no_misspelt_name(stage):
-    """A name that is no longer taken has its history, and a part of it may be empty."""
+async def test_an_empty_period_is_not_reported_as_an_invalid_name(stage):
+    """A name that is no longer valid keeps its history, and a period of it may be empty."""
     seal(stage, 1, user_id=" ada")
     answer = await stage.get(f"{TRANSACTIONS}/%20ada", **{"from": "2025-01-01"})
     assert (200, []) == (answer.status_code, answer.json()["transactions"])
@@ -116,7 +116,7 @@ async def test_a_period_without_rows_is_no_misspelt_name(stage):
 
 
 @pytest.mark.asyncio
-async def test_totals_are_exact_and_tell_what_is_not_in_them(stage):
+async def test_totals_are_exact_and_report_excluded_rows(stage):
     seal(stage, *[{"amount": "0.10", "currency": "CHF"}] * 3)
     seal(stage, {"amount": "-90071992547409.93", "currency": "CHF"}, {"amount": 7})
     seal(stage, {"amount_cents": 1999, "currency": "EUR"}, kind="refund")
@@ -145,7 +145,7 @@ async def test_totals_are_exact_and_tell_what_is_not_in_them(stage):
 
 @pytest.mark.asyncio
 async def test_totals_of_a_long_history_are_whole_or_in_parts(stage, monkeypatch):
-    """Whoever asks for no limit never takes a part for the whole."""
+    """A request without `limit` never receives partial totals."""
     monkeypatch.setattr("bitnexus.node.api.reads.MAX_ADDED", 200)
     raws = [
         encode_transaction(
@@ -218,7 +218,7 @@ async def test_users_are_listed_by_prefix_and_in_pages(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_list_in_the_making_is_asked_for_again(stage):
+async def test_an_incomplete_user_list_requires_a_retry(stage):
     stage.node.fault = UsersNotReadyError("not ready yet")
     answer = await stage.get(USERS)
     assert "not ready yet" in problem_of(answer, 503, "unavailable")["detail"]
@@ -226,7 +226,7 @@ async def test_a_list_in_the_making_is_asked_for_again(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_name_that_cannot_be_is_refused(stage):
+async def test_an_invalid_name_is_refused(stage):
     for parameter in ("prefix", "after"):
         for text in ("a\0", "a" * 257):
             problem = problem_of(
@@ -236,7 +236,7 @@ async def test_a_name_that_cannot_be_is_refused(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_client_sees_the_users_that_it_is_held_to(tmp_path):
+async def test_a_scoped_client_lists_only_its_users(tmp_path):
     both = frozenset({Right.RECORD, Right.READ})
     async with guarded(tmp_path) as (server, _):
         entries = [("held", ("shop-*", "ada", "nobody")), ("free", ())]

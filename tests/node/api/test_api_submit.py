@@ -1,4 +1,4 @@
-"""`POST /api/v1/ledger/transactions`: what is answered, and that nothing bad is recorded."""
+"""Responses and refusals of `POST /api/v1/ledger/transactions`."""
 
 import json
 import sys
@@ -34,7 +34,7 @@ def refuse(stage, user_id, reason, retry_after_s):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("body", [GOOD, b"{", b" " * 20_000, b" " * 300_000])
 async def test_a_full_node_does_not_even_read(stage, body):
-    """What could not be taken anyway must not cost those who wait: short and long bodies alike."""
+    """Reading a request that must be refused would delay the queued requests."""
     stage.node.is_full = True
     response = await stage.post(body)
     assert 429 == response.status_code
@@ -47,8 +47,8 @@ async def test_a_full_node_does_not_even_read(stage, body):
     assert 201 == (await stage.post(GOOD)).status_code
 
 
-def test_not_all_come_again_in_the_same_second():
-    """Who is refused for want of room is told a time by chance."""
+def test_retry_after_has_jitter():
+    """Retry-After is randomized, so that refused clients do not retry together."""
     assert {1, 2, 3} == {full_problem().retry_after_s for _ in range(200)}
 
 
@@ -84,7 +84,6 @@ async def test_a_batch_is_answered_in_the_order_sent(stage):
 )
 @pytest.mark.asyncio
 async def test_a_bad_parameter_is_named(stage, query, path):
-    """400 naming the parameter; nothing reaches the node."""
     problem = problem_of(await stage.post(GOOD, query), 400, "invalid-request")
     assert [path] == [fault["path"] for fault in problem["errors"]]
     assert 0 == stage.node.recorded
@@ -100,7 +99,7 @@ async def test_a_bad_parameter_is_named(stage, query, path):
     ],
 )
 @pytest.mark.asyncio
-async def test_json_is_taken_however_it_is_named(stage, content_type):
+async def test_json_content_type_variants_are_accepted(stage, content_type):
     """The media type is compared as RFC 9110 says."""
     response = await stage.post(GOOD, **{"content-type": content_type})
     assert 201 == response.status_code
@@ -119,7 +118,7 @@ async def test_json_is_taken_however_it_is_named(stage, content_type):
 )
 @pytest.mark.asyncio
 async def test_content_type_other_than_json_is_refused(stage, headers):
-    """415; a form posted by a foreign web page ends here too."""
+    """This also blocks forms that are posted by a cross-origin page."""
     problem_of(await stage.post(GOOD, **headers), 415, "unsupported-media-type")
     assert 0 == stage.node.recorded
 
@@ -139,7 +138,7 @@ async def test_content_type_other_than_json_is_refused(stage, headers):
 async def test_a_refusal_has_its_status_and_says_when_to_retry(
     stage, reason, retry_after_s, status, name, header, monkeypatch
 ):
-    """Alone; and in a batch that is refused as one, with the problem of each beside it."""
+    """A single request and a fully refused batch both report the problem of each transaction."""
     monkeypatch.setattr("random.randint", lambda low, high: low + high)
     refuse(stage, "mallory", reason, retry_after_s)
     response = await stage.http.post(TRANSACTIONS, json=transaction("mallory", id=ID))
@@ -169,7 +168,7 @@ async def test_a_batch_of_which_some_are_refused(stage):
 
 @pytest.mark.asyncio
 async def test_a_node_that_does_not_run_is_unavailable(stage):
-    """503 with Retry-After: another node may do."""
+    """The response is 503 with Retry-After, because another node may be available."""
     stage.node.fault = NodeFailedError("the disk is gone")
     response = await stage.post(GOOD)
     assert "the disk is gone" in problem_of(response, 503, "unavailable")["detail"]
@@ -177,8 +176,8 @@ async def test_a_node_that_does_not_run_is_unavailable(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_fault_of_our_own_is_answered_and_told(stage, capsys):
-    """500 without the fault's words, which are for the log and for the node's owner."""
+async def test_an_internal_error_gives_500_and_is_reported(stage, capsys):
+    """The exception's message is logged and reported, but is not in the 500 response."""
     stage.node.fault = ZeroDivisionError("a secret")
     problem = problem_of(await stage.post(GOOD), 500, "internal")
     assert "secret" not in json.dumps(problem)

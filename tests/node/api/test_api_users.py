@@ -66,7 +66,7 @@ def write_access(file, **users):
 
 @pytest_asyncio.fixture
 async def api(tmp_path):
-    """An API with a client that is held to some users, and one that is not."""
+    """An API with a scoped client and an unscoped client."""
     async with guarded(tmp_path) as (server, _):
         write_access(tmp_path / "access.toml", held=USERS, free=())
         server._renew()
@@ -75,7 +75,7 @@ async def api(tmp_path):
 
 @pytest_asyncio.fixture
 async def http(api):
-    """Whoever shows the token that is given with the request."""
+    """An HTTP client that sends no token by default."""
     async with httpx.AsyncClient(base_url=api.url, trust_env=False) as client:
         yield client
 
@@ -85,14 +85,14 @@ def new(user_id, **members):
 
 
 async def record(http, user_id, **members):
-    """Record as somebody who may record for all; the receipt."""
+    """Record with the unscoped token, and return the receipt."""
     answer = await http.post(TRANSACTIONS, json=new(user_id, **members), headers=FREE)
     assert 201 == answer.status_code
     return answer.json()
 
 
 def forbidden(answer, path=None):
-    """Check that an answer is 403 for want of a user; its detail."""
+    """Assert that a response is a 403 caused by the token's scope, and return its detail."""
     problem = problem_of(answer, 403, "forbidden")
     assert re.search(
         "held (is scoped to specific users|has no access to this user)", problem["detail"]
@@ -104,14 +104,14 @@ def forbidden(answer, path=None):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.operation_id)
-async def test_a_call_that_tells_of_all_users_is_refused(http, route):
+async def test_a_call_that_covers_all_users_is_refused(http, route):
     path = route.path.format(user_id="shop-1", id=uuid4(), index="0", name="x", account="shop-1")
     methods = [route.method, "HEAD"] if route.method == "GET" else [route.method]
     for method in methods:
         async with http.stream(method, path, headers=HELD) as answer:
             pass  # a stream has no end
         is_refused = answer.status_code == 403
-        # A proof would be of a transaction, and there is none of that id. Events need a filter.
+        # Proofs are refused because no transaction has that id. Events need a filter.
         may = (FOR_USERS | OPEN) - {"proveTransaction", "proveDecision", "followBlocks"}
         assert is_refused != (route.operation_id in may), answer.status_code
     assert (route.operation_id in FOR_USERS | MOVE_MONEY) == route.for_users
@@ -158,7 +158,7 @@ async def test_a_batch_with_another_user_is_refused_whole(api, http):
 
 
 @pytest.mark.asyncio
-async def test_a_body_in_chunks_or_with_expect_is_looked_at_too(api, http):
+async def test_chunked_and_expect_bodies_are_checked_too(api, http):
     body = json.dumps(new("bob")).encode()
 
     async def chunks():
@@ -200,7 +200,7 @@ async def test_histories_are_those_of_its_users(http):
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("at_hand", [True, False])
-async def test_a_receipt_of_another_user_is_that_of_an_id_nobody_has_used(api, http, at_hand):
+async def test_a_receipt_of_another_user_looks_like_an_unused_id(api, http, at_hand):
     api._node.at_hand = at_hand
     own, foreign = await record(http, "shop-1"), await record(http, "bob")
     pending = str(uuid4())
@@ -220,7 +220,7 @@ async def test_a_receipt_of_another_user_is_that_of_an_id_nobody_has_used(api, h
 
 
 @pytest.mark.asyncio
-async def test_a_proof_is_of_its_users_transactions_or_tells_nothing(http):
+async def test_a_proof_reveals_nothing_about_other_users(http):
     own, foreign = await record(http, "shop-1"), await record(http, "bob")
     proof = await http.get(f"/api/v1/ledger/proofs/{own['id']}", headers=HELD)
     assert 200 == proof.status_code
@@ -233,7 +233,7 @@ async def test_a_proof_is_of_its_users_transactions_or_tells_nothing(http):
 
 @pytest.mark.asyncio
 async def test_tokens_on_one_connection_do_not_share_rights(api):
-    """The server remembers heads of requests, and whose they were."""
+    """The server caches request heads together with their authenticated clients."""
     body = json.dumps(new("bob")).encode()
 
     def request(token, method, path, content=b""):
@@ -267,7 +267,7 @@ async def test_tokens_on_one_connection_do_not_share_rights(api):
 
 
 @pytest.mark.asyncio
-async def test_a_token_that_is_held_to_users_from_now_on_is_so_at_once(api, http, tmp_path):
+async def test_a_new_scope_applies_immediately(api, http, tmp_path):
     assert 200 == (await http.get(f"{TRANSACTIONS}/bob", headers=FREE)).status_code
     write_access(tmp_path / "access.toml", free=["shop-*"])
     api._renew()
@@ -276,8 +276,8 @@ async def test_a_token_that_is_held_to_users_from_now_on_is_so_at_once(api, http
 
 
 @pytest.mark.asyncio
-async def test_a_refused_user_takes_no_other_call_of_the_client_along(api):
-    """Calls of one moment travel as one batch."""
+async def test_a_refused_user_does_not_fail_concurrent_calls(api):
+    """Concurrent calls are sent as one batch."""
     async with LedgerClient(api.url, token="held") as ledger:
         first, *others = await asyncio.gather(
             *(ledger.record_transaction(**new(user)) for user in ("bob", "shop-1", "shop-2")),
@@ -292,7 +292,7 @@ async def test_a_refused_user_takes_no_other_call_of_the_client_along(api):
 
 
 @pytest.mark.asyncio
-async def test_a_client_learns_to_whom_it_is_held(http):
+async def test_the_access_route_reports_the_scope(http):
     answer = await http.get("/api/v1/access", headers=HELD)
     assert {"guarded": True, "name": "held", "may": ["read", "record"], "users": sorted(USERS)} == (
         answer.json()

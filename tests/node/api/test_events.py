@@ -1,4 +1,4 @@
-"""The stream of blocks: each once and in order, for many, for the slow, and to a clean end."""
+"""The block stream: ordering, many subscribers, slow subscribers and shutdown."""
 
 import asyncio
 import json
@@ -23,13 +23,12 @@ MANY = 1_000
 
 @pytest.fixture
 def node():
-    """It has its genesis, and what a test has it seal."""
     return FakeNode()
 
 
 @pytest_asyncio.fixture
 async def follow():
-    """Begins to follow a feed as one more client; all of them leave when the test ends."""
+    """Yield a function that subscribes to a feed. All subscribers leave at the end."""
     consumers = []
 
     def begin(*arguments, **settings):
@@ -43,7 +42,7 @@ async def follow():
 
 @pytest.mark.asyncio
 async def test_every_block_comes_once_and_in_order(node, follow):
-    """Those there are, and each new one; the data is the block as the other calls tell it."""
+    """The stream has existing and new blocks, in the same form as the block route."""
     seal(node, count=7)
     consumer = follow(EventFeed(node), b"from=0")
     await consumer.until_index(7)
@@ -57,8 +56,8 @@ async def test_every_block_comes_once_and_in_order(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_without_a_beginning_it_is_the_next_block(node, follow):
-    """And the id of the last one is told at once, so that coming back leaves nothing out."""
+async def test_a_stream_starts_at_the_next_block_by_default(node, follow):
+    """The last block's id is sent immediately, so that a reconnect misses nothing."""
     seal(node, count=3)
     feed = EventFeed(node)
     consumer = follow(feed)
@@ -72,8 +71,8 @@ async def test_without_a_beginning_it_is_the_next_block(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_the_header_outdoes_the_query(node, follow):
-    """A browser that comes back sends its first URL, and the header beside it."""
+async def test_the_header_overrides_the_query(node, follow):
+    """A reconnecting browser sends its original URL along with Last-Event-ID."""
     seal(node, count=6)
     consumer = follow(EventFeed(node), b"from=1", (b"last-event-id", b"4"))
     await consumer.until_index(6)
@@ -82,7 +81,7 @@ async def test_the_header_outdoes_the_query(node, follow):
 
 @pytest.mark.asyncio
 async def test_a_client_that_is_ahead_of_this_node_waits(node, follow):
-    """It was at another node before: nothing is told twice."""
+    """The client has failed over from another node, and must receive no block twice."""
 
     async def lag(**_):
         seal(node)
@@ -97,8 +96,8 @@ async def test_a_client_that_is_ahead_of_this_node_waits(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_a_quiet_stream_says_that_it_is_alive(node, follow):
-    """With comments, which are no events."""
+async def test_an_idle_stream_sends_keep_alives(node, follow):
+    """Keep-alives are comments, not events."""
     consumer = follow(EventFeed(node, heartbeat_s=0.001), b"from=0")
     await consumer.until(lambda: consumer.data.count(b": alive\n\n") >= 3)
     assert [0] == consumer.indexes
@@ -106,7 +105,7 @@ async def test_a_quiet_stream_says_that_it_is_alive(node, follow):
 
 @pytest.mark.asyncio
 async def test_many_consumers_cost_one_read(node, follow):
-    """A thousand that begin at once, and each new block after that."""
+    """A thousand concurrent subscribers share the reads of the backlog and of each new block."""
     seal(node, count=8)
     chain = node.applied_blocks
     feed = EventFeed(node)
@@ -127,7 +126,7 @@ async def test_many_consumers_cost_one_read(node, follow):
 
 @pytest.mark.asyncio
 async def test_cancelled_subscriber_does_not_cancel_a_shared_read(node, follow):
-    """Two wait for one page, and the one that asked for it leaves."""
+    """Two subscribers wait for one page, and the subscriber that requested it leaves."""
     seal(node, count=2)
     chain = node.applied_blocks
     gate, inner = asyncio.Event(), chain.committed_blocks
@@ -149,7 +148,7 @@ async def test_cancelled_subscriber_does_not_cancel_a_shared_read(node, follow):
 
 @pytest.mark.asyncio
 async def test_a_slow_client_is_sent_no_more_than_it_reads(node, follow):
-    """Nothing is taken for it while it does not; then it goes on, without a gap."""
+    """No blocks are read while the client is stalled, and it resumes without a gap."""
     seal(node, count=2)
     feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
@@ -159,7 +158,7 @@ async def test_a_slow_client_is_sent_no_more_than_it_reads(node, follow):
     seal(node, count=40, size=5_000)
     await other.until_index(42)
     (stream, _) = feed._streams
-    # One chunk at most is on its way: three blocks of 5 kB.
+    # At most one chunk is in flight: three blocks of 5 kB.
     assert stream.next <= 6
     assert [0, 1, 2] == consumer.indexes
     consumer.reads.set()
@@ -169,7 +168,7 @@ async def test_a_slow_client_is_sent_no_more_than_it_reads(node, follow):
 
 @pytest.mark.asyncio
 async def test_memory_held_by_slow_subscribers_is_bounded(node, follow):
-    """Those that have held a large event for longest are cut off; the others see every block."""
+    """The longest holders of large events are disconnected, and the others get every block."""
     feed = EventFeed(node, kept_bytes=50_000, held_bytes=150_000)
     slow = []
     fast = follow(feed, b"from=1")
@@ -205,7 +204,7 @@ def test_small_events_count_with_all_they_take(node):
 
 @pytest.mark.asyncio
 async def test_a_damaged_block_ends_the_stream_with_its_problem(node, follow):
-    """All before it come, nothing after it does, and after its repair the client goes on."""
+    """Earlier blocks are sent, later blocks are not, and the client resumes after the repair."""
     seal(node, count=8)
     node.damaged = {4}
     feed = EventFeed(node)
@@ -228,8 +227,8 @@ async def test_a_damaged_block_ends_the_stream_with_its_problem(node, follow):
 
 
 @pytest.mark.asyncio
-async def test_the_end_of_the_node_is_told(node, follow):
-    """A last event, a whole answer, and nobody new."""
+async def test_subscribers_are_notified_of_a_shutdown(node, follow):
+    """Open streams get a final event and a complete response, and new streams are refused."""
     feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
     await consumer.until_index(0)
@@ -244,14 +243,13 @@ async def test_the_end_of_the_node_is_told(node, follow):
 
 @pytest.mark.asyncio
 async def test_shutdown_does_not_wait_for_a_stalled_subscriber(node, follow, monkeypatch):
-    """Its connection is cut off."""
     monkeypatch.setattr("bitnexus.node.api.events.STOP_GRACE_S", 0.001)
     feed = EventFeed(node)
     consumer = follow(feed, b"from=0")
     await consumer.until_index(0)
     consumer.reads.clear()
     seal(node)
-    # Once another has the block this one is stuck in it.
+    # Once another subscriber has the block, this one is blocked in writing it.
     other = follow(feed, b"from=0")
     await other.until_index(1)
     feed.stop()
@@ -261,8 +259,8 @@ async def test_shutdown_does_not_wait_for_a_stalled_subscriber(node, follow, mon
 
 
 @pytest.mark.asyncio
-async def test_there_are_only_so_many_streams(node, follow):
-    """One more is told to go elsewhere, or to come later; who leaves makes room."""
+async def test_the_number_of_streams_is_limited(node, follow):
+    """An extra subscriber is refused until another subscriber leaves."""
     feed = EventFeed(node, max_streams=1)
     first = follow(feed, b"from=0")
     await first.until_index(0)
@@ -281,7 +279,7 @@ async def test_there_are_only_so_many_streams(node, follow):
 
 @pytest.mark.asyncio
 async def test_evicted_subscriber_resumes_once_a_stream_is_free(node, follow):
-    """Its source has its share of the streams until then; the other one is left alone."""
+    """Until then its source has used its share, and the other source is unaffected."""
     feed = EventFeed(node, max_streams=2)
     first, second = [follow(feed, b"from=0", source="many") for _ in range(2)]
     for consumer in (first, second):
@@ -327,7 +325,6 @@ BAD = [
 @pytest.mark.parametrize(("query", "ids", "place"), BAD)
 @pytest.mark.asyncio
 async def test_invalid_start_position_is_refused(node, follow, query, ids, place):
-    """400 that names it; no stream is opened."""
     feed = EventFeed(node)
     consumer = follow(feed, query, *((b"last-event-id", one) for one in ids))
     await consumer.task
@@ -339,7 +336,7 @@ async def test_invalid_start_position_is_refused(node, follow, query, ids, place
 
 @pytest.mark.asyncio
 async def test_the_stream_over_http(stage):
-    """As a browser's EventSource wants it; the end of the server is a whole answer."""
+    """The response suits a browser's EventSource, and ends cleanly when the server stops."""
     seal(stage.node, count=3)
     async with stage.http.stream("GET", f"{EVENTS}?from=0") as response:
         assert 200 == response.status_code
@@ -361,7 +358,7 @@ async def test_the_stream_over_http(stage):
 
 @pytest.mark.asyncio
 async def test_a_client_that_leaves_is_noticed(stage):
-    """At once, though nothing is sent to it."""
+    """The disconnect is detected immediately, although nothing is being sent."""
     feed = stage_feed(stage)
     async with stage.http.stream("GET", f"{EVENTS}?from=0") as response:
         async for part in response.aiter_text():
@@ -400,8 +397,8 @@ def test_client_that_disconnects_at_once_releases_its_slot(run, turns):
 
 
 @pytest.mark.asyncio
-async def test_one_address_keeps_no_other_from_following(stage):
-    """It may have all streams until somebody else comes."""
+async def test_one_address_cannot_block_other_subscribers(stage):
+    """One address may use all streams until another address connects."""
     stage_feed(stage)._admitted.limit = 2
     request = f"GET {EVENTS}?from=0 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
     lines = []
@@ -417,13 +414,12 @@ async def test_one_address_keeps_no_other_from_following(stage):
 
 
 def stage_feed(stage):
-    """The feed of the API."""
     return stage.server.service.api.events
 
 
 @pytest.mark.asyncio
 async def test_other_requests_for_the_stream(stage):
-    """HEAD takes no place; the page of another origin and another server's name are refused."""
+    """HEAD uses no slot. A foreign origin and a foreign host name are refused."""
     stage_feed(stage)._admitted.limit = 0
     head = await stage.http.head(EVENTS)
     assert (200, "text/event-stream", b"") == (
@@ -439,8 +435,8 @@ async def test_other_requests_for_the_stream(stage):
 
 
 @pytest.mark.asyncio
-async def test_an_older_http_has_streams_that_end_by_closing(stage):
-    """It knows no chunks; HTTP/1.0 is what nginx speaks to a node that it knows nothing of."""
+async def test_an_http_1_0_stream_ends_by_closing(stage):
+    """HTTP/1.0 has no chunked encoding, and nginx uses it for upstreams by default."""
     reader, writer = await asyncio.open_connection("127.0.0.1", stage.server.port)
     writer.write(f"GET {EVENTS}?from=0 HTTP/1.0\r\n\r\n".encode())
     await reader.readuntil(b"id: 0\ndata: ")
@@ -452,7 +448,7 @@ async def test_an_older_http_has_streams_that_end_by_closing(stage):
 
 @pytest.mark.asyncio
 async def test_a_slow_client_over_http_holds_one_chunk(follow, stage):
-    """The kernel's buffers and the transport's fill up, and no more is made for it."""
+    """Once the kernel and transport buffers are full, no more events are built for the client."""
     seal(stage.node, count=400, size=60_000)
     reader, writer = await asyncio.open_connection("127.0.0.1", stage.server.port, limit=1 << 14)
     writer.write(f"GET {EVENTS}?from=0 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())

@@ -1,4 +1,4 @@
-"""The explorer's page: what it may load, how long it is kept, and that ledger text stays text."""
+"""The explorer page: its content security policy, caching and escaping."""
 
 import re
 
@@ -50,8 +50,8 @@ async def test_the_page_and_its_files_fit_the_policy(stage):
 
 
 @pytest.mark.asyncio
-async def test_files_are_kept_for_ever_and_the_page_is_not(stage):
-    """Each URL changes with a release; the page, and each script, name the files of today."""
+async def test_assets_are_cached_and_the_page_is_not(stage):
+    """Asset URLs change with each release, and the page and scripts refer to the current URLs."""
     response = await stage.get("/")
     assert "no-cache" == response.headers["cache-control"]
     wanted = re.findall(r'"(web/[^"]+)"', response.text)
@@ -76,7 +76,7 @@ async def test_files_are_kept_for_ever_and_the_page_is_not(stage):
 
 
 def test_a_changed_script_changes_every_name(tmp_path):
-    """A browser may have kept any of them for a year."""
+    """A browser may cache each file for a year."""
     (tmp_path / "vendor").mkdir()
     (tmp_path / "index.html").write_text('<script type="module" src="web/one.js"></script>')
     (tmp_path / "one.js").write_text('import "./vendor/other.js";')
@@ -95,13 +95,13 @@ def test_a_changed_script_changes_every_name(tmp_path):
 @pytest.mark.parametrize("name", ["index.html", "page.js", "..%2Fserver.py", "%2e%2e%2fx"])
 @pytest.mark.asyncio
 async def test_there_are_no_other_files(stage, name):
-    """Only what was loaded at the start is served; no path of the disk is ever made of a URL."""
+    """Only files loaded at startup are served, and no URL is ever turned into a file path."""
     problem_of(await stage.get(f"/web/{name}"), 404, "not-found")
 
 
 @pytest.mark.parametrize("script", OWN_SCRIPTS, ids=lambda path: path.name)
 def test_ledger_text_never_becomes_html(script):
-    """The scripts have none of the ways by which text turns into markup or code."""
+    """The scripts use no API that turns text into markup or code."""
     assert [] == HTML_WAYS.findall(script.read_text(encoding="utf-8"))
 
 
@@ -112,7 +112,7 @@ def test_every_view_uses_the_escaping_template_tag():
 
 
 def test_the_page_works_at_an_address_with_a_token_in_it():
-    """No fetch takes a relative path there: browsers refuse an address that has credentials."""
+    """A relative fetch would inherit the URL's credentials, which browsers refuse."""
     fetches = [
         (script.name, url)
         for script in OWN_SCRIPTS

@@ -1,4 +1,4 @@
-"""The OpenAPI document: valid, complete, and true of what is answered."""
+"""The OpenAPI document is valid and complete, and matches the actual responses."""
 
 import json
 
@@ -40,19 +40,18 @@ REFUSED = b'{"transactions":[{"user_id":"mallory","kind":"k","payload":1}]}'
 
 
 async def document_of(stage):
-    """The document as it is served."""
     return (await stage.get("/openapi.json")).json()
 
 
 @pytest.mark.asyncio
 async def test_the_document_is_valid(stage):
-    """By the OpenAPI 3.1 schema, references included."""
+    """The document is validated against the OpenAPI 3.1 schema, including references."""
     OpenAPIV31SpecValidator(await document_of(stage)).validate()
 
 
 @pytest.mark.asyncio
 async def test_every_route_is_in_the_document(stage):
-    """With its parameters, its body and each of its answers; and nothing else is."""
+    """Each route has its parameters, body and responses, and there are no extra routes."""
     document = await document_of(stage)
     listed = {(method.upper(), path) for path, item in document["paths"].items() for method in item}
     assert {(route.method, route.path) for route in ROUTES} == listed
@@ -71,8 +70,8 @@ async def test_every_route_is_in_the_document(stage):
             assert route.is_body_required == operation["requestBody"]["required"]
 
 
-def test_operations_have_names_of_their_own():
-    """Generated clients make a function of each."""
+def test_operation_ids_are_unique():
+    """Generated clients use each operation id as a function name."""
     names = [route.operation_id for route in ROUTES]
     assert len(set(names)) == len(names)
 
@@ -286,7 +285,7 @@ async def test_changes_are_answered_as_the_document_says(
 )
 @pytest.mark.asyncio
 async def test_the_schema_of_a_body_refuses_what_is_refused(stage, route, good, other):
-    """A client that checks before it sends finds the same faults."""
+    """Client-side validation finds the same errors as the server."""
     document = await document_of(stage)
     operation = document["paths"][route.path]["post"]
     schema = operation["requestBody"]["content"]["application/json"]["schema"]
@@ -343,8 +342,8 @@ def numbers_in(part):
 
 
 @pytest.mark.asyncio
-async def test_generators_learn_how_large_numbers_are(stage):
-    """They would take 32 bits; the nonce has no sign, and fits into no whole number of theirs."""
+async def test_numbers_declare_their_format(stage):
+    """Generators default to 32 bits, and the unsigned nonce fits none of their integer types."""
     document = await document_of(stage)
     numbers = numbers_in(document)
     assert {("integer", "int64"), ("number", "uint64"), ("number", "double")} == {
@@ -355,7 +354,7 @@ async def test_generators_learn_how_large_numbers_are(stage):
 
 
 @pytest.mark.asyncio
-async def test_generators_learn_where_to_ask_and_what_must_be_there(stage):
+async def test_document_declares_its_server_and_required_fields(stage):
     document = await document_of(stage)
     assert ["/"] == [server["url"] for server in document["servers"]]
     operation = document["paths"]["/api/v1/ledger/consistency"]["get"]

@@ -1,4 +1,4 @@
-"""What a submit request may say, and how each kind of bad input is refused."""
+"""Decoding of submit requests, and the error for each kind of bad input."""
 
 import asyncio
 import json
@@ -137,7 +137,7 @@ BAD_MEMBERS += [
 
 @pytest.mark.parametrize(("transaction", "status", "path", "word"), BAD_MEMBERS)
 def test_a_bad_member_is_refused_with_its_place(transaction, status, path, word):
-    """Alone and as the second of a batch: the status, the path and what is wrong."""
+    """The transaction is tested alone and as the second of a batch."""
     for body, root in (
         (transaction, "$"),
         (batch(single(), transaction), "$.transactions[1]"),
@@ -176,7 +176,7 @@ BAD_BODIES = [
         "duplicate",
     ),
     (batch(*[b"1"] * (MAX_BATCH_TRANSACTIONS + 1)), 413, "$.transactions", "the limit is 10000"),
-    # So many that they are not even counted.
+    # There are too many items even to count them.
     (batch(*[b"1"] * (MAX_TEXT_BYTES // 2)), 422, "$.transactions[0]", "Expected object"),
     (b" " * MAX_BODY_BYTES + b"1", 413, "$", "bytes"),
     (single(b" " * MAX_TEXT_BYTES + b"1"), 413, "$", "per transaction"),
@@ -186,7 +186,6 @@ BAD_BODIES = [
 
 @pytest.mark.parametrize(("body", "status", "path", "word"), BAD_BODIES)
 def test_a_bad_body_is_refused_with_its_place(body, status, path, word):
-    """The status, the path and what is wrong."""
     found_status, found_path, detail = refusal(body)
     assert (status, path) == (found_status, found_path)
     assert word in detail
@@ -212,7 +211,6 @@ def test_a_good_transaction_is_read():
 
 
 def test_an_id_is_made_where_none_is_sent():
-    """Each transaction without an id gets one of its own, and one with an id keeps it."""
     made = iter([b"a" * 16, b"b" * 16])
     body = batch(single(), single(id=f'"{ID}"'.encode()), single())
     submission = asyncio.run(read_submission(body, lambda count: list(islice(made, count))))
@@ -221,7 +219,7 @@ def test_an_id_is_made_where_none_is_sent():
 
 
 def test_limits_are_inclusive():
-    """What is exactly as large as allowed is read: the batch, and one transaction."""
+    """A batch and a transaction of exactly the maximum size are accepted."""
     assert MAX_BATCH_TRANSACTIONS == len(
         read(batch(*[single()] * MAX_BATCH_TRANSACTIONS)).transactions
     )
@@ -241,7 +239,7 @@ def test_integers_of_64_bits_are_read_exactly():
 
 
 def test_the_same_transaction_twice_in_a_batch_is_recorded_once():
-    """Equal content under one id, however it is spelt, is one transaction with two answers."""
+    """Equal content with one id is one transaction with two receipts, regardless of spacing."""
     with_id = {"id": f'"{ID}"'.encode()}
     body = batch(single(**with_id), single(b"2"), single(b" 1", **with_id))
     submission = read(body)
@@ -250,7 +248,7 @@ def test_the_same_transaction_twice_in_a_batch_is_recorded_once():
 
 
 def test_one_id_with_two_contents_in_a_batch_is_refused():
-    """Both places are named."""
+    """The error names both positions."""
     with_id = {"id": f'"{ID}"'.encode()}
     body = batch(single(), single(b"1", **with_id), single(b"2", **with_id))
     expected = (422, "$.transactions[2].id", "is also used by $.transactions[1]")
@@ -259,7 +257,7 @@ def test_one_id_with_two_contents_in_a_batch_is_refused():
 
 
 def test_a_fault_far_into_a_large_batch_is_named():
-    """Slices do not shift the place."""
+    """Decoding in slices does not shift the reported index."""
     transactions = [single()] * 1000
     transactions[777] = single(b'{"n":1e999}')
     assert "$.transactions[777].payload.n" == refusal(batch(*transactions))[1]
@@ -271,14 +269,14 @@ def test_a_fault_far_into_a_large_batch_is_named():
 
 @pytest.mark.asyncio
 async def test_a_large_batch_does_not_hold_the_loop():
-    """While the largest batch is read, whatever else waits gets its turn after each slice."""
+    """The decoder yields to the event loop after each slice."""
     reading = read_submission(batch(*[single()] * MAX_BATCH_TRANSACTIONS), new_transaction_ids)
     turns, _ = await turns_during(reading)
     assert turns >= MAX_BATCH_TRANSACTIONS // 256
 
 
-def test_a_fault_is_looked_for_within_bounds(monkeypatch):
-    """A faulty body on the short way must not hold the loop; the refusal still says something."""
+def test_locating_an_error_is_bounded(monkeypatch):
+    """Locating the error on the fast path is bounded, so that it cannot block the event loop."""
     taken = 0
     take = json_scanner._Scanner._take_value
 
@@ -295,7 +293,7 @@ def test_a_fault_is_looked_for_within_bounds(monkeypatch):
 
 
 def test_a_fault_beyond_the_scanner_is_still_refused():
-    """Where the place is too far in to be looked for, the transaction is named."""
+    """If the error lies beyond the scan limit, the path names only the transaction."""
     many = b"[" + b"1," * 30_000 + b"%s]"
     assert refusal(single(many % b'{"a":1,"a":1}'))[:2] == (422, "$")
     assert refusal(batch(single(many % b'{"a":1,"a":1}')))[:2] == (422, "$.transactions[0]")
@@ -307,7 +305,6 @@ def test_a_fault_beyond_the_scanner_is_still_refused():
 
 @pytest.mark.parametrize("fault", [b"NaN", b"1.", b"tru", b'"a\tb"', b"[1 2]", b"{}{"])
 def test_a_fault_deep_in_a_batch_names_the_transaction(fault):
-    """However many stand before it."""
     good = [single(b'{"text":"]}, [","n":[1,{}]}')] * 3_000
     for after in ([], good):
         status, path, _ = refusal(batch(*good, single(fault), *after))
@@ -316,20 +313,18 @@ def test_a_fault_deep_in_a_batch_names_the_transaction(fault):
 
 
 def test_trailing_bytes_after_a_long_batch_are_an_error_of_the_body():
-    """It is the body's own."""
     assert "$" == refusal(batch(*[single()] * 3_000) + b"x")[1]
 
 
-def test_null_is_no_id():
-    """Each such transaction gets one."""
-    for payload in (b"1", b'"\\\\u0000"'):  # the second is read the long way
+def test_a_null_id_is_replaced_by_a_generated_id():
+    for payload in (b"1", b'"\\\\u0000"'):  # the second takes the slow path
         one = single(payload, id=b"null")
         (raw,) = read(one).transactions
         ids = transaction_ids([raw, *read(batch(one, one)).transactions])
         assert 3 == len(set(ids))
 
 
-# Texts of JSON, with every freedom the grammar gives: white space, escapes and duplicate keys.
+# JSON texts with arbitrary white space, escapes and duplicate keys.
 
 _SPACE = st.text(" \t\r\n", max_size=2)
 _LETTER = st.one_of(
@@ -358,7 +353,7 @@ def _container(draw, children):
     if draw(st.booleans()):
         items = draw(st.lists(children, max_size=4))
         return f"[{space}" + f"{space},".join(items) + f"{space}]"
-    # Few letters, so that keys meet.
+    # A small alphabet makes keys collide.
     keys = draw(st.lists(_json_string(st.sampled_from('ab"\\')), max_size=4))
     members = [f"{key}{space}:{space}{draw(children)}" for key in keys]
     return "{" + space + f",{space}".join(members) + "}"
@@ -377,7 +372,7 @@ _JSON_TEXT = st.recursive(
 
 
 def duplicates_in(text):
-    """What the standard library's parser says of duplicate keys, which is the measure."""
+    """Return whether the standard library's parser finds duplicate keys."""
     found = False
 
     def look(pairs):
@@ -397,7 +392,6 @@ def duplicates_in(text):
 @example('{"\\\\":1,"\\\\\\\\":2}')
 @example('{"a":{"a":"a"},"b":["a","a"]}')
 def test_duplicate_keys_are_found_exactly(text):
-    """Refused for a key that is a duplicate key when, and only when, one is."""
     body = single(text.encode())
     if not duplicates_in(text):
         assert 1 == len(read(body).transactions)
@@ -412,7 +406,7 @@ def test_duplicate_keys_are_found_exactly(text):
 @settings(max_examples=60, deadline=None)
 @given(_JSON_TEXT)
 def test_quotes_are_counted_exactly(text):
-    """Two for each string and key, however it is escaped."""
+    """Each string and key counts as two quotes, regardless of escapes."""
     strings = 0
 
     def count(value):
@@ -438,7 +432,7 @@ def test_a_payload_comes_back_as_it_was_sent(text):
 
 
 def same(one, other):
-    """Equality that tells 1 from 1.0 from true, and 0.0 from -0.0."""
+    """Compare values, distinguishing 1, 1.0 and true, and also 0.0 and -0.0."""
     if isinstance(one, dict) and isinstance(other, dict):
         return one.keys() == other.keys() and all(same(one[key], other[key]) for key in one)
     if isinstance(one, list) and isinstance(other, list):
@@ -450,8 +444,8 @@ def same(one, other):
 
 @settings(deadline=None)
 @given(st.binary(max_size=40), st.sampled_from(["body", "payload", "user_id", "batch"]))
-def test_no_bytes_do_more_than_be_refused(junk, where):
-    """Whatever is sent is read or refused with a 4xx; nothing else is ever raised."""
+def test_arbitrary_bytes_are_accepted_or_refused(junk, where):
+    """Any input is accepted or refused with a 4xx, and no other exception is raised."""
     body = {
         "body": junk,
         "payload": single(junk),
@@ -463,14 +457,13 @@ def test_no_bytes_do_more_than_be_refused(junk, where):
 
 @settings(deadline=None)
 @given(st.text(st.sampled_from(list('{}[]",:1e-\\u0aN \ud800')), max_size=24))
-def test_no_near_json_does_more_than_be_refused(text):
-    """The same for text that is nearly JSON."""
+def test_near_json_is_accepted_or_refused(text):
     body = single(text.encode("utf-8", "surrogatepass"))
     try_to_read(body)
 
 
 def try_to_read(body):
-    """Read a body that may be bad; what is read must be good, and a refusal can be sent."""
+    """Decode a body, and assert that the result is valid or that the refusal can be encoded."""
     refused = None
     transactions = []
     try:
@@ -480,5 +473,4 @@ def try_to_read(body):
     for raw in transactions:
         check_transaction(raw)
     assert refused is None or refused.status in {400, 413, 422}
-    # Whatever was quoted in it.
     assert refused is None or msgspec.json.encode(refused)

@@ -12,13 +12,13 @@ from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.resolver import look_up
 from tests.node.transport_members import (
     NOWHERE,
+    FakeResolver,
     Members,
-    Names,
     Relay,
     only_message_is_from,
     open_descriptors,
-    somebody,
     soon,
+    unknown_member,
     until,
 )
 
@@ -26,7 +26,7 @@ from tests.node.transport_members import (
 @pytest.fixture
 def names():
     """A resolver without any names."""
-    resolver = Names()
+    resolver = FakeResolver()
     yield resolver
     resolver.close()
 
@@ -128,7 +128,7 @@ async def test_hanging_lookups_do_not_block_other_peers(members, names):
     names.hold(*hanging)
     names.answers["peer.test"] = (third.address,)
     first.transport.set_peers(
-        {somebody(): f"{name}:7001" for name in hanging}
+        {unknown_member(): f"{name}:7001" for name in hanging}
         | {second.id: second.address, third.id: "peer.test:7001"}
     )
     assert {second.id, third.id} == {await soon(first.ups.get()), await soon(first.ups.get())}
@@ -146,7 +146,7 @@ async def test_hanging_lookups_are_bounded(members, names):
     names.hold(*hanging)
     names.answers["peer.test"] = (second.address,)
     for name in hanging:
-        first.transport.set_peers({somebody(): f"{name}:7001"})
+        first.transport.set_peers({unknown_member(): f"{name}:7001"})
     first.transport.set_peers({second.id: "peer.test:7001"})
     cause = "cannot connect to peer peer.test:7001: too many DNS lookups are in progress"
     await until(lambda: {second.id: cause} == first.transport.unusable)
@@ -203,7 +203,7 @@ async def test_name_that_resolves_to_another_member_does_not_connect(members, na
     """The key identifies a peer, and the name does not."""
     first, second = await members.open(look_up=names), await members.open()
     second.meet(first)
-    absent = somebody()
+    absent = unknown_member()
     names.answers["absent.test"] = (second.address,)
     first.transport.set_peers({absent: "absent.test:7001"})
     await until(lambda: second.transport.counters.refused_handshakes > 3)
@@ -292,7 +292,7 @@ async def test_a_resolver_that_is_down_breaks_nothing(members, names, hangs):
 async def test_lookups_back_off(members, names):
     """Both channels share one lookup, and its retry interval grows."""
     first = await members.open(look_up=names)
-    first.transport.set_peers({somebody(): "absent.test:7001"})
+    first.transport.set_peers({unknown_member(): "absent.test:7001"})
     await until(lambda: len(names.asked) == 4)
     pauses = [later - sooner for (_, sooner), (_, later) in pairwise(names.asked)]
     assert [True] * 3 == [
@@ -341,7 +341,7 @@ async def test_lookup_result_for_a_removed_peer_is_ignored(members, names):
     names.answers["peer.test"] = (second.address,)
     names.hold("peer.test", "absent.test")
     before = open_descriptors()
-    first.transport.set_peers({second.id: "peer.test:7001", somebody(): "absent.test:7001"})
+    first.transport.set_peers({second.id: "peer.test:7001", unknown_member(): "absent.test:7001"})
     await until(lambda: len(names.asked) == 2)
     first.transport.set_peers({})
     names.release()
@@ -361,7 +361,7 @@ async def test_closing_leaves_no_lookup(members, names, waits):
         names.hold("peer.test")
     if waits == "to ask again":
         names.answers.clear()
-    first.transport.set_peers({somebody(): "peer.test:7001"})
+    first.transport.set_peers({unknown_member(): "peer.test:7001"})
     await until(lambda: len(names.asked) == (2 if waits == "to connect again" else 1))
     if waits == "to ask again":
         await until(lambda: first.transport.counters.unusable == 1)
@@ -384,7 +384,7 @@ def test_lookup_that_outlasts_the_event_loop_ends_silently(names):
     async def ask():
         async with Members() as members:
             first = await members.open(look_up=names)
-            first.transport.set_peers({somebody(): "absent.test:7001"})
+            first.transport.set_peers({unknown_member(): "absent.test:7001"})
             await until(lambda: len(names.asked) == 1)
 
     asyncio.run(ask())

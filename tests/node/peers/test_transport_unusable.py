@@ -12,8 +12,8 @@ from tests.node.transport_members import (
     NOWHERE,
     Member,
     only_message_is_from,
-    somebody,
     soon,
+    unknown_member,
     until,
 )
 
@@ -53,7 +53,7 @@ def scarce_sockets(monkeypatch, *kinds):
 async def test_unusable_address_does_not_stop_a_running_member(members, address):
     """The peer is listed with the cause, and the other peers are reached."""
     first, second = await members.open(), await members.open()
-    odd = somebody()
+    odd = unknown_member()
     second.meet(first)
     first.transport.set_peers({odd: address, second.id: second.address})
     assert second.id == await soon(first.ups.get())
@@ -69,7 +69,7 @@ async def test_unusable_address_does_not_stop_a_running_member(members, address)
 @pytest.mark.parametrize("address", ODD_ADDRESSES)
 async def test_unusable_address_does_not_prevent_a_start(members, address):
     second = await members.open()
-    first, odd = Member(), somebody()
+    first, odd = Member(), unknown_member()
     first.transport.set_peers({odd: address, second.id: second.address})
     await first.transport.start()
     members.push_async_callback(first.transport.close)
@@ -101,7 +101,7 @@ async def test_lack_of_descriptors_postpones_a_new_peer(members, monkeypatch, ki
 
 @pytest.mark.asyncio
 async def test_peer_that_is_merely_down_raises_no_alarm(members, monkeypatch):
-    first, down = await members.open(), somebody()
+    first, down = await members.open(), unknown_member()
     scarce_sockets(monkeypatch, zmq.PUSH, zmq.PUSH)
     first.transport.set_peers({down: NOWHERE})
     assert [down] == list(first.transport.unusable)

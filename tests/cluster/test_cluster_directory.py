@@ -1,4 +1,4 @@
-"""The data folder of a local cluster: what is made, what is found again, what is refused."""
+"""Creating, reopening and validating the data directory of a local cluster."""
 
 import os
 import socket
@@ -19,14 +19,14 @@ ANY_PORTS = Shape(http_port=FREE_PORT)
 
 
 def make(path, shape=ANY_PORTS):
-    """Make or open a cluster's folder, let go of it, and return the keys of its members."""
+    """Create or open a cluster directory, close it, and return the members' keys."""
     folder = open_directory(path, shape)
     folder.close()
     return {member.name: member.public_key for member in folder.members}
 
 
 def refusal(path, shape=ANY_PORTS):
-    """The error of opening a folder, which is one line."""
+    """Return the error from opening a directory, after checking that it is one line."""
     with pytest.raises(ClusterError) as caught:
         open_directory(path, shape)
     assert "\n" not in str(caught.value)
@@ -34,7 +34,7 @@ def refusal(path, shape=ANY_PORTS):
 
 
 def test_a_new_folder_has_everything_three_nodes_need(tmp_path):
-    """One folder for each node with its key and the genesis that names it; distinct ports."""
+    """Each node gets a directory with its key, the genesis, and distinct ports."""
     path = tmp_path / "deep" / "data"
     folder = open_directory(path, ANY_PORTS)
     folder.close()
@@ -66,7 +66,6 @@ def test_folders_and_key_are_private_to_their_owner(tmp_path):
 
 
 def test_an_empty_folder_is_used_and_keeps_its_mode(tmp_path):
-    """The mode of a folder that was there is the user's affair."""
     tmp_path.chmod(0o755)
     make(tmp_path)
     assert stat.S_IMODE(tmp_path.stat().st_mode) == 0o755
@@ -117,7 +116,7 @@ def test_node_files_carry_the_settings(tmp_path):
 
 
 def test_node_files_are_for_their_owner_alone(tmp_path):
-    """A connection string may have a password; so do those that an earlier version has written."""
+    """A connection string may contain a password, so existing files are restricted too."""
     folder = open_directory(tmp_path, ANY_PORTS)
     files = [tmp_path / member.name / "node.toml" for member in folder.members]
     files[0].touch(mode=0o644)
@@ -127,7 +126,7 @@ def test_node_files_are_for_their_owner_alone(tmp_path):
 
 
 def test_client_ports_stay_where_they_were(tmp_path):
-    """Free ones are kept from run to run while they are free; others are taken as asked."""
+    """Chosen ports are reused while they are free. Requested ports are used as given."""
     folder = open_directory(tmp_path, ANY_PORTS)
     first = folder.client_binds(None)
     folder.write_node_files({}, postgres_dsn=None, client_binds=first)
@@ -144,7 +143,7 @@ def test_client_ports_stay_where_they_were(tmp_path):
 
 
 def test_no_two_addresses_of_a_cluster_are_the_same(tmp_path, monkeypatch):
-    """Where there are just as many ports as three nodes need, each gets three of its own."""
+    """With only nine ports available, each of the three nodes gets three distinct ports."""
     monkeypatch.setattr(directory_module, "_PEER_PORTS", range(20_000, 20_009))
     monkeypatch.setattr(directory_module, "_bind_once", lambda _host, _port: None)
     monkeypatch.setattr(directory_module, "_PORT_TRIES", 10_000)
@@ -154,8 +153,8 @@ def test_no_two_addresses_of_a_cluster_are_the_same(tmp_path, monkeypatch):
     folder.close()
 
 
-def test_client_ports_give_way_to_those_of_http(tmp_path, monkeypatch):
-    """Where HTTP has the usual ones; where these are asked for all the same, it is refused."""
+def test_client_ports_avoid_the_http_ports(tmp_path, monkeypatch):
+    """If HTTP uses the default client ports, others are chosen and requesting them is refused."""
     monkeypatch.setattr(directory_module, "_bind_once", lambda _host, _port: None)
     folder = open_directory(tmp_path, Shape(http_port=directory_module.FIRST_CLIENT_PORT + 2))
     ports = {split_address(bind)[1] for bind in folder.client_binds(None)}
@@ -175,7 +174,7 @@ def test_client_ports_give_way_to_those_of_http(tmp_path, monkeypatch):
     ],
 )
 def test_another_shape_is_refused(tmp_path, shape, option):
-    """The genesis fixes number and addresses of the nodes: the error says what they are."""
+    """The genesis fixes the number and addresses of the nodes, and the error reports them."""
     make(tmp_path, Shape(nodes=2, http_port=FREE_PORT))
     error = refusal(tmp_path, shape)
     assert error.code is ExitCode.OTHER_SHAPE
@@ -184,7 +183,6 @@ def test_another_shape_is_refused(tmp_path, shape, option):
 
 @pytest.mark.parametrize("nodes", [0, 10, -1])
 def test_a_cluster_has_one_to_nine_nodes(tmp_path, nodes):
-    """Other numbers are a usage error."""
     assert refusal(tmp_path, Shape(nodes=nodes)).code is ExitCode.USAGE
 
 
@@ -205,7 +203,7 @@ def test_a_folder_in_use_is_refused(tmp_path):
 
 
 def test_a_foreign_folder_is_refused_and_left_alone(tmp_path):
-    """Not even a lock file is put into somebody's folder."""
+    """Not even a lock file is created in it."""
     (tmp_path / "letters").mkdir()
     assert refusal(tmp_path).code is ExitCode.FOLDER_FOREIGN
     assert [entry.name for entry in tmp_path.iterdir()] == ["letters"]
@@ -217,8 +215,8 @@ def test_fresh_volume_with_lost_and_found_is_empty(tmp_path):
     assert {"lost+found", "node1"} <= {entry.name for entry in tmp_path.iterdir()}
 
 
-def test_one_nodes_folder_is_told_from_a_clusters(tmp_path):
-    """A folder of `node init` is named for what it is."""
+def test_a_node_directory_is_not_a_cluster_directory(tmp_path):
+    """The error identifies a directory created by `node init`."""
     (tmp_path / "node.toml").touch()
     error = refusal(tmp_path)
     assert error.code is ExitCode.FOLDER_FOREIGN
@@ -234,15 +232,14 @@ def test_a_file_in_the_folders_place_is_refused(tmp_path, below):
     assert "not a directory" in str(error)
 
 
-def test_a_place_where_nobody_may_write_is_refused():
-    """The kernel's own file system takes no folders, not even from root."""
+def test_an_unwritable_location_is_refused():
+    """Even root cannot create a directory in /proc."""
     error = refusal(Path("/proc/bitnexus"))
     assert error.code is ExitCode.FOLDER_UNWRITABLE
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
 def test_a_read_only_folder_is_refused(tmp_path):
-    """A folder without the right to write is reported, and its mode is left alone."""
     tmp_path.chmod(0o500)
     try:
         assert refusal(tmp_path).code is ExitCode.FOLDER_UNWRITABLE
@@ -251,8 +248,8 @@ def test_a_read_only_folder_is_refused(tmp_path):
         tmp_path.chmod(0o700)
 
 
-def test_a_half_made_folder_is_made_anew(tmp_path, monkeypatch):
-    """A crash before `cluster.toml` costs nothing: no chain has known those keys."""
+def test_an_incomplete_directory_is_recreated(tmp_path, monkeypatch):
+    """After a crash before `cluster.toml` is written, no chain uses the keys yet."""
 
     def crash(*_):
         raise KeyboardInterrupt
@@ -295,7 +292,7 @@ def test_a_node_folder_of_another_cluster_is_refused(tmp_path):
         ("genesis.json", "{}", "genesis.json: $"),
     ],
 )
-def test_a_spoilt_file_is_named(tmp_path, file, content, detail):
+def test_an_invalid_file_is_named(tmp_path, file, content, detail):
     make(tmp_path)
     (tmp_path / file).write_text(content)
     error = refusal(tmp_path, Shape())
@@ -304,7 +301,6 @@ def test_a_spoilt_file_is_named(tmp_path, file, content, detail):
 
 
 def test_a_folder_of_a_later_format_is_refused(tmp_path):
-    """What this program does not know it does not touch."""
     make(tmp_path)
     file = tmp_path / "cluster.toml"
     file.write_text(file.read_text().replace("format = 1", "format = 2"))
@@ -313,7 +309,7 @@ def test_a_folder_of_a_later_format_is_refused(tmp_path):
 
 @pytest.mark.parametrize("use", ["http", "peer"])
 def test_a_port_in_use_is_named(tmp_path, use):
-    """Each address is tried before anything is started."""
+    """Each address is checked before any node starts."""
     folder = open_directory(tmp_path, ANY_PORTS)
     folder.close()
     check_ports(folder.members)
@@ -325,7 +321,7 @@ def test_a_port_in_use_is_named(tmp_path, use):
 
 
 def test_a_port_in_use_keeps_a_cluster_from_being_made(tmp_path):
-    """A genesis with an address that cannot be had is not written."""
+    """No genesis is written with an unavailable address."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         error = refusal(tmp_path, Shape(nodes=1, http_port=port))
@@ -335,7 +331,6 @@ def test_a_port_in_use_keeps_a_cluster_from_being_made(tmp_path):
 
 
 def test_an_address_of_another_machine_cannot_be_listened_on(tmp_path):
-    """It is refused with the system's word for it."""
     error = refusal(tmp_path, Shape(nodes=1, http_host="192.0.2.1", http_port=8001))
     assert error.code is ExitCode.PORT_IN_USE
     assert "cannot assign requested address" in str(error)
