@@ -1,12 +1,9 @@
 """Headless Chromium, and one real cluster that all tests of a session share.
 
-    def test_a_page(page, cluster):
-        page.goto(cluster.url("node1"))
-
-Tests here are plain functions: Playwright's own event loop runs while a browser is open, so that a
-coroutine could not. Use `bitnexus.Ledger` to record, and `cluster.nemesis.kill("node2")` with
-`with` to break things; a test that does lasting damage asks for `ledger_cluster`, which is for
-one test alone. Relies on Debian's `chromium` on PATH: without it the tests are skipped.
+Tests here are synchronous, because Playwright runs its own event loop while a browser is open.
+Record with `bitnexus.Ledger`, and inject faults with `with cluster.nemesis.kill("node2")`. A test
+that does lasting damage uses `ledger_cluster`, which is not shared. The tests are skipped if
+`chromium` is not on PATH.
 """
 
 import os
@@ -26,17 +23,18 @@ FLAGS = (
     "--disable-sync",
     "--disable-site-isolation-trials",
 )
-"""Nothing but the pages under test is asked for. Playwright adds an empty profile of its own.
-Without isolation of sites Chromium keeps no process in reserve for the next tab: a third of all."""
+"""Flags that disable background requests. Playwright adds an empty profile.
+
+Without site isolation, Chromium keeps no spare process for the next tab, which saves a third.
+"""
 
 TIMEOUT_MS = 120_000
-"""Tests wait for what has to happen, on a machine that may be ten times slower than yours."""
+"""A generous timeout, because a CI machine may be ten times slower."""
 expect.set_options(timeout=TIMEOUT_MS)
 
 
 @pytest.fixture(scope="session")
 def chromium():
-    """Where the browser is."""
     path = shutil.which("chromium")
     if path is None:
         pytest.skip("there is no `chromium` on PATH: Debian has a package of that name")
@@ -45,8 +43,8 @@ def chromium():
 
 @pytest.fixture(scope="module")
 def browser(chromium):
-    """A browser for a file of tests: with it ends the event loop, which other folders need."""
-    is_root = hasattr(os, "geteuid") and os.geteuid() == 0  # for whom Chromium has no sandbox
+    """One browser per test file, because other tests need its event loop to be closed."""
+    is_root = hasattr(os, "geteuid") and os.geteuid() == 0  # Chromium has no sandbox for root
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(
             executable_path=chromium,
@@ -67,7 +65,7 @@ def context_options():
 
 @pytest.fixture
 def page(browser, context_options):
-    """A tab without a past, 1280 by 800. Errors of its scripts and policy are failures."""
+    """A new 1280 by 800 tab. Script errors and policy violations fail the test."""
     faults = []
 
     def hear(message):
@@ -85,7 +83,7 @@ def page(browser, context_options):
 
 @pytest.fixture(scope="session")
 def cluster(chromium, tmp_path_factory):
-    """Three real nodes for the whole session: leave them as they were, and count on no block."""
+    """Three real nodes shared by the session. Restore their state, and assume no block index."""
     out = tmp_path_factory.mktemp("browser") / "ledger"
     cluster = LedgerCluster(SessionOptions(out=out, title="tests in a browser"))
     try:

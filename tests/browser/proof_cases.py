@@ -1,7 +1,7 @@
-"""Proofs of all kinds, sound and not, with what the ledger's own verifier says of each.
+"""Valid and invalid proofs of all kinds, with the verdict of `node.proofs.verify` on each.
 
-Whoever signs here is a member that lies: it seals what no node would, so that only the verifier's
-rules stand in the way. Relies on `node.proofs.verify`, whose verdict is the expectation.
+The signer is a malicious member that seals what no honest node would, so only the verifier's rules
+can reject a case.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def encode(payload, *, kind="deposit", user="ada", number=1):
 
 
 def first_block(payload, **fields):
-    """A block 0 that says this, whether or not a genesis may."""
+    """Return a block 0 with this payload, whether or not it is a valid genesis."""
     raw = encode_transaction(
         transaction_id=sha256(msgspec.msgpack.encode(payload, order="sorted")).digest()[:16],
         user_id="cluster",
@@ -88,7 +88,7 @@ def first_block(payload, **fields):
 
 
 def genesis_of(*members, **others):
-    """What block 0 says."""
+    """Return a genesis payload."""
     return {
         "name": "books",
         "created": "2025-12-17T19:33:20.000000Z",
@@ -99,7 +99,7 @@ def genesis_of(*members, **others):
 
 @dataclass
 class Chain:
-    """Blocks that are sealed as asked."""
+    """A chain that seals any content without validation."""
 
     blocks: list[Block] = field(
         default_factory=lambda: [first_block(genesis_of(member("node1"), member("node2")))]
@@ -112,7 +112,6 @@ class Chain:
         return self.blocks[0].hash.hex()
 
     def seal(self, *transactions, by="node1"):
-        """One more block."""
         tip = None
         for block in self.blocks:
             tip = tip_after(tip, block)
@@ -131,7 +130,7 @@ class Chain:
         return self
 
     def change(self, change, subject, *after, by="node1"):
-        """One more block, that says it changes the members."""
+        """Append a block with a membership change."""
         payload = {"change": change, "member": subject, "members": list(after)}
         number = 100 + len(self.blocks)
         self.changes.append(len(self.blocks))
@@ -146,7 +145,7 @@ class Chain:
         return self.seal(encode(payload, kind="membership", user="cluster", number=number))
 
     def head(self, size=None, *, by="node1"):
-        """A signed head of so many blocks, or all."""
+        """Return a signed head of `size` blocks, or of all blocks."""
         hashes = [leaf_hash(block.hash) for block in self.blocks[:size]]
         origin = origin_of(self.blocks[0].hash)
         return Head(origin, len(hashes), root_of_leaves(hashes)).signed(KEYS[by])
@@ -190,7 +189,7 @@ class Chain:
         }
 
     def consistency(self, old_size):
-        """What a node answers of two sizes."""
+        """Return a node's consistency response from `old_size` to the current size."""
         hashes = [leaf_hash(block.hash) for block in self.blocks]
         return {
             "old_size": old_size,
@@ -204,14 +203,14 @@ class Chain:
 
 @dataclass(frozen=True)
 class Case:
-    """A proof file, and the ledger id that it is held against."""
+    """A proof file and the cluster id that it is verified against."""
 
     name: str
     text: str
     ledger_id: str
 
     def verdict(self):
-        """What the ledger's own verifier says: where it fails, or what it proves."""
+        """Return the Python verifier's result: the invalid field, or the proved values."""
         try:
             proved = verify_proof(self.text, cluster_id=bytes.fromhex(self.ledger_id))
         except ProofError as error:
@@ -225,7 +224,7 @@ class Case:
 
 
 def all_cases():
-    """Every one, by a name of its own."""
+    """Return all cases, which have unique names."""
     cases = [*changed_cases(), *spelled_cases(), *content_cases(), *member_cases()]
     cases += [*genesis_cases(), *head_cases(), *key_cases()]
     assert len({case.name for case in cases}) == len(cases)
@@ -238,7 +237,7 @@ def case_of(name, chain, **asked):
 
 
 def places(document, path=()):
-    """Every text, number and list within."""
+    """The paths of all strings, numbers and lists in a document."""
     if isinstance(document, dict):
         for key in document:
             yield from places(document[key], (*path, key))
@@ -250,7 +249,7 @@ def places(document, path=()):
 
 
 def changed_cases(golden=GOLDEN):
-    """The golden proof, and the same with one place changed, in every way that may pass."""
+    """Yield the golden proof, and variants with one field changed in a plausible way."""
     golden_id = golden["cluster_id"]
     yield Case("golden", json.dumps(golden), golden_id)
     yield Case("another ledger", json.dumps(golden), "00" * 32)
@@ -278,7 +277,7 @@ def changed_cases(golden=GOLDEN):
 
 
 def spelled_cases():
-    """The golden proof as other programs may write it, and as none may."""
+    """Yield valid and invalid JSON spellings of the golden proof."""
     text = json.dumps(GOLDEN)
     size, position = '"size": 6', '"position": 2'
     texts = {
@@ -316,7 +315,7 @@ def spelled_cases():
 
 
 def content_cases():
-    """Contents of transactions: what may be recorded, and what no node would."""
+    """Yield transactions with valid and invalid contents."""
     recorded = json.loads((VECTORS / "transactions.json").read_text(encoding="utf-8"))
     for number, one in enumerate(recorded["transactions"]):
         yield case_of(f"recorded {number}", Chain().seal(bytes.fromhex(one["bytes"])))
@@ -367,7 +366,6 @@ def content_cases():
 
 
 def nested(depth):
-    """Lists in lists."""
     value = []
     for _ in range(depth - 1):
         value = [value]
@@ -375,7 +373,7 @@ def nested(depth):
 
 
 def member_cases():
-    """Changes of the members, lawful and not."""
+    """Yield valid and invalid membership changes."""
     one, two = member("node1", role="voter"), member("node2", role="voter")
     learner, three = member("node3", role="learner"), member("node3", role="voter")
     moved = {**two, "peer": "[::1]:9", "http": "node2.example:443"}
@@ -500,7 +498,7 @@ ODD_KEYS = (
 
 
 def genesis_cases():
-    """Blocks 0 that a ledger may begin with, and others that have a hash as well."""
+    """Yield valid and invalid genesis blocks."""
     one, two = member("node1"), member("node2")
     payloads = {
         "two": genesis_of(one, two),
@@ -586,7 +584,7 @@ def head_cases():
 
 
 def key_cases():
-    """Signatures that fit the equation, which nodes refuse all the same; and odd headers."""
+    """Yield signatures that satisfy the equation but that nodes refuse, and unusual headers."""
     for key in ODD_KEYS[:5]:
         chain = Chain([first_block(genesis_of(member("node1", public_key=key)))]).seal(encode(1))
         sealer = bytes.fromhex(key)
@@ -615,7 +613,7 @@ SEVEN = b"\7" + bytes(31)
 
 
 def resealed(chain, signature=None, **fields):
-    """The same with another header of block 1, signed by node1 unless there is a signature."""
+    """Return the chain with a changed header in block 1, signed by node1 by default."""
     first, block, *_ = chain.blocks
     header = msgspec.structs.replace(block.header, **fields)
     if signature is None:

@@ -1,4 +1,4 @@
-"""The overview in a real browser, while blocks come, a node is lost, and then the majority."""
+"""The overview in a real browser, as blocks arrive and first a node, then the majority fails."""
 
 import re
 
@@ -27,7 +27,7 @@ def test_blocks_appear_and_hold_still_under_the_pointer(page, cluster):
 
 
 def test_the_first_transactions_do_not_move_the_blocks(page, cluster):
-    """Their chart would else push the blocks away from under the pointer."""
+    """Otherwise their chart would push the blocks away from the pointer."""
     with page.expect_response("**/api/v1/cluster*") as answer:
         page.goto(cluster.url("node2"))
     told = answer.value.json()
@@ -55,7 +55,7 @@ def test_the_backup_shows_its_age_and_its_error(page, cluster):
 
 
 def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
-    """Without a majority the page shows what is here, says so, and leads to the other nodes."""
+    """Without a majority, the page labels its data as local and links to the other nodes."""
     with Ledger(cluster.urls) as ledger:
         payload = {"memo": "still here"}
         kept = ledger.record_transaction(user_id="kept", kind="order", payload=payload)
@@ -87,7 +87,7 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
 
 
 def test_a_silent_node_is_not_called_healthy(page, cluster):
-    """The page that it served goes on, and says how long it has heard nothing."""
+    """The page keeps running and shows how long the node has been unreachable."""
     page.goto(cluster.url("node3"))
     expect(page.locator(".blocks tbody tr").first).to_be_visible()
     with cluster.nemesis.kill("node3"):

@@ -1,4 +1,4 @@
-"""What an auditor checks in the page, and takes away from it as files."""
+"""The checks that an auditor runs in the page, and the files that the page saves."""
 
 import json
 import subprocess
@@ -14,8 +14,8 @@ pytestmark = pytest.mark.cluster
 HOLDS = "this transaction is in the ledger, as shown above"
 
 
-def test_a_proof_is_held_against_what_the_page_shows(page, cluster):
-    """A node may prove one amount and show another: the proof itself knows nothing of the page."""
+def test_a_proof_is_compared_with_the_displayed_values(page, cluster):
+    """A node could prove one amount and display another, so the page compares the two."""
     with Ledger(cluster.urls) as ledger:
         payload = {"amount": "100.00", "currency": "CHF"}
         receipt = ledger.record_transaction(user_id="audit", kind="deposit", payload=payload)
@@ -71,7 +71,7 @@ def test_the_page_and_the_command_write_the_same_statement(page, cluster, tmp_pa
     with page.expect_download() as download:
         page.get_by_role("button", name="Download CSV").click()
     download.value.save_as(tmp_path / "sheet.csv")
-    # A process of its own: the browser's driver has the event loop of this thread.
+    # Use a subprocess, because Playwright occupies this thread's event loop.
     command = (sys.executable, "-m", "bitnexus.cluster", "statement", "sheet")
     own = tmp_path / "own.csv"
     subprocess.run([*command, "--node", cluster.urls[0], "--output", own], check=True)

@@ -1,4 +1,4 @@
-"""Long lists in a real browser: each row once, however people click, and never too many at once."""
+"""Long lists in a real browser are paginated, and show each row once even after double clicks."""
 
 from collections import Counter
 
@@ -14,7 +14,7 @@ PAGE_ROWS = 50
 
 
 def record(cluster, user, count):
-    """Record numbered transactions in one request; their receipts."""
+    """Record numbered transactions in one request, and return their receipts."""
     rows = [
         {"user_id": user, "kind": "count", "payload": {"memo": f"row {number}"}}
         for number in range(count)
@@ -30,7 +30,7 @@ def memos(page):
 
 
 def test_double_clicks_turn_one_page_each(page, cluster):
-    """No row twice and none left out; the address of each page lasts, and Back keeps the place."""
+    """No row is repeated or skipped, page URLs are stable, and Back restores the position."""
     record(cluster, "long", 3 * PAGE_ROWS + 7)
     page.goto(cluster.url("node1") + "/#user/long")
     seen = []
@@ -62,7 +62,7 @@ def test_double_clicks_turn_one_page_each(page, cluster):
 
 
 def test_a_slow_double_click_turns_one_page(page, cluster):
-    """The answer comes between its clicks, and the second one hits the link of the next page."""
+    """The response arrives between the clicks, so the second click hits the new page's link."""
     last = max(int(str(one["index"])) for one in record(cluster, "slow", 3))
     page.goto(cluster.url("node1") + f"/#block/{last}")
     page.get_by_role("link", name="Previous block").click()

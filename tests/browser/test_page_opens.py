@@ -1,4 +1,4 @@
-"""The page of a node in a real browser: people find what was recorded, and Back leads back."""
+"""Searching, recording and navigating back in a node's page, in a real browser."""
 
 import pytest
 from playwright.sync_api import expect
@@ -44,7 +44,7 @@ def test_the_search_box_knows_ids_numbers_and_hashes(page, cluster):
 
 
 def test_a_form_records_and_gives_a_receipt(page, cluster):
-    """The id is there before; sent again after the answer was lost, it is recorded once."""
+    """The form creates the id in advance, so a retry after a lost response records once."""
     page.goto(cluster.url("node3") + "/#record")
     for name, text in (("User", "form"), ("Kind", "deposit"), ("Amount", "1.50"), ("Memo", "tea")):
         page.get_by_label(name, exact=True).fill(text)

@@ -1,4 +1,4 @@
-"""Late answers do not reorder the page: its parts keep the order of the source."""
+"""Late responses do not change the order of the page's parts."""
 
 from pathlib import Path
 
@@ -26,7 +26,7 @@ window.wrong = wrong;
 
 
 def test_parts_keep_their_order_whatever_comes_and_goes(page):
-    """Components of several roots or none, beside others: Preact of 2022 mixed them up."""
+    """A 2022 version of Preact reordered sibling components that have several roots or none."""
     answers = {"/": ("text/html", '<script type="module" src="script.js"></script>')}
     answers["/script.js"] = "text/javascript", SCRIPT
     answers["/preact.js"] = "text/javascript", PREACT.read_text()

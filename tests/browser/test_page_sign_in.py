@@ -1,4 +1,4 @@
-"""Tokens in a real browser: the page asks for one, and again once it is not known any more."""
+"""The page asks for a token, and asks again after the token is revoked."""
 
 import asyncio
 import threading
@@ -15,7 +15,7 @@ RIGHTS = frozenset({Right.READ, Right.RECORD})
 
 @pytest.fixture
 def guard(tmp_path):
-    """The URL of a guarded node held in memory, and a call that changes who is let in."""
+    """The URL of an in-memory node that requires tokens, and a function that sets its clients."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -79,7 +79,7 @@ def test_the_address_may_have_the_token_and_signing_out_forgets_it(page, guard):
 
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_late_refusal_changes_nothing(page, guard, is_back):
-    """Of two calls with a revoked token the second takes neither the reason nor a new token."""
+    """A second 401 for a revoked token clears neither the displayed reason nor a new token."""
     url, let_in = guard
     let_in(TOKEN)
     page.goto(f"{url}/#chain")
@@ -104,7 +104,7 @@ def test_a_late_refusal_changes_nothing(page, guard, is_back):
         expect(page.get_by_text("rights: read, record")).to_be_visible()
     held[0].fulfill(status=401)
     assert 401 == page.evaluate("window.late")
-    if not is_back:  # nor does one that begins now, without a token
+    if not is_back:  # nor does a new call without a token
         assert 401 == page.evaluate("window.ask('api/v1/access').catch((one) => one.status)")
     page.evaluate("new Promise(requestAnimationFrame)")
     assert is_back != page.get_by_text("has been revoked").is_visible()

@@ -1,7 +1,4 @@
-"""The checker in JavaScript accepts and refuses what `bitnexus proof verify` does.
-
-In Chromium, and by Node.js where that is there.
-"""
+"""The JavaScript checker agrees with `bitnexus proof verify`, in Chromium and in Node.js."""
 
 import json
 import shutil
@@ -17,7 +14,7 @@ from tests.node.proofs.tampering import BANK
 
 WEB = Path(__file__).parents[2] / "node" / "web"
 ORIGIN = "http://localhost/"
-"""Answered by the test itself; browsers offer cryptography to pages from there."""
+"""The test serves this origin itself. Browsers enable Web Crypto for localhost."""
 CHECK_ALL = """
 async ([module, method, cases]) => {
   const call = (await import(module))[method];
@@ -69,8 +66,8 @@ def check(request, tmp_path):
     return lambda method, cases: in_chromium(page, method, cases)
 
 
-def said(result):
-    """A result in the words of `Case.verdict`."""
+def verdict_of(result):
+    """Convert a result to the form of `Case.verdict`."""
     if not result["ok"]:
         return {"field": result["steps"][-1]["field"]}
     return {
@@ -85,7 +82,7 @@ def test_every_proof_is_judged_as_the_ledger_judges_it(check):
     cases = all_cases()
     results = check("checkProof", [[case.text, case.ledger_id] for case in cases])
     verdicts = {case.name: json.loads(json.dumps(case.verdict())) for case in cases}
-    judged = {case.name: said(result) for case, result in zip(cases, results, strict=True)}
+    judged = {case.name: verdict_of(result) for case, result in zip(cases, results, strict=True)}
     differing = {
         name: (verdict, judged[name])
         for name, verdict in verdicts.items()

@@ -150,7 +150,7 @@ def test_checker_names_the_missing_input(checker, proof, ledger_id, said):
 
 
 def test_without_cryptography_the_command_is_named(page, tmp_path):
-    """As over plain HTTP from another machine."""
+    """Web Crypto is unavailable over plain HTTP from another machine."""
     page.add_init_script("delete Crypto.prototype.subtle")
     file = tmp_path / "checker.html"
     file.write_bytes(make_checker())
@@ -168,7 +168,7 @@ def test_without_cryptography_the_command_is_named(page, tmp_path):
     ],
 )
 def test_its_policy_allows_nothing_but_itself(browser, tmp_path, directive, act):
-    """If text became markup after all, it could do nothing."""
+    """The policy makes injected markup harmless."""
     file = tmp_path / "checker.html"
     file.write_bytes(make_checker())
     with browser.new_page() as page:

@@ -22,7 +22,7 @@ OF_PROMETHEUS = {"up"}
 
 
 def check(program, *arguments, cwd=DEPLOY):
-    """Run a program that judges files, and return what it says; a word of complaint fails."""
+    """Run a validator and return its output. Any warning fails the test."""
     found = shutil.which(program) or shutil.which(program, path=Path(sys.executable).parent)
     if found is None:
         pytest.skip(f"there is no {program}")
@@ -34,7 +34,7 @@ def check(program, *arguments, cwd=DEPLOY):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    """A copy of the files, after the command that the page tells to run first."""
+    """A copy of the files, after running the setup command that the page specifies."""
     docs = tmp_path_factory.mktemp("site") / "docs"
     shutil.copytree(DEPLOY, docs / "deploy", ignore=shutil.ignore_patterns("ledger"))
     shutil.copy(ROOT / "docs" / "alerts.yml", docs)
@@ -65,7 +65,7 @@ def test_compose_files_are_valid_and_mount_what_is_there(site):
 
 
 def test_prometheus_accepts_its_configuration_and_our_alerts(site, tmp_path):
-    """In the layout of its container, with every file that the configuration names."""
+    """The files are laid out as in the Prometheus container."""
     for source, name in (
         (site / "prometheus.yml", "prometheus.yml"),
         (site.parent / "alerts.yml", "alerts.yml"),

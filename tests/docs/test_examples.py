@@ -1,4 +1,4 @@
-"""Runs the client of docs/examples, where Node.js and its packages are there."""
+"""Runs the client in docs/examples if Node.js and its packages are installed."""
 
 import asyncio
 import shutil

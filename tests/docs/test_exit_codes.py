@@ -1,4 +1,4 @@
-"""Holds docs/exit-codes.md to the exit codes there are."""
+"""Checks docs/exit-codes.md against the actual exit codes."""
 
 import re
 from pathlib import Path
@@ -16,7 +16,7 @@ def test_every_exit_code_is_described_in_order():
     assert [int(code) for code in ExitCode] == [int(code) for code, _ in ROWS]
 
 
-def test_a_service_is_not_started_again_where_that_is_no_use():
+def test_permanent_exit_codes_prevent_a_service_restart():
     unit = (DOCS / "bitnexus.service").read_text(encoding="utf-8")
     listed = re.findall(r"(?m)^RestartPreventExitStatus=(.*)$", unit)[0].split()
     assert sorted(PERMANENT_CODES) == [int(code) for code in listed]

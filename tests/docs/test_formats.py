@@ -1,4 +1,4 @@
-"""Holds docs/formats.md to the product: its example bytes, its fields and its limits."""
+"""Checks the example bytes, fields and limits in docs/formats.md against the product."""
 
 import json
 import re

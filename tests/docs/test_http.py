@@ -1,4 +1,4 @@
-"""Holds docs/http.md to the table of calls."""
+"""Checks docs/http.md against the route table."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ from bitnexus.node.api.routes import ROUTES
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "http.md").read_text(encoding="utf-8")
 CALLS = re.findall(r"(?m)^\| (`(?:GET|POST|PATCH|DELETE) [^|]*) \|", PAGE)
-"""The first column: a method and a path, and maybe further paths that end otherwise."""
+"""The first column has a method and a path, optionally followed by other path endings."""
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Holds docs/metrics.md to what a running node shows, and to the alarms and alerts there are."""
+"""Checks docs/metrics.md against a running node's metrics, the alarms and the alerts."""
 
 import re
 from pathlib import Path
@@ -22,7 +22,7 @@ DESCRIBED = re.findall(r"(?m)^\| `(bitnexus_\w+)` \|", PAGE)
 
 
 async def metrics_of(config):
-    """What /metrics of a node answers that has all there is: a client port, and PostgreSQL."""
+    """Return /metrics of a node with a client port and PostgreSQL."""
     async with Node(config) as running:
         identity = load_identity(config.identity_file)
         port = ClientPort(running, host="127.0.0.1", port=0, identity=identity)

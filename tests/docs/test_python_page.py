@@ -1,4 +1,4 @@
-"""Runs every example of docs/python.md as it stands, but for the addresses of the nodes.
+"""Runs every example of docs/python.md, changing only the addresses of the nodes.
 
 The example about accounts needs a real node, so test_wallet_guide.py runs it.
 """
@@ -25,7 +25,7 @@ DEADLINE_S = 30.0
 
 @pytest.fixture
 def start(tmp_path):
-    """Start an example in a process of its own, in a folder of its own."""
+    """Start an example in a subprocess in a temporary directory."""
     with serving(FakeNode()) as (url,):
 
         def begin(example):
@@ -74,7 +74,7 @@ def test_amounts_of_the_examples_are_in_the_totals(start, example, user, total):
 
 def test_questions_about_a_user(start):
     output_of(start(SCRIPT))
-    # When the blocks of the node in memory are sealed.
+    # The day on which the in-memory node seals its blocks.
     rows = output_of(start(re.sub(r"date\(2026, 12, (1|31)\)", "date(2023, 11, 14)", QUESTIONS)))
     assert rows[0].endswith("{'amount': '100.00', 'currency': 'EUR'}")
     assert ["deposit EUR 100.00 in 1 transactions", "0 have no amount", "users: alice"] == rows[1:]
@@ -84,7 +84,7 @@ def test_a_batch(start):
     assert ["3 wages are recorded"] == output_of(start(BATCH))
 
 
-def test_following_events_goes_on_where_it_was(start):
+def test_the_events_example_resumes_at_its_saved_position(start):
     follower = start(EVENTS)
     assert follower.stdout.readline().startswith("0 cluster genesis ")
     for index, amount in ((1, 100), (2, 200)):
@@ -96,7 +96,7 @@ def test_following_events_goes_on_where_it_was(start):
     output_of(start(SCRIPT.replace("100", "300")))
     follower = start(EVENTS)
     line = follower.stdout.readline()
-    if line.startswith("2 "):  # it was interrupted before it had noted this one
+    if line.startswith("2 "):  # it was interrupted before it saved this position
         line = follower.stdout.readline()
     assert "3 alice deposit {'amount': '300.00', 'currency': 'EUR'}\n" == line
     interrupt(follower)

@@ -22,15 +22,15 @@ def run_unit(node):
 
 
 def test_the_unit_verifies_the_repository_of_the_node(tmp_path):
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(5):
-        society.record()
-    node = make_folder(tmp_path / "node", society.blocks, committed=5)
+        member_chain.record()
+    node = make_folder(tmp_path / "node", member_chain.blocks, committed=5)
     assert 3 == run_unit(node).code
     with (node / "node.toml").open("a") as file:
         file.write('backup_repository = "../repository"\n')
     assert 7 == run_unit(node).code
-    early = make_folder(tmp_path / "early", society.blocks, committed=3)
+    early = make_folder(tmp_path / "early", member_chain.blocks, committed=3)
     run("backup", "--data-dir", early, "--repository", tmp_path / "repository")
     result = run_unit(node)
     assert (0, True) == (result.code, "2 blocks behind the node" in result.stdout)

@@ -37,7 +37,7 @@ class PortStage:
 
     @property
     def endpoint(self):
-        """Where libzmq connects to."""
+        """The endpoint that libzmq connects to."""
         return f"tcp://127.0.0.1:{self.port.port}"
 
     async def until(self, is_true):

@@ -26,12 +26,11 @@ CURVE_PUBLIC = b"m/*$&H^-y+t0OZ/ISr/LFYZlVkyTnmN9xTcTAhI+"
 
 @pytest.fixture
 def path(tmp_path):
-    """Where an identity may be made."""
     return tmp_path / "identity.key"
 
 
 def write(path, content, mode=384):
-    """Put a file there as somebody else might have left it."""
+    """Write a key file with the given content and mode."""
     path.write_bytes(content)
     path.chmod(mode)
     return path

@@ -73,7 +73,7 @@ class Member:
 
     @property
     def address(self):
-        """Where it listens."""
+        """The address that the transport listens on."""
         return self.transport.address
 
     def meet(self, *others):

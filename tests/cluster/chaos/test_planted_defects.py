@@ -24,7 +24,7 @@ pytestmark = pytest.mark.cluster
 
 PROGRAM = Path(__file__).with_name("defective_node.py")
 SCENARIO = Scenario(
-    name="teeth",
+    name="planted",
     story="A defect is planted, and must be found.",
     postgres=False,
     workload=[Workload(kind="hot", clients=2, rate_per_s=10, via="both")],

@@ -350,7 +350,7 @@ async def test_an_internal_error_in_a_read_gives_500_and_is_reported(stage, monk
 
 @pytest.mark.parametrize("moment", [0, 1, 999_999, 1_700_000_000_123_456, 253_402_300_799_999_999])
 def test_times_always_have_six_digits(moment):
-    """Also on a whole second, and to the last microsecond of the year 9999."""
+    """This holds for whole seconds and up to the end of the year 9999."""
     text = time_text(moment)
     assert (27, "Z") == (len(text), text[-1])
     assert f"{moment % 1_000_000:06}" == text[20:26]

@@ -100,7 +100,7 @@ async def test_a_bad_parameter_is_named(stage, query, path):
 )
 @pytest.mark.asyncio
 async def test_json_content_type_variants_are_accepted(stage, content_type):
-    """The media type is compared as RFC 9110 says."""
+    """Media types are compared according to RFC 9110."""
     response = await stage.post(GOOD, **{"content-type": content_type})
     assert 201 == response.status_code
 

@@ -1,4 +1,4 @@
-"""The commands that read and write the ledger: what they show, and how they end."""
+"""Output and exit codes of the commands that read and write the ledger."""
 
 import subprocess
 import sys
@@ -31,7 +31,6 @@ class Stage(NamedTuple):
     url: str
 
     def run(self, *arguments):
-        """Run a command against it."""
         return run(*arguments, "--node", self.url)
 
     def record(self, user_id, count):
@@ -48,7 +47,6 @@ class Stage(NamedTuple):
 
 @pytest.fixture
 def stage():
-    """A ledger with nothing but its genesis."""
     node = FakeNode()
     with serving(node) as (url,):
         yield Stage(node, url)
@@ -58,7 +56,6 @@ SUBMIT = ("submit", "--user", "alice", "--kind", "deposit", "--payload", '{"amou
 
 
 def test_submit_records_one_transaction(stage):
-    """The line names the id, the place and the time of the block."""
     result = stage.run(*SUBMIT, "--id", ID)
     assert (result.code, result.stderr) == (0, "")
     assert result.stdout == f"recorded {ID}  block 1 position 0  2023-11-14T22:13:21.000000Z\n"
@@ -68,8 +65,7 @@ def test_submit_records_one_transaction(stage):
     assert stage.node.blocks[1].transactions == (expected,)
 
 
-def test_submit_tells_machines_the_receipt(stage):
-    """With --json stdout is the receipt alone."""
+def test_submit_json_prints_the_receipt(stage):
     result = stage.run(*SUBMIT, "--json", "--id", ID)
     assert result.document == {
         "id": ID,
@@ -109,8 +105,8 @@ def test_submit_makes_an_id_of_version_7(stage):
         ({"--nodes": "3"}, ExitCode.USAGE, "--nodes"),
     ],
 )
-def test_submit_refuses_what_is_no_transaction(stage, changes, code, words):
-    """One line on stderr names the option or the field, nothing is on stdout, nothing recorded."""
+def test_submit_refuses_an_invalid_transaction(stage, changes, code, words):
+    """One line on stderr names the option or field, and nothing is recorded."""
     options = {"--user": "u", "--kind": "k", "--payload": "1", "--node": stage.url} | changes
     result = run("submit", *(part for pair in options.items() for part in pair))
     assert (result.code, result.stdout) == (code, "")
@@ -127,21 +123,20 @@ def test_submit_refuses_what_is_no_transaction(stage, changes, code, words):
     ],
 )
 def test_submit_takes_one_transaction_or_a_file(options):
-    """Neither half a transaction nor both at once."""
+    """Incomplete options are refused, and so are options combined with a file."""
     result = run("submit", *options)
     assert result.code == ExitCode.USAGE
     assert "--file" in result.error
 
 
 def test_submit_of_other_content_is_a_conflict(stage):
-    """The id is taken: the exit code says that the ledger refused."""
     stage.run(*SUBMIT, "--id", ID)
     result = stage.run("submit", "--user", "bob", "--kind", "k", "--payload", "1", "--id", ID)
     assert (result.code, result.error) == (ExitCode.REFUSED, "the id has other content")
 
 
-def test_submit_without_an_answer_says_how_to_find_out(stage):
-    """An unknown fate has an exit code of its own, and the line has the id to ask with."""
+def test_submit_with_an_unknown_outcome_prints_the_id(stage):
+    """An unknown outcome has its own exit code, and the error has the id for a retry."""
     refusal = Refusal(b"", RefusalReason.UNKNOWN, "no answer in time")
     stage.node.refusals[b"alice"] = refusal
     result = stage.run(*SUBMIT, "--id", ID, "--timeout", "0.3")
@@ -154,14 +149,13 @@ def test_submit_without_an_answer_says_how_to_find_out(stage):
     [SUBMIT, ("transactions", "alice"), ("receipt", ID), ("block", "1"), ("status",), ("verify",)],
 )
 def test_no_node_answering_has_an_exit_code_of_its_own(command):
-    """Nothing listens there: one line says so."""
     result = run(*command, "--node", f"http://{NOWHERE}", "--timeout", "0.2")
     assert (result.code, result.stdout) == (ExitCode.UNREACHABLE, "")
     assert NOWHERE in result.error
 
 
 def test_any_of_several_nodes_will_do(stage):
-    """A node that is away is passed over, wherever the addresses come from."""
+    """An unreachable node is skipped, whether it is given by --node or BITNEXUS_NODES."""
     given = run(*SUBMIT, "--node", f"http://{NOWHERE}", "--node", stage.url)
     named = run(*SUBMIT, env={"BITNEXUS_NODES": f" http://{NOWHERE}, {stage.url}/ ,"})
     assert (given.code, named.code) == (0, 0)
@@ -169,7 +163,6 @@ def test_any_of_several_nodes_will_do(stage):
 
 
 def test_transactions_come_newest_first_in_columns(stage):
-    """People see time, place, kind, id and payload, aligned."""
     stage.record("alice", 2)
     result = stage.run("transactions", "alice")
     lines = result.stdout.splitlines()
@@ -182,12 +175,11 @@ def test_transactions_come_newest_first_in_columns(stage):
 
 
 def amounts(result):
-    """The amounts of the transactions shown to a machine."""
     return [item["payload"]["amount"] for item in result.document["transactions"]]
 
 
 def test_transactions_come_in_pages(stage):
-    """--limit cuts, --after goes on, --all does not stop, --oldest-first turns them round."""
+    """The test covers --limit, --after, --all and --oldest-first."""
     stage.record("alice", 5)
     first = stage.run("transactions", "alice", "--limit", 3, "--json")
     rest = stage.run("transactions", "alice", "--after", first.document["next"], "--json")
@@ -201,7 +193,6 @@ def test_transactions_come_in_pages(stage):
 
 
 def test_all_transactions_may_be_many_pages(stage):
-    """More than a page of the HTTP API is asked for page by page."""
     raws = [
         encode_transaction(
             transaction_id=UUID(int=number).bytes,
@@ -219,7 +210,7 @@ def test_all_transactions_may_be_many_pages(stage):
 
 
 def test_a_user_without_transactions_is_no_error(stage):
-    """An empty history is an answer; the name is shown as it is, markup or not."""
+    """The name is printed literally, even if it looks like markup."""
     result = stage.run("transactions", "[red]né/./?#")
     assert (result.code, result.stdout) == (0, "[red]né/./?# has no transactions\n")
 
@@ -244,7 +235,7 @@ def test_control_characters_in_user_text_are_escaped(stage):
 
 
 def test_without_a_leader_only_local_reads_answer(stage):
-    """A linearizable read needs a leader; --local asks for less."""
+    """A linearizable read needs a leader, and --local does not."""
     stage.record("alice", 1)
     stage.node.leader = None
     result = stage.run("transactions", "alice", "--timeout", "0.3")
@@ -254,7 +245,6 @@ def test_without_a_leader_only_local_reads_answer(stage):
 
 
 def test_a_receipt_tells_committed_pending_and_unknown_apart(stage):
-    """Each has its words and its exit code."""
     stage.record("alice", 1)
     committed = stage.run("receipt", UUID(int=1))
     assert committed.code == 0
@@ -278,7 +268,6 @@ def test_a_receipt_tells_committed_pending_and_unknown_apart(stage):
 
 
 def test_a_receipt_needs_an_id(stage):
-    """What is not a UUID is a usage error."""
     assert stage.run("receipt", "alice").code == ExitCode.USAGE
 
 
@@ -298,8 +287,8 @@ def test_a_block_is_shown_whole(stage):
     assert str(UUID(int=2)) in result.stdout.split("\n\n")[1]
 
 
-def test_the_latest_block_is_shown_to_machines(stage):
-    """The JSON is the node's own."""
+def test_the_latest_block_is_printed_as_json(stage):
+    """The output is the node's JSON."""
     stage.record("alice", 3)
     document = stage.run("block", "latest", "--json").document
     assert (document["index"], document["hash"]) == (3, stage.node.blocks[3].hash.hex())
@@ -311,7 +300,7 @@ def test_the_latest_block_is_shown_to_machines(stage):
     [("9", ExitCode.NOT_FOUND), ("first", ExitCode.USAGE), ("²", ExitCode.USAGE)],
 )
 def test_a_block_that_is_not_there(stage, index, code):
-    """Beyond the chain is not found, and what is no index is a usage error."""
+    """An index past the end is not found, and a malformed index is a usage error."""
     result = stage.run("block", index)
     assert (result.code, result.stdout) == (code, "")
     assert result.error
@@ -319,7 +308,7 @@ def test_a_block_that_is_not_there(stage, index, code):
 
 @pytest.mark.parametrize("index", ["-1", "-15"])
 def test_a_negative_index_is_no_unknown_option(stage, index):
-    """It says what an index is; what really is no option is still said to be none."""
+    """The error describes a valid index. Unknown options are still reported as such."""
     words = f"'{index}' is not a block index (0 or more), a block hash in hex, or latest"
     for arguments in ((index,), (index, "--json"), ("--", index)):
         result = (
@@ -335,7 +324,6 @@ FORMAT_ADVICE = (
 
 
 def test_status_shows_every_node(stage):
-    """A headline, and a line for each member."""
     stage.record("alice", 2)
     stage.node.alarms = ("disk is full",)
     result = stage.run("status")
@@ -350,8 +338,7 @@ def test_status_shows_every_node(stage):
     assert result.code == 0
 
 
-def test_status_tells_machines_the_same(stage):
-    """One object for the cluster, with one for each node."""
+def test_status_json_describes_the_cluster_and_each_node(stage):
     document = stage.run("status", "--json").document
     assert (document["leader"], document["term"], document["commit_index"]) == ("node1", 1, 0)
     assert document["nodes"] == [
@@ -375,7 +362,7 @@ def test_status_tells_machines_the_same(stage):
 
 
 def test_status_shows_learners_and_their_progress(stage):
-    """A learner is no follower, and what it fetches is more than it knows to be committed."""
+    """A learner has its own role, and its catch-up target exceeds its commit index."""
     stage.node.membership = Membership(
         (stage.node.member,), frozenset({stage.node.member.public_key})
     )
@@ -387,7 +374,7 @@ def test_status_shows_learners_and_their_progress(stage):
 
 
 def test_status_without_a_leader_fails(stage):
-    """The table is shown, and the exit code tells that nothing can be recorded."""
+    """The table is still printed, and the exit code reports that there is no leader."""
     stage.node.leader = None
     result = stage.run("status")
     assert result.code == ExitCode.NO_LEADER
@@ -395,7 +382,7 @@ def test_status_without_a_leader_fails(stage):
 
 
 class OtherMember(FakeNode):
-    """A second node of the same cluster, which sees what the test says; the third is away."""
+    """Another node of the cluster, with a given role, leader and term."""
 
     def __init__(self, name, *, role, leader, term):
         super().__init__()
@@ -415,8 +402,8 @@ class OtherMember(FakeNode):
         )
 
 
-def test_status_believes_the_leader_of_the_latest_term():
-    """Members lag and may be away; the headline is that of whoever knows best."""
+def test_status_uses_the_leader_of_the_latest_term():
+    """The headline comes from the most current node, because others may lag or be down."""
     lost = OtherMember("node1", role="candidate", leader=None, term=9)
     old = OtherMember("node2", role="leader", leader="node2", term=3)
     new = OtherMember("node3", role="leader", leader="node3", term=4)
@@ -438,7 +425,7 @@ def test_status_believes_the_leader_of_the_latest_term():
 
 
 class Elsewhere(FakeNode):
-    """A node of the same cluster that knows the members at these addresses, by name."""
+    """A node of the cluster with its own view of the members' addresses."""
 
     def __init__(self, name, *, leader, term):
         super().__init__()
@@ -458,7 +445,7 @@ class Elsewhere(FakeNode):
 
 
 def test_status_uses_the_newest_list_of_members():
-    """A node that lags knows one of them at an address of before, and another not at all."""
+    """A lagging node has an outdated address for one member, and lacks another member."""
     lagging = Elsewhere("node1", leader=None, term=1)
     follower = Elsewhere("node2", leader="node3", term=2)
     leader = Elsewhere("node3", leader="node3", term=3)
@@ -476,7 +463,6 @@ def test_status_uses_the_newest_list_of_members():
 
 
 def test_nodes_of_two_clusters_are_not_mixed():
-    """Addresses of different clusters are an error, not a strange table."""
     one, two = FakeNode(), FakeNode()
     two.cluster_id = bytes(32)
     with serving(one, two) as (first, second):
@@ -484,8 +470,8 @@ def test_nodes_of_two_clusters_are_not_mixed():
     assert result.code == ExitCode.OTHER_CLUSTER
 
 
-def test_a_client_port_takes_a_transaction_and_tells_its_receipt():
-    """`submit` and `receipt` speak with it; what needs HTTP says so."""
+def test_submit_and_receipt_work_over_a_client_port():
+    """Commands that need HTTP report that when they are given a client port."""
     node = FakeNode()
     with serving(node, by_ports=True) as (url,):
         said = run(*SUBMIT, "--node", url, "--json")
@@ -497,7 +483,7 @@ def test_a_client_port_takes_a_transaction_and_tells_its_receipt():
 
 
 def test_a_client_s_key_comes_from_a_file_of_its_owner(tmp_path):
-    """One that others can read, or that is none, is refused in words."""
+    """A key file that is invalid or readable by others is refused."""
     file = tmp_path / "client.key"
     env = {"BITNEXUS_CLIENT_KEY": str(file)}
     node = FakeNode()
@@ -516,8 +502,8 @@ def test_a_client_s_key_comes_from_a_file_of_its_owner(tmp_path):
         assert ExitCode.CONFIG == code()
 
 
-def test_a_new_client_key_lets_its_client_in(tmp_path):
-    """The secret is in a file for its owner alone, and what is printed is its public half."""
+def test_a_new_client_key_authenticates_its_client(tmp_path):
+    """The secret key is written with mode 0600, and the public key is printed."""
     file = tmp_path / "client.key"
     made = run("client-key", "new", str(file), "--json")
     assert (0, 0o600) == (made.code, file.stat().st_mode & 0o777)
@@ -532,7 +518,7 @@ def test_a_new_client_key_lets_its_client_in(tmp_path):
 
 
 def test_output_onto_a_full_disk_ends_in_one_line():
-    """As in `bitnexus transactions > FILE`: nothing of the program's own is at fault."""
+    """A full disk under redirected output is not an internal error."""
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "bitnexus.cluster", "--help"],

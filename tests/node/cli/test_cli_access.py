@@ -15,12 +15,12 @@ from tests.node.nowhere import NOWHERE_6
 
 
 def run_as(token, *arguments, **env):
-    """Run a command that shows this token."""
+    """Run a command with this token."""
     return run(*arguments, env={"BITNEXUS_TOKEN": token} | env)
 
 
-def test_a_refusal_to_tell_is_no_fault_of_the_chain(tmp_path):
-    """Verifying without the right to read says nothing of what the chain is."""
+def test_a_forbidden_read_is_not_a_verification_failure(tmp_path):
+    """A permission error is not reported as a verification failure."""
     with serving(FakeNode(), credentials=credentials_in(tmp_path)) as (url,):
         result = run_as("token-to-record", "verify", "--node", url)
     assert (ExitCode.NOT_ALLOWED, "") == (result.code, result.stdout)
@@ -28,7 +28,7 @@ def test_a_refusal_to_tell_is_no_fault_of_the_chain(tmp_path):
 
 
 def test_a_file_ends_at_the_first_batch_that_may_not_be_recorded(tmp_path):
-    """The others would hear the same."""
+    """The remaining batches would be refused too."""
     file = write(tmp_path, [line_of(number) for number in range(1, 20_001)])
     options = ("--file", file, "--json", "--in-flight", "1")
     with serving(FakeNode(), credentials=credentials_in(tmp_path)) as (url,):
@@ -38,12 +38,12 @@ def test_a_file_ends_at_the_first_batch_that_may_not_be_recorded(tmp_path):
     assert "needs the right to record" in result.documents[-1]["error"]
 
 
-def test_a_line_of_another_user_takes_no_other_line_with_it(tmp_path):
-    """A node refuses the whole batch then; the line at fault is named, and no other."""
+def test_a_line_of_another_user_does_not_fail_other_lines(tmp_path):
+    """The node refuses the whole batch, but only the offending lines are reported."""
     users = {4: "bob", 9: "carol"}
     lines = [line_of(number, user_id=users.get(number, "alice")) for number in range(1, 13)]
     file = write(tmp_path, lines)
-    credentials = held_to_alice(tmp_path)
+    credentials = scoped_to_alice(tmp_path)
     node = FakeNode()
     with serving(node, credentials=credentials) as (url,):
         result = run_as("token", "submit", "--file", file, "--node", url)
@@ -58,7 +58,7 @@ def test_a_line_of_another_user_takes_no_other_line_with_it(tmp_path):
 def test_a_file_of_other_users_ends_soon(tmp_path):
     """Each such line costs a request."""
     file = write(tmp_path, [line_of(number, user_id="bob") for number in range(1, 101)])
-    credentials = held_to_alice(tmp_path)
+    credentials = scoped_to_alice(tmp_path)
     with serving(FakeNode(), credentials=credentials) as (url,):
         result = run_as("token", "submit", "--file", file, "--json", "--node", url)
     assert ExitCode.NOT_ALLOWED == result.code
@@ -67,8 +67,8 @@ def test_a_file_of_other_users_ends_soon(tmp_path):
     assert {"not sent, because 20 lines had users outside the token's scope"} == set(errors[20:])
 
 
-def held_to_alice(folder):
-    """What a node is served with that lets in `shop` alone, for one user."""
+def scoped_to_alice(folder):
+    """Return credentials for one client, `shop`, that is scoped to the user alice."""
     rights = frozenset({Right.RECORD, Right.READ})
     entry = access_entry("shop", "token", rights, ["alice"])
     (folder / "access.toml").write_text(entry, encoding="utf-8")
@@ -77,8 +77,8 @@ def held_to_alice(folder):
     )
 
 
-def test_status_passes_over_a_node_that_does_not_let_us_in(tmp_path):
-    """Another one tells of the cluster; where none does, the refusal is what is said."""
+def test_status_skips_a_node_that_rejects_the_token(tmp_path):
+    """The refusal is reported only if no other node responds."""
     guarded = serving(FakeNode(), credentials=credentials_in(tmp_path))
     with serving(FakeNode()) as (other,), guarded as (url,):
         both = run_as("old", "status", "--node", url, "--node", other)
@@ -89,7 +89,7 @@ def test_status_passes_over_a_node_that_does_not_let_us_in(tmp_path):
 
 
 def test_tls_failure_names_its_cause(tmp_path):
-    """Plain HTTP on either side, a certificate that is not trusted, no file of trusted ones."""
+    """The causes are plain HTTP on either side, an untrusted certificate and a missing CA file."""
     guarded = serving(FakeNode(), credentials=credentials_in(tmp_path, CERTIFICATE))
     with serving(FakeNode()) as (insecure,), guarded as (url,):
         status = ("status", "--timeout", "1", "--node")

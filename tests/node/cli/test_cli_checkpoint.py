@@ -1,4 +1,4 @@
-"""The copy in PostgreSQL on the command line: how far it is, and its tables made beforehand."""
+"""Commands for the PostgreSQL copy: its progress in `status`, and `checkpoint prepare`."""
 
 import psycopg
 import pytest
@@ -20,7 +20,7 @@ from tests.node.fake_ledger import FakeNode
     ],
 )
 def test_status_shows_how_far_postgres_is(status, words):
-    """The lag, and what keeps it there; an alarm is not said twice."""
+    """The row shows the lag and its cause, without repeating an alarm."""
     node = FakeNode()
     node.alarms, node.checkpoint = ("NOSPACE",), status
     with serving(node) as (url,):
@@ -37,7 +37,7 @@ def test_status_shows_how_far_postgres_is(status, words):
 
 @pytest.mark.postgres
 def test_prepare_makes_the_tables_and_may_be_run_again(database):
-    """It says what it made and for whom; a role that it cannot bound is an error."""
+    """The command reports the schema and the role. A role that cannot be restricted is an error."""
     result = run("checkpoint", "prepare", "--postgres", database, "--json")
     assert {"version": SCHEMA_OF_FORMAT[1], "role": None} == result.document
     with psycopg.connect(database) as connection:
@@ -54,7 +54,7 @@ def test_prepare_makes_the_tables_and_may_be_run_again(database):
 )
 @pytest.mark.parametrize("command", ["prepare", "restore", "up"])
 def test_a_connection_string_that_cannot_be_read_is_not_quoted(tmp_path, command, dsn):
-    """Whichever command it is given to; nothing is made."""
+    """No command prints the string or creates anything."""
     data = ("--data-dir", tmp_path / "data")
     arguments = {
         "prepare": ("checkpoint", "prepare"),
@@ -68,8 +68,7 @@ def test_a_connection_string_that_cannot_be_read_is_not_quoted(tmp_path, command
     assert not (tmp_path / "data").exists()
 
 
-def test_prepare_says_that_postgres_is_away():
-    """With an exit code of its own."""
+def test_prepare_reports_an_unreachable_postgres():
     result = run("checkpoint", "prepare", "--postgres", "host=/nowhere")
     assert ExitCode.POSTGRES == result.code
     assert result.error.startswith("PostgreSQL: ")

@@ -1,4 +1,4 @@
-"""`bitnexus doctor` finds what is wrong with a node, and says what to do."""
+"""`bitnexus doctor` finds a node's problems and suggests remedies."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -31,7 +31,7 @@ from tests.node.real_nodes import cluster_folders, free_ports
 
 @pytest.fixture
 def folder(tmp_path):
-    """Of a node that does not run."""
+    """The data directory of a stopped node."""
     (config,) = cluster_folders(tmp_path, 1)
     configure(config.data_dir, http_port=free_ports(1)[0])
     return config.data_dir
@@ -43,7 +43,7 @@ def configure(folder, **keys):
 
 
 def findings(folder, code):
-    """What is found, by what was looked at; the last of each."""
+    """Return the last finding of each check, by check name."""
     result = run("doctor", folder, "--json")
     assert code == result.code
     assert (code is ExitCode.OK) == result.document["well"]
@@ -57,7 +57,7 @@ def healthy_node():
     return node
 
 
-def test_a_node_that_is_well_exits_with_0(folder):
+def test_a_healthy_node_exits_with_0(folder):
     with serving(healthy_node()) as [url]:
         configure(folder, http_port=int(url.rpartition(":")[2]))
         found = findings(folder, ExitCode.OK)
@@ -85,7 +85,7 @@ def test_doctor_shows_the_problems_a_node_reports(folder):
     assert "node1 runs 0.1.0" in found["versions"]["text"]
 
 
-def test_a_node_that_does_not_run_could_or_could_not(folder):
+def test_doctor_reports_whether_a_stopped_node_can_start(folder):
     found = findings(folder, ExitCode.FAILED)
     assert "does not respond: start it" in found["node"]["text"]
     assert "well" == found["ports"]["state"]
@@ -130,7 +130,7 @@ def test_a_directory_without_a_node_is_a_configuration_problem(tmp_path, folder)
     assert "identity.key" in findings(folder, ExitCode.FAILED)["configuration"]["text"]
 
 
-def test_files_certificate_and_disk_are_looked_at(folder, monkeypatch):
+def test_files_certificate_and_disk_are_checked(folder, monkeypatch):
     (folder / "tls.pem").write_text(Authority.create("test").certify("node1", "127.0.0.1"))
     (folder / "tls.pem").chmod(0o644)
     configure(folder, http_port=1, tls_certificate="tls.pem", reserve_bytes=1 << 60)

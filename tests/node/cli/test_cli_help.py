@@ -1,4 +1,4 @@
-"""What holds for all commands: help for everything, --json everywhere, one line of error."""
+"""Rules for all commands: complete help, a --json option, and one-line errors."""
 
 import os
 import re
@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[3]
 
 
 def commands(group, path=()):
-    """Every command, however deep, with the words that call it."""
+    """Yield every command and subcommand with its path."""
     for name, command in group.commands.items():
         is_group = hasattr(command, "commands")
         if is_group:
@@ -36,7 +36,7 @@ ALL = dict(commands(typer.main.get_command(app)))
 
 @pytest.mark.parametrize("path", ALL, ids=" ".join)
 def test_every_command_explains_itself(path):
-    """It and each of its options have help, one of them is --json, and --help shows it all."""
+    """Each command and option has a help text, and each command has --json."""
     command = ALL[path]
     assert command.help
     options = {option for parameter in command.params for option in parameter.opts}
@@ -50,7 +50,7 @@ def test_every_command_explains_itself(path):
 
 @pytest.mark.parametrize("path", ALL, ids=" ".join)
 def test_every_command_is_documented(path):
-    """With each of its options but those that many commands share, which stand below the table."""
+    """Each option is listed, except for the shared options that are described below the table."""
     table = (ROOT / "docs" / "command-line.md").read_text()
     name = f"`bitnexus {' '.join(path)}"
     below = tuple(f"| `bitnexus {' '.join(one)}" for one in ALL if one[:-1] == path)
@@ -86,7 +86,7 @@ def test_help_starts_with_up_and_accounts():
 
 
 def test_the_version_is_that_of_the_project():
-    """It stands in two places, for a clone that runs has no metadata to read it from."""
+    """The version is written in two places, because a clone has no package metadata."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     result = run("--version")
     assert (0, f"bitnexus {project['version']}\n") == (result.code, result.stdout)
@@ -94,21 +94,19 @@ def test_the_version_is_that_of_the_project():
 
 @pytest.mark.parametrize("path", [(), ("node",), ("checkpoint",), ("member",)])
 def test_no_command_at_all_shows_the_help(path):
-    """With the exit code of a usage error, and no empty line of error."""
+    """The exit code is that of a usage error, and stderr stays empty."""
     result = run(*path)
     assert (result.code, result.stderr) == (ExitCode.USAGE, "")
     assert "Usage:" in result.stdout
 
 
 def test_an_unknown_command_is_one_line():
-    """It suggests what may have been meant."""
     result = run("statos")
     assert result.code == ExitCode.USAGE
     assert result.error == "No such command 'statos'. Did you mean 'status'?"
 
 
 def test_a_wrong_choice_is_answered_with_the_right_ones():
-    """In the command's own words, and not in those of the library that checks it."""
     result = run("completion", "tcsh")
     assert (2, "Invalid value for 'shell': 'tcsh' is not one of 'bash', 'zsh', 'fish'.") == (
         result.code,
@@ -117,7 +115,6 @@ def test_a_wrong_choice_is_answered_with_the_right_ones():
 
 
 def test_exit_codes_are_distinct_and_explained():
-    """A script can rely on each."""
     codes = list(ExitCode)
     assert len({int(code) for code in codes}) == len(codes)
     source = (ROOT / "node/cli/errors.py").read_text()
@@ -127,12 +124,11 @@ def test_exit_codes_are_distinct_and_explained():
 
 
 def test_an_error_is_one_line_whatever_caused_it():
-    """Causes of several lines are folded."""
     assert str(CommandError("one\n  two\n", ExitCode.FAILED)) == "one two"
 
 
 def test_the_command_line_starts_quickly():
-    """What only some commands need is imported by them alone."""
+    """Heavy dependencies are imported only by the commands that need them."""
     code = (
         "import sys, bitnexus.cluster.cli.app;"
         " heavy = {'httpx', 'psycopg', 'lmdb', 'zmq', 'httptools',"
@@ -142,14 +138,14 @@ def test_the_command_line_starts_quickly():
 
 
 def test_a_service_stays_down_where_another_start_would_end_the_same():
-    """The unit of systemd knows the same exit codes as the supervisor of a local cluster."""
+    """The systemd unit and the local supervisor treat the same exit codes as permanent."""
     unit = (ROOT / "docs" / "bitnexus.service").read_text(encoding="utf-8")
     codes = re.search(r"^RestartPreventExitStatus=(.*)$", unit, re.MULTILINE)
     assert sorted(PERMANENT_CODES) == [int(code) for code in codes[1].split()]
 
 
 def test_a_ctrl_c_before_the_start_is_no_traceback(tmp_path):
-    """It comes while the command line is imported, and ends the process as any other."""
+    """The signal arrives while the CLI is being imported."""
     interrupting = "import os, signal; os.kill(os.getpid(), signal.SIGINT)"
     (tmp_path / "typer.py").write_text(interrupting)
     ended = subprocess.run(
@@ -162,7 +158,7 @@ def test_a_ctrl_c_before_the_start_is_no_traceback(tmp_path):
 
 
 def test_a_long_command_under_nohup_outlives_its_terminal():
-    """What is ignored when it starts stays ignored; afterwards all is as before."""
+    """An ignored signal stays ignored, and the handlers are restored afterwards."""
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         with cleaning_up():
@@ -174,7 +170,7 @@ def test_a_long_command_under_nohup_outlives_its_terminal():
 
 
 def test_a_signal_that_got_lost_can_be_sent_again(monkeypatch):
-    """Python drops what is raised in a destructor. Said twice at once, it counts once."""
+    """Python drops exceptions in destructors. Two signals in quick succession count as one."""
     seconds = iter((10.0, 10.1, 12.0))
     monkeypatch.setattr(
         "bitnexus.node.cli.errors.time", SimpleNamespace(monotonic=lambda: next(seconds))
@@ -190,7 +186,7 @@ def test_a_signal_that_got_lost_can_be_sent_again(monkeypatch):
 
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1", "utf-8"])
 def test_a_terminal_that_lacks_a_character_shows_its_code(encoding):
-    """No locale ends a command in a traceback, and what machines read is UTF-8 everywhere."""
+    """No locale causes a traceback, and JSON output is always UTF-8."""
     code = (
         "import typer; from bitnexus.node.cli.group import OneLineGroup\n"
         "from bitnexus.node.cli.output import *\n"
@@ -208,8 +204,8 @@ def test_a_terminal_that_lacks_a_character_shows_its_code(encoding):
     assert (True, tea, '"茶"'.encode()) == (shown.startswith(tea), cell, document)
 
 
-def test_an_argument_that_is_no_text_is_named():
-    """Such as bytes of another encoding, which a shell hands over as they are."""
+def test_an_argument_that_is_not_utf_8_is_named():
+    """A shell passes bytes of another encoding through unchanged."""
     with serving(FakeNode()) as (url,):
         result = run("transactions", "caf\udce9", "--node", url)
     assert (ExitCode.USAGE, "'caf\\udce9' cannot be encoded as UTF-8") == (

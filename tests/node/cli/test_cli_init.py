@@ -1,4 +1,4 @@
-"""`node init`, `node genesis` and `node run`: how a cluster begins, and what keeps it from it."""
+"""`node init`, `node genesis` and `node run`: creating a cluster, and their errors."""
 
 import json
 import os
@@ -28,19 +28,18 @@ PORTS = {"--peer": "127.0.0.1:7001", "--http": "127.0.0.1:8001"}
 
 
 def init(folder, name="n1", *flags, **changes):
-    """Run `node init` with good values, but for the changes."""
+    """Run `node init` with valid defaults and the given overrides."""
     options = {"--data-dir": str(folder), "--name": name} | PORTS
     options |= {f"--{key}": value for key, value in changes.items()}
     return run("node", "init", *flags, *(part for pair in options.items() for part in pair))
 
 
 def genesis(folder, *members):
-    """Run `node genesis`."""
     return run("node", "genesis", "--cluster", "demo", *members, "-o", folder / "genesis.json")
 
 
 def make_members(folder, count=2):
-    """Make nodes that differ in everything, and return their member files."""
+    """Create distinct nodes and return their member files."""
     for number in range(1, count + 1):
         result = init(
             folder / f"n{number}",
@@ -53,7 +52,7 @@ def make_members(folder, count=2):
 
 
 def test_init_makes_a_folder_for_its_owner_alone(tmp_path):
-    """Key, member file and configuration fit together; the text says what comes next."""
+    """The key, member file and configuration agree, and the output names the next command."""
     folder = tmp_path / "deep" / "n1"
     result = init(folder)
     assert (result.code, result.stderr) == (0, "")
@@ -72,14 +71,14 @@ def test_init_makes_a_folder_for_its_owner_alone(tmp_path):
 
 
 def test_a_password_is_for_the_owner_alone(tmp_path):
-    """Also in a folder that was there already, and that others may read."""
+    """This holds even in an existing directory that others can read."""
     (tmp_path / "n1").mkdir(mode=0o755)
     assert 0 == init(tmp_path / "n1").code
     assert 0o600 == stat.S_IMODE((tmp_path / "n1" / "node.toml").stat().st_mode)
 
 
 def test_init_opens_a_client_port_where_it_is_asked_to(tmp_path):
-    """For everybody on loopback, for known keys or by the operator's word elsewhere."""
+    """A non-loopback port needs client keys or an explicit opt-out."""
     key = "ab" * 32
     assert 0 == init(tmp_path / "n1", clients="127.0.0.1:9001").code
     assert "127.0.0.1:9001" == load_config(tmp_path / "n1").client_bind
@@ -96,15 +95,14 @@ def test_init_opens_a_client_port_where_it_is_asked_to(tmp_path):
     assert ExitCode.USAGE == init(tmp_path / "n4", **reachable, **{"client-key": "x"}).code
 
 
-def test_init_tells_machines_what_it_made(tmp_path):
-    """With --json stdout is one object."""
+def test_init_json_describes_the_new_node(tmp_path):
     document = init(tmp_path / "n", "n", "--json").document
     assert document["public_key"] == load_identity(tmp_path / "n" / "identity.key").public_key.hex()
     assert document["member_file"] == str(tmp_path / "n" / "member.json")
 
 
 def test_init_keeps_options_in_the_configuration(tmp_path):
-    """An address that others reach is allowed when asked for; a DSN is kept as it is."""
+    """A public address is allowed with --insecure-http, and the DSN is stored unchanged."""
     options = {"peer": "10.0.0.1:7001", "http": "[fd00::1]:8001", "postgres": "host='a b' dbname=ä"}
     result = init(tmp_path / "n", "n", "--insecure-http", **options)
     assert result.code == 0
@@ -114,7 +112,7 @@ def test_init_keeps_options_in_the_configuration(tmp_path):
 
 
 def test_init_copies_files_that_a_relative_path_names(tmp_path, monkeypatch):
-    """An absolute path is for what somebody else renews in its place."""
+    """An absolute path is kept, so that another tool can renew the file in place."""
     monkeypatch.chdir(tmp_path)
     Path("clients").write_text("# mine\n")
     stays = {"tls-certificate": "/etc/site.pem", "tls-key": "/etc/site.key"}
@@ -136,20 +134,20 @@ def test_init_copies_files_that_a_relative_path_names(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("name", ["identity.key", "node.toml", "member.json"])
 def test_init_overwrites_nothing(tmp_path, name):
-    """A key that is overwritten is a member that is lost."""
+    """Overwriting a key would lose the member."""
     (tmp_path / name).write_text("precious")
     assert init(tmp_path).code == ExitCode.ALREADY_THERE
     assert [(file.name, file.read_text()) for file in tmp_path.iterdir()] == [(name, "precious")]
 
 
 def test_init_takes_the_root_of_a_new_file_system(tmp_path):
-    """A disk of its own for a node is mounted there, and is not quite empty."""
+    """The root of a dedicated disk contains lost+found."""
     (tmp_path / "lost+found").mkdir()
     assert 0 == init(tmp_path).code
 
 
 def test_init_leaves_foreign_folders_alone(tmp_path):
-    """A folder with other content is not a node's; one with the genesis alone may become one."""
+    """A directory with other files is refused, unless it contains only the genesis."""
     (tmp_path / "letters").touch()
     assert init(tmp_path).code == ExitCode.FOLDER_FOREIGN
     assert [file.name for file in tmp_path.iterdir()] == ["letters"]
@@ -158,7 +156,6 @@ def test_init_leaves_foreign_folders_alone(tmp_path):
 
 
 def test_init_in_a_place_that_cannot_be_written(tmp_path):
-    """The system's word for it is in the line."""
     (tmp_path / "file").touch()
     result = init(tmp_path / "file" / "n1")
     assert result.code == ExitCode.FOLDER_UNWRITABLE
@@ -177,7 +174,6 @@ def test_init_in_a_place_that_cannot_be_written(tmp_path):
     ],
 )
 def test_init_refuses_a_wrong_value_before_it_makes_anything(tmp_path, key, value, code, words):
-    """Each is named by its option or key."""
     result = init(tmp_path / "n1", **{key: value})
     assert result.code == code
     assert words in result.error
@@ -185,7 +181,7 @@ def test_init_refuses_a_wrong_value_before_it_makes_anything(tmp_path, key, valu
 
 
 def test_genesis_is_made_of_member_files(tmp_path):
-    """The file begins the cluster whose id is told; the order of the members does not matter."""
+    """The printed cluster id matches the file, regardless of the order of the members."""
     members = make_members(tmp_path)
     result = genesis(tmp_path, *reversed(members))
     assert (result.code, result.stderr) == (0, "")
@@ -194,8 +190,7 @@ def test_genesis_is_made_of_member_files(tmp_path):
     assert genesis_block(made).hash.hex() in result.stdout
 
 
-def test_genesis_tells_machines_the_cluster_id(tmp_path):
-    """With --json stdout is one object."""
+def test_genesis_json_prints_the_cluster_id(tmp_path):
     members = make_members(tmp_path)
     output = tmp_path / "genesis.json"
     result = run("node", "genesis", "--cluster", "demo", *members, "-o", output, "--json")
@@ -228,14 +223,14 @@ def test_genesis_overwrites_nothing(tmp_path):
         ({"http": 1}, "http: Expected `str`"),
     ],
 )
-def test_genesis_names_the_member_file_at_fault(tmp_path, change, words):
-    """Not the place in a document that nobody has seen."""
+def test_genesis_names_the_invalid_member_file(tmp_path, change, words):
+    """The error names the input file, not a position in the combined genesis."""
     members = make_members(tmp_path)
     document = json.loads(members[1].read_text())
     members[1].write_text(json.dumps(document | change))
     result = genesis(tmp_path, *reversed(members))
     assert result.code == ExitCode.INPUT
-    # Of two that are the same, either is at fault.
+    # Either of two duplicates may be named.
     named = members if words.endswith(" of") else members[1:]
     assert any(result.error.startswith(f"{file}: {words}") for file in named)
     assert not (tmp_path / "genesis.json").exists()
@@ -245,8 +240,7 @@ def test_genesis_names_the_member_file_at_fault(tmp_path, change, words):
     ("text", "words"),
     [("{", "is not JSON"), ("[]", "is not a member file"), (None, "No such file")],
 )
-def test_genesis_names_a_file_that_is_no_member(tmp_path, text, words):
-    """What cannot be read at all is named, too."""
+def test_genesis_names_an_unreadable_member_file(tmp_path, text, words):
     file = tmp_path / "member.json"
     if text is not None:
         file.write_text(text)
@@ -257,7 +251,6 @@ def test_genesis_names_a_file_that_is_no_member(tmp_path, text, words):
 
 
 def test_genesis_checks_the_clusters_name(tmp_path):
-    """It is an option, and named as one."""
     members = make_members(tmp_path, 1)
     result = run("node", "genesis", "--cluster", "A b", *members, "-o", tmp_path / "g.json")
     assert (result.code, result.error) == (
@@ -267,7 +260,6 @@ def test_genesis_checks_the_clusters_name(tmp_path):
 
 
 def test_genesis_has_at_most_nine_members(tmp_path):
-    """As the core says."""
     members = make_members(tmp_path, 1) * 10
     result = genesis(tmp_path, *members)
     assert result.code == ExitCode.USAGE
@@ -275,7 +267,7 @@ def test_genesis_has_at_most_nine_members(tmp_path):
 
 
 def test_run_needs_a_configuration(tmp_path):
-    """The file that is missing is named; machines are told the same."""
+    """The error names the missing file, in JSON output too."""
     result = run("node", "run", "--data-dir", tmp_path, "--json")
     assert result.code == ExitCode.CONFIG
     assert result.error == f"{tmp_path / 'node.toml'}: no such file"
@@ -283,7 +275,7 @@ def test_run_needs_a_configuration(tmp_path):
 
 
 def run_process(*arguments, optimise=False):
-    """Run the node as the supervisor does, until it ends by itself."""
+    """Run the node as the supervisor does, and wait for it to exit."""
     flags = ["-O"] if optimise else []
     done = subprocess.run(
         [sys.executable, *flags, "-m", "bitnexus.node", *(str(argument) for argument in arguments)],
@@ -297,14 +289,13 @@ def run_process(*arguments, optimise=False):
 
 
 def test_run_refuses_to_start_without_assertions(tmp_path):
-    """Under -O the ledger would be unguarded."""
+    """Python's -O option would disable the ledger's assertions."""
     result = run_process("--data-dir", tmp_path, optimise=True)
     assert result.code == ExitCode.OPTIMISED
     assert "start it without -O" in result.error
 
 
 def test_run_needs_the_genesis(tmp_path):
-    """A node that was made but not told its cluster does not start."""
     init(tmp_path / "n1")
     result = run_process("--data-dir", tmp_path / "n1")
     assert (result.code, result.stdout) == (ExitCode.CONFIG, "")
@@ -312,7 +303,7 @@ def test_run_needs_the_genesis(tmp_path):
 
 
 def test_run_refuses_a_folder_in_use(tmp_path):
-    """The line names the process that has it."""
+    """The error names the process that holds the lock."""
     members = make_members(tmp_path, 1)
     genesis(tmp_path / "n1", *members)
     with DirectoryLock(tmp_path / "n1" / "lock"):
@@ -322,7 +313,7 @@ def test_run_refuses_a_folder_in_use(tmp_path):
 
 
 def test_every_way_to_fail_has_its_code(tmp_path):
-    """A supervisor must be able to tell what will not get better."""
+    """A supervisor must be able to recognize permanent failures."""
     errors = [
         WrongClusterError(tmp_path, found=bytes(32), expected=bytes(32)),
         FormatVersionError(tmp_path, found="2", expected="1"),

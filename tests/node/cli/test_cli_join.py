@@ -1,4 +1,4 @@
-"""`node init --join`: what a node that joins a running cluster is told, and what it refuses."""
+"""`node init --join` and `node rejoin`: the files that they write, and their refusals."""
 
 from dataclasses import replace
 
@@ -21,26 +21,25 @@ from tests.storage.builders import make_genesis
 
 @pytest.fixture
 def node():
-    """A cluster of one member, whose id no test can know beforehand."""
+    """A single-member cluster."""
     return FakeNode()
 
 
 @pytest.fixture
 def url(node):
-    """Where it answers."""
     with serving(node) as (url,):
         yield url
 
 
 def join(folder, url, *options, **changes):
-    """Run `node init --join` with good values, but for the changes."""
+    """Run `node init --join` with valid defaults and the given overrides."""
     values = {"name": "n4", "peer": "127.0.0.1:7004", "http": "127.0.0.1:8004"} | changes
     pairs = [part for key, value in values.items() for part in (f"--{key}", value)]
     return run("node", "init", "--data-dir", folder, "--join", url, *pairs, *options)
 
 
 def test_the_folder_of_a_node_that_joins_is_complete(tmp_path, node, url):
-    """Genesis, whom to ask, and which incarnation: all that a start needs."""
+    """The directory has the genesis, the members to contact and the incarnation."""
     node.incarnation = bytes(range(32))
     result = join(tmp_path / "n4", url)
     assert (0, "") == (result.code, result.stderr)
@@ -57,8 +56,7 @@ def test_joining_a_cluster_with_backups_warns_of_the_missing_setting(tmp_path, n
     assert "n4 lacks the cluster's backup_repository" in join(tmp_path / "n4", url).stderr
 
 
-def test_people_are_told_the_id_and_the_next_commands(tmp_path, node, url):
-    """As they are to be typed."""
+def test_join_prints_the_cluster_id_and_the_next_commands(tmp_path, node, url):
     folder = tmp_path / "n4"
     lines = [line.removeprefix("next:").strip() for line in join(folder, url).stdout.splitlines()]
     assert node.cluster_id.hex() in lines
@@ -75,8 +73,7 @@ def test_next_command_names_the_member_file_and_not_a_copied_key(tmp_path, url, 
     assert f"bitnexus member add --file n4/member.json --node {url}" == last.strip()
 
 
-def test_machines_are_told_the_cluster_too(tmp_path, node, url):
-    """With --json stdout is one object."""
+def test_join_json_describes_the_cluster(tmp_path, node, url):
     document = join(tmp_path / "n4", url, "--json").document
     assert {
         "cluster_id": node.cluster_id.hex(),
@@ -87,15 +84,15 @@ def test_machines_are_told_the_cluster_too(tmp_path, node, url):
 
 
 def test_the_cluster_that_was_meant_is_joined(tmp_path, node, url):
-    """Its id may be given; every other one is refused before anything is made."""
+    """A mismatch with --cluster-id is refused before anything is created."""
     assert 0 == join(tmp_path / "own", url, "--cluster-id", node.cluster_id.hex()).code
     result = join(tmp_path / "other", url, "--cluster-id", "ab" * 32)
     assert ExitCode.OTHER_CLUSTER == result.code
     assert not (tmp_path / "other").exists()
 
 
-def test_a_node_that_tells_another_genesis_is_refused(tmp_path, node, url):
-    """The cluster id must be what block 0 makes."""
+def test_a_node_that_serves_another_genesis_is_refused(tmp_path, node, url):
+    """The cluster id must be the hash of block 0."""
     node.blocks[0] = make_genesis(name="other")
     result = join(tmp_path / "n4", url)
     assert ExitCode.VERIFY_FAILED == result.code
@@ -128,14 +125,14 @@ def test_a_genesis_that_is_there_is_not_overwritten(tmp_path, url):
     assert ["genesis.json"] == [file.name for file in tmp_path.iterdir()]
 
 
-def test_the_id_alone_makes_no_sense(tmp_path):
-    """There is nothing to compare it with."""
+def test_cluster_id_requires_join(tmp_path):
+    """Without --join, there is no cluster to compare the id with."""
     options = ("--name", "n", "--peer", "h:1", "--http", "127.0.0.1:2", "--cluster-id", "ab" * 32)
     assert ExitCode.USAGE == run("node", "init", "--data-dir", tmp_path / "n", *options).code
 
 
-def test_a_node_that_was_away_is_told_anew(tmp_path, node, url):
-    """Who the members are now, and how far they have come; the folder is a member's own."""
+def test_rejoin_updates_the_members_of_a_node(tmp_path, node, url):
+    """`node rejoin` stores the current members and commit index in a member's directory."""
     join(tmp_path / "n1", url)
     own = load_bootstrap(load_config(tmp_path / "n1"))
     moved = Member("n1", own.identity.public_key, "127.0.0.1:7009", "127.0.0.1:8009")
@@ -147,8 +144,8 @@ def test_a_node_that_was_away_is_told_anew(tmp_path, node, url):
     assert expected == load_invitation(tmp_path / "n1" / "join.json")
 
 
-def test_a_node_that_is_no_member_is_not_told(tmp_path, url):
-    """Nothing is changed, and the line says what to do instead."""
+def test_rejoin_refuses_a_non_member(tmp_path, url):
+    """Nothing is changed, and the error suggests a remedy."""
     join(tmp_path / "n1", url)
     before = (tmp_path / "n1" / "join.json").read_bytes()
     result = run("node", "rejoin", "--data-dir", tmp_path / "n1", "--node", url)
@@ -157,8 +154,8 @@ def test_a_node_that_is_no_member_is_not_told(tmp_path, url):
     assert before == (tmp_path / "n1" / "join.json").read_bytes()
 
 
-def test_a_node_is_not_told_of_another_cluster(tmp_path, url):
-    """Its genesis says which one it belongs to."""
+def test_rejoin_refuses_another_cluster(tmp_path, url):
+    """The node's genesis identifies its cluster."""
     join(tmp_path / "n1", url)
     with serving(FakeNode("other")) as (other,):
         result = run("node", "rejoin", "--data-dir", tmp_path / "n1", "--node", other)
@@ -167,8 +164,8 @@ def test_a_node_is_not_told_of_another_cluster(tmp_path, url):
 
 @pytest.mark.parametrize("name", ["node.toml", "genesis.json", "identity.key", "join.json"])
 @pytest.mark.parametrize("text", ["{", None])
-def test_a_folder_that_is_no_nodes_is_told_in_one_line(tmp_path, url, name, text):
-    """Which file is missing or wrong, and nothing is written."""
+def test_rejoin_refuses_an_invalid_data_directory(tmp_path, url, name, text):
+    """The error names the missing or invalid file, and nothing is written."""
     join(tmp_path / "n1", url)
     file = tmp_path / "n1" / name
     file.unlink()

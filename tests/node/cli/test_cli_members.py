@@ -1,4 +1,4 @@
-"""The commands that change the cluster: what they do, what they say, and how they end."""
+"""Effects, output and exit codes of the commands that change the cluster."""
 
 import json
 from pathlib import Path
@@ -32,7 +32,6 @@ class Stage(NamedTuple):
     file: Path
 
     def run(self, *arguments):
-        """Run a command against it."""
         return run(*arguments, "--node", self.url)
 
     @property
@@ -43,7 +42,7 @@ class Stage(NamedTuple):
 
 @pytest.fixture
 def stage(tmp_path, monkeypatch):
-    """Two members, of which the one that answers leads."""
+    """Two members, of which the responding member is the leader."""
     monkeypatch.setattr(cli_members, "POLL_S", 0.0)
     monkeypatch.setattr(cli_members, "LEADER_POLL_TIMEOUT_S", 0.05)
     file = tmp_path / "member.json"
@@ -55,14 +54,13 @@ def stage(tmp_path, monkeypatch):
 
 
 def table(result):
-    """The rows of the table that ends what a command says, as words."""
+    """Return the rows of the table at the end of a command's output, split into words."""
     lines = [line.split() for line in result.stdout.splitlines()]
     header = lines.index("name role peer http saved public key".split())
     return lines[header + 1 :]
 
 
 def test_members_are_listed(stage):
-    """Name, role, addresses, what each has saved, and its key."""
     stage.run("member", "add", "node4", *OPTIONS)
     result = stage.run("member", "list")
     key = stage.node.member.public_key.hex()
@@ -76,8 +74,7 @@ def test_members_are_listed(stage):
     assert "-" == table(stage.run("member", "list"))[2][4]
 
 
-def test_machines_are_told_the_members(stage):
-    """As the node tells them."""
+def test_member_list_json_has_the_members(stage):
     document = stage.run("member", "list", "--json").document
     assert ("node1", "node1") == (document["node"], document["leader"])
     assert ["node1", "node2"] == [member["name"] for member in document["members"]]
@@ -85,7 +82,7 @@ def test_machines_are_told_the_members(stage):
 
 @pytest.mark.parametrize("by_file", [True, False])
 def test_a_member_is_added(stage, *, by_file):
-    """By the file that its own node wrote, or field by field."""
+    """The member is given as a member file or as separate options."""
     arguments = ("--file", stage.file) if by_file else ("node4", *OPTIONS)
     result = stage.run("member", "add", *arguments)
     assert (0, "") == (result.code, result.stderr)
@@ -100,15 +97,13 @@ def test_a_member_is_added(stage, *, by_file):
     }
 
 
-def test_machines_are_told_the_change(stage):
-    """The block that records it, and the members after it."""
+def test_member_add_json_has_the_block_and_the_members(stage):
     document = stage.run("member", "add", "--file", stage.file, "--json").document
     assert (1, stage.node.blocks[1].hash.hex()) == (document["index"], document["block_hash"])
     assert NODE4 | {"role": "learner", "match_index": 0} == document["members"][2]
 
 
 def test_a_member_is_promoted_moved_and_removed(stage):
-    """Each says what was done, and by which block."""
     stage.run("member", "add", "--file", stage.file)
     promoted = stage.run("member", "promote", "node4")
     assert "promoted node4 to voter in block 2" == promoted.stdout.splitlines()[0]
@@ -124,7 +119,7 @@ def test_a_member_is_promoted_moved_and_removed(stage):
 
 
 def test_the_leadership_is_handed_over(stage):
-    """To the member named, or to whoever is closest."""
+    """Leadership goes to the named member, or by default to the most up-to-date member."""
     result = stage.run("transfer-leadership")
     assert (0, "node2 is the leader\n", "") == (result.code, result.stdout, result.stderr)
     stage.node.leader = "node1"
@@ -134,7 +129,7 @@ def test_the_leadership_is_handed_over(stage):
 
 
 def test_the_leader_makes_the_change():
-    """Asked at a follower, the command goes on to the leader by itself."""
+    """The command follows a follower's redirect to the leader."""
     leader, follower = FakeNode(), FakeNode()
     with serving(leader, follower) as (at_leader, at_follower):
         address = at_leader.removeprefix("http://")
@@ -149,7 +144,7 @@ def test_the_leader_makes_the_change():
 
 @pytest.mark.parametrize("command", ["add", "replace"])
 def test_a_wait_ends_when_the_member_votes(stage, command):
-    """However often the cluster has to be looked at."""
+    """The command polls as often as necessary."""
     stage.node.administration.looks_to_promote = 7
     old = ["node2"] if command == "replace" else []
     result = stage.run("member", command, *old, "--file", stage.file, "--wait")
@@ -158,8 +153,7 @@ def test_a_wait_ends_when_the_member_votes(stage, command):
     assert frozenset() == stage.node.membership.learners
 
 
-def test_machines_are_told_of_the_change_and_then_of_the_vote(stage):
-    """One line each."""
+def test_wait_json_prints_the_change_and_then_the_voter(stage):
     stage.node.administration.looks_to_promote = 5
     result = stage.run("member", "add", "--file", stage.file, "--wait", "--json")
     change, member = result.documents
@@ -168,7 +162,7 @@ def test_machines_are_told_of_the_change_and_then_of_the_vote(stage):
 
 @pytest.mark.parametrize("is_away", [False, True])
 def test_a_wait_asks_the_leader_how_far_the_member_is(monkeypatch, *, is_away):
-    """A follower lags; where the leader does not answer, the follower's word has to do."""
+    """A follower lags, so its view is used only if the leader does not respond."""
     monkeypatch.setattr(cli_members, "POLL_S", 0.0)
     monkeypatch.setattr(cli_members, "LEADER_POLL_TIMEOUT_S", 0.05 if is_away else 5.0)
     leader, follower = FakeNode(), FakeNode()
@@ -186,8 +180,8 @@ def test_a_wait_asks_the_leader_how_far_the_member_is(monkeypatch, *, is_away):
         assert frozenset() == knows.membership.learners
 
 
-def test_a_wait_has_an_end(stage):
-    """Its own exit code: the member was added, and goes on learning."""
+def test_a_wait_times_out(stage):
+    """The timeout has its own exit code, because the member was added and keeps catching up."""
     result = stage.run("member", "add", "--file", stage.file, "--wait", "--wait-timeout", 0.1)
     assert ExitCode.NOT_PROMOTED == result.code
     assert "node4 is still a learner after 0.1 s and continues to catch up" == result.error
@@ -195,7 +189,7 @@ def test_a_wait_has_an_end(stage):
 
 
 def test_a_wait_ends_when_the_member_is_removed(stage):
-    """By somebody else: it would never vote."""
+    """A member that another client removes would never become a voter."""
 
     def remove():
         if len(stage.node.blocks) == 2:
@@ -207,7 +201,7 @@ def test_a_wait_ends_when_the_member_is_removed(stage):
 
 
 def test_a_member_is_replaced(stage):
-    """The old one goes first, so that the majority never counts one that cannot vote."""
+    """The old member is removed first, so that the quorum never counts a dead voter."""
     result = stage.run("member", "replace", "node2", "--file", stage.file)
     assert (0, "") == (result.code, result.stderr)
     assert ["remove node2", "add node4"] == stage.calls
@@ -263,7 +257,7 @@ def test_a_new_node_may_take_the_name_and_the_place_of_the_old_one(stage):
     ],
 )
 def test_nothing_is_removed_for_one_that_cannot_be_added(stage, old, changes, code, words):
-    """The new one is looked at first."""
+    """The new member is validated first."""
     stage.file.write_text(json.dumps(NODE4 | changes))
     result = stage.run("member", "replace", old, "--file", stage.file)
     assert code == result.code
@@ -287,8 +281,8 @@ def test_nothing_is_removed_for_one_that_cannot_be_added(stage, old, changes, co
         (UnknownChangeError("late"), ExitCode.UNKNOWN_FATE, "node4 may not have been added (the"),
     ],
 )
-def test_half_a_replacement_says_how_to_go_on(stage, monkeypatch, fault, code, words):
-    """The old one is gone, and the new one is not there, or may be: that is told apart."""
+def test_a_partial_replacement_explains_how_to_continue(stage, monkeypatch, fault, code, words):
+    """The error distinguishes a failed add from an add with an unknown outcome."""
     administration = stage.node.administration
 
     async def add(_, *, timeout_s, client):
@@ -323,15 +317,15 @@ def test_half_a_replacement_says_how_to_go_on(stage, monkeypatch, fault, code, w
     ],
 )
 def test_a_refusal_has_its_exit_code(stage, arguments, reason, code):
-    """And the reason's word, and the leader's own."""
+    """The error has the reason code and the leader's message."""
     stage.node.administration.faults = [ChangeError(reason, "for a test")]
     result = stage.run(*arguments)
     words = "for a test" if code is ExitCode.NOT_FOUND else f"{reason}: for a test"
     assert (code, words, "") == (result.code, result.error, result.stdout)
 
 
-def test_an_unknown_fate_says_where_to_look(stage):
-    """The change may be made."""
+def test_an_unknown_outcome_suggests_member_list(stage):
+    """The change may have been made."""
     stage.node.administration.faults = [UnknownChangeError("block 1 is late")]
     result = stage.run("member", "remove", "node2")
     assert ExitCode.UNKNOWN_FATE == result.code
@@ -340,7 +334,6 @@ def test_an_unknown_fate_says_where_to_look(stage):
 
 
 def test_without_a_leader_nothing_is_changed(stage):
-    """As with every command: no node can do it now."""
     stage.node.leader = None
     result = stage.run("member", "remove", "node2", "--timeout", 0.2)
     assert ExitCode.UNREACHABLE == result.code
@@ -361,8 +354,7 @@ def test_without_a_leader_nothing_is_changed(stage):
         ("remove",),
     ],
 )
-def test_half_a_command_is_refused(stage, arguments):
-    """One line says what is missing, and nothing is changed."""
+def test_an_incomplete_command_is_refused(stage, arguments):
     result = stage.run("member", *arguments)
     assert (ExitCode.USAGE, "") == (result.code, result.stdout)
     assert result.error
@@ -372,7 +364,7 @@ def test_half_a_command_is_refused(stage, arguments):
 @pytest.mark.parametrize("text", [None, "", "{", "[]", '{"name": "node4"}', "\udcff"])
 @pytest.mark.parametrize("command", [("add",), ("replace", "node2")])
 def test_invalid_member_file_is_refused(stage, command, text):
-    """Absent, not JSON, or not what `node init` writes; the file is named."""
+    """The error names a file that is missing, is not JSON, or has the wrong fields."""
     if text is None:
         stage.file.unlink()
     else:

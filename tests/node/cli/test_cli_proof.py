@@ -24,7 +24,7 @@ ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
 
 @pytest.fixture
 def kept(tmp_path):
-    """A proof in a file, got from a node that is gone."""
+    """A saved proof from a node that has since stopped."""
     out = tmp_path / "proof.json"
     with serving(FakeNode()) as (url,):
         run("submit", "--user", "alice", "--kind", "k", "--payload", "1", "--id", ID, "--node", url)
@@ -44,7 +44,7 @@ def kept(tmp_path):
 
 
 def test_a_proof_is_verified_by_the_genesis_alone(kept, tmp_path):
-    """Or by the cluster id, or by itself; nothing is asked over the network."""
+    """The cluster id or no trust anchor works too, and no request is sent."""
     node = FakeNode()
     genesis = tmp_path / "genesis.json"
     genesis.write_text(dump_genesis(Genesis("test", START_US, (node.member,))), encoding="utf-8")
@@ -59,8 +59,8 @@ def test_a_proof_is_verified_by_the_genesis_alone(kept, tmp_path):
     assert "2023-11-14T22:13:21.000000Z" == document["timestamp"]
 
 
-def test_a_proof_that_does_not_hold_is_one_line(kept):
-    """With a code of its own, and the part that is wrong."""
+def test_an_invalid_proof_gives_one_line_of_error(kept):
+    """The error has its own exit code and names the invalid field."""
     other = run("proof", "verify", kept, "--cluster-id", "00" * 32)
     assert ExitCode.VERIFY_FAILED == other.code
     assert "cluster_id: the proof belongs to another cluster" in other.error
@@ -71,7 +71,7 @@ def test_a_proof_that_does_not_hold_is_one_line(kept):
 
 
 def test_the_checker_is_written_as_nodes_serve_it(tmp_path):
-    """So that its hash tells whether a node has given out another one."""
+    """The hash therefore shows whether a node served a different checker."""
     file = tmp_path / "checker.html"
     result = run("proof", "checker", file, "--json")
     assert (0, "") == (result.code, result.stderr)
@@ -84,7 +84,7 @@ def test_the_checker_is_written_as_nodes_serve_it(tmp_path):
 
 
 def test_proof_verify_refuses_bad_arguments(tmp_path):
-    """No file, no cluster id, both ways to name a cluster."""
+    """The cases are a missing file, a bad cluster id, and both trust options together."""
     assert ExitCode.INPUT == run("proof", "verify", tmp_path / "none").code
     assert ExitCode.USAGE == run("proof", "verify", tmp_path, "--cluster-id", "x").code
     both = ("--cluster-id", "00" * 32, "--genesis", tmp_path)
@@ -171,7 +171,7 @@ def test_a_chain_that_has_not_only_grown(kept_head, node, words):
 
 
 def test_foreign_or_altered_head_is_refused(kept_head, tmp_path):
-    """Another ledger's id, a changed size, a note that a stranger has signed, no file."""
+    """The cases are another cluster id, a changed size, an unknown signer and a missing file."""
     node = make_node(1, 2, 3, 4)
     note = kept_head.read_text()
     stranger = tmp_path / "stranger.head"

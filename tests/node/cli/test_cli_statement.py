@@ -95,7 +95,7 @@ def test_records_have_the_imported_date_or_the_day_in_the_time_zone(url):
 
 
 def test_a_statement_is_read_as_a_table(url, tmp_path):
-    """By whoever records it in another ledger: with its ids, numbers and text."""
+    """A statement can be imported into another ledger with its ids, numbers and text."""
     file = tmp_path / "ada.csv"
     run("statement", "ada", "--node", url, "--output", file, "--kind", "payment")
     with serving(FakeNode()) as (other,):

@@ -1,4 +1,4 @@
-"""`bitnexus status` where some nodes do not tell: why, and what the others know."""
+"""`bitnexus status` when some nodes refuse or do not respond."""
 
 import json
 import socket
@@ -22,12 +22,12 @@ from tests.node.fake_ledger import FakeNode
 
 @pytest.mark.asyncio
 async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
-    """It lacks the newest access file, as all do one after the other when there is a new one."""
+    """A node can lack the newest access file during a rollout."""
     monkeypatch.delenv("BITNEXUS_TOKEN", raising=False)
     node = FakeNode()
     node.verdict = HealthSummary(VerdictState.HEALTHY, "All 2 nodes in step")
     async with guarded(tmp_path) as (refusing, _):
-        there = f"0.0.0.0:{refusing.port}"  # every address: it is asked at one of them
+        there = f"0.0.0.0:{refusing.port}"  # a wildcard address, which the command must replace
         other = msgspec.structs.replace(
             node.member, name="node2", public_key=bytes(32), peer="h:1", http=there
         )
@@ -61,7 +61,7 @@ async def test_refused_connection_is_not_shown_as_a_timeout():
 
 @pytest.mark.asyncio
 async def test_silence_has_a_reason(tmp_path):
-    """Nobody vouches for the certificate, or it is asked without TLS."""
+    """The certificate is untrusted, or the URL does not use TLS."""
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         with pytest.raises(CommandError, match=r"no node responds at https.*VERIFY_FAILED"):
             await take_snapshot([server.url], timeout_s=0.5)
@@ -96,7 +96,7 @@ ROOT = Path(__file__).parents[3]
 
 
 def watch_twice(url):
-    """Its code, two snapshots and what it said, once it was interrupted after those."""
+    """Interrupt `status --watch` after two snapshots. Return the code, snapshots and stderr."""
     command = [sys.executable, "-m", "bitnexus.cluster.cli.app", "status", "--watch", "--json"]
     with subprocess.Popen(
         [*command, "--node", url],
@@ -111,8 +111,8 @@ def watch_twice(url):
     return process.returncode, seen, stderr
 
 
-def test_watch_goes_on_until_interrupted():
-    """One snapshot after the other; Ctrl-C ends it with 130."""
+def test_watch_runs_until_interrupted():
+    """Ctrl-C ends the command with exit code 130."""
     with serving(FakeNode()) as (url,):
         code, seen, stderr = watch_twice(url)
     assert [snapshot["leader"] for snapshot in seen] == ["node1", "node1"]

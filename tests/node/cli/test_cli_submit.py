@@ -43,7 +43,6 @@ def line_of(number, **changes):
 
 
 def write(folder, lines):
-    """Write a file of lines."""
     file = folder / "lines.jsonl"
     file.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
     return file
@@ -59,7 +58,7 @@ def recorded_ids(node):
 
 
 def test_every_line_is_recorded_once_through_all_nodes(tmp_path):
-    """Batches of a thousand go to each of the nodes; the results come in the order of the lines."""
+    """Batches of 1,000 are spread over the nodes, and the results keep the order of the lines."""
     file = write(tmp_path, [line_of(number) for number in range(1, 5_501)])
     nodes = [FakeNode(), FakeNode(), FakeNode()]
     with serving(*nodes) as urls:
@@ -75,8 +74,7 @@ def test_every_line_is_recorded_once_through_all_nodes(tmp_path):
     assert max(len(batch) for node in nodes for batch, _, _ in node.submits) == 1_000
 
 
-def test_client_ports_take_the_same(tmp_path):
-    """Every line once, through all of them, each with its receipt."""
+def test_a_file_is_recorded_over_client_ports(tmp_path):
     file = write(tmp_path, [line_of(number) for number in range(1, 2_501)])
     nodes = [FakeNode(), FakeNode()]
     with serving(*nodes, by_ports=True) as urls:
@@ -88,8 +86,8 @@ def test_client_ports_take_the_same(tmp_path):
     assert list(range(1, 2_501)) == sorted(recorded)
 
 
-def test_people_see_a_summary(submit, tmp_path):
-    """One line says how many, and in which blocks. Blank lines are passed over."""
+def test_text_output_is_a_summary(submit, tmp_path):
+    """The summary has the count and the blocks. Blank lines are skipped."""
     file = write(tmp_path, ["", line_of(1), "  ", line_of(2), ""])
     result = submit(file)
     assert (result.code, result.stderr) == (0, "")
@@ -132,7 +130,7 @@ def test_a_file_that_changes_while_it_is_read_is_not_recorded(node, submit, tmp_
 
 
 def test_a_run_may_be_repeated(node, submit, tmp_path):
-    """Lines with an id of their own get their first receipts, and nothing is recorded twice."""
+    """Lines with explicit ids get their original receipts, and nothing is recorded twice."""
     file = write(tmp_path, [line_of(number) for number in range(1, 11)])
     first = submit(file, "--json")
     assert submit(file, "--json") == first
@@ -140,7 +138,6 @@ def test_a_run_may_be_repeated(node, submit, tmp_path):
 
 
 def test_a_line_without_an_id_is_given_one(node, submit, tmp_path):
-    """The receipt tells which."""
     file = write(tmp_path, [json.dumps({"user_id": "u", "kind": "k", "payload": None})])
     (document,) = submit(file, "--json").documents
     assert UUID(document["receipt"]["id"]).version == 8
@@ -148,7 +145,6 @@ def test_a_line_without_an_id_is_given_one(node, submit, tmp_path):
 
 
 def test_payloads_arrive_as_they_were_written(tmp_path):
-    """Numbers, text and nesting survive the way."""
     payload = {"ä": [1, 1.0, -0.0, 1e300, 18446744073709551615, "\u2028😀", None, {"": []}]}
     file = write(tmp_path, [line_of(1, payload=payload)])
     node = FakeNode()
@@ -171,8 +167,7 @@ def test_payloads_arrive_as_they_were_written(tmp_path):
         ("x" * (9 << 20), "line 3: $: has more than 8388608 bytes"),
     ],
 )
-def test_nothing_is_recorded_where_a_line_is_at_fault(node, submit, tmp_path, line, words):
-    """It is named by its number."""
+def test_an_invalid_line_records_nothing(node, submit, tmp_path, line, words):
     file = write(tmp_path, [line_of(1), line_of(2), line, line_of(4)])
     result = submit(file)
     assert result.code == ExitCode.INPUT
@@ -183,14 +178,12 @@ def test_nothing_is_recorded_where_a_line_is_at_fault(node, submit, tmp_path, li
 
 
 def test_a_file_that_is_not_there_is_named(tmp_path):
-    """Before anything is sent."""
     result = run("submit", "--file", tmp_path / "absent", "--node", f"http://{NOWHERE}")
     assert result.code == ExitCode.INPUT
     assert result.error == f"{tmp_path / 'absent'}: No such file or directory"
 
 
-def test_a_conflict_is_told_and_the_rest_is_recorded(node, submit, tmp_path):
-    """One refused line does not keep the others from the ledger."""
+def test_a_conflict_is_reported_and_the_rest_is_recorded(node, submit, tmp_path):
     submit(write(tmp_path, [line_of(2)]))
     lines = [line_of(1), line_of(2, payload="other"), line_of(3)]
     result = submit(write(tmp_path, lines))
@@ -209,8 +202,8 @@ def test_a_conflict_is_told_and_the_rest_is_recorded(node, submit, tmp_path):
     }
 
 
-def test_an_unknown_fate_is_worse_than_a_refusal(node, submit, tmp_path):
-    """The exit code tells that the run must be repeated."""
+def test_an_unknown_outcome_outranks_a_refusal_in_the_exit_code(node, submit, tmp_path):
+    """The exit code signals that the run must be repeated."""
     node.refusals = {
         b"bob": Refusal(b"", RefusalReason.UNKNOWN, "no answer"),
         b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken"),
@@ -223,7 +216,7 @@ def test_an_unknown_fate_is_worse_than_a_refusal(node, submit, tmp_path):
 
 
 def test_a_refused_line_is_corrected_before_the_same_command(node, submit, tmp_path):
-    """It would be refused again, and end the run again."""
+    """Otherwise the line would be refused and stop the run again."""
     node.refusals = {b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken")}
     file = write(tmp_path, [line_of(1), line_of(2, user_id="eve")])
     result = submit(file)
@@ -233,7 +226,7 @@ def test_a_refused_line_is_corrected_before_the_same_command(node, submit, tmp_p
 @pytest.mark.parametrize("word", ["plain", "Zoë", "two  blanks", "it's", "line\nbreak", "a\\b"])
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8"])
 def test_advice_can_be_typed_as_it_is_shown(monkeypatch, word, encoding):
-    """In whatever a terminal shows."""
+    """The quoting works in every terminal encoding."""
     monkeypatch.setattr(sys, "stderr", io.TextIOWrapper(io.BytesIO(), encoding=encoding))
     typed = cli_submit._typed(word)
     assert typed == " ".join(typed.encode(encoding).decode(encoding).split())
@@ -242,7 +235,6 @@ def test_advice_can_be_typed_as_it_is_shown(monkeypatch, word, encoding):
 
 
 def test_full_disks_have_an_exit_code_of_their_own():
-    """The line says what to do about them."""
     node = FakeNode()
     node.refusals = {b"bob": Refusal(b"", RefusalReason.NO_SPACE, "NOSPACE: no room", 5)}
     fields = ("--user", "bob", "--kind", "deposit", "--payload", "1")
@@ -253,7 +245,7 @@ def test_full_disks_have_an_exit_code_of_their_own():
 
 
 def test_many_refusals_are_not_all_shown(node, submit, tmp_path):
-    """People see the first ones and the number."""
+    """The output has the first refusals and the total count."""
     node.refusals = {b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken")}
     file = write(tmp_path, [line_of(number, user_id="eve") for number in range(1, 101)])
     result = submit(file)
@@ -262,7 +254,7 @@ def test_many_refusals_are_not_all_shown(node, submit, tmp_path):
 
 
 def test_no_node_at_all_ends_the_run_soon(tmp_path):
-    """Not every batch waits for its own deadline."""
+    """The batches do not each wait for their own timeout."""
     file = write(tmp_path, [line_of(number) for number in range(1, 20_001)])
     options = ("--timeout", "0.2", "--in-flight", "1", "--node", f"http://{NOWHERE}")
     result = run("submit", "--file", file, "--json", *options)
@@ -288,7 +280,7 @@ def piped(url):
 
 
 def test_a_slow_writer_is_not_kept_waiting():
-    """What comes through a pipe is recorded when it comes, not when a batch is full."""
+    """Piped lines are recorded as they arrive, without waiting for a full batch."""
     node = FakeNode()
     with serving(node) as (url,), piped(url) as process:
         for number in (1, 2):
@@ -312,7 +304,7 @@ def test_an_interrupt_ends_a_run_that_waits_for_input():
 
 
 def test_the_null_device_is_an_empty_file():
-    """Standard input may be a device that cannot be waited for."""
+    """Standard input may be a device that cannot be polled."""
     command = [*FROM_STDIN, f"http://{NOWHERE}"]
     with Path(os.devnull).open("rb") as null:
         done = subprocess.run(

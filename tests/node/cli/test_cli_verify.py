@@ -1,4 +1,4 @@
-"""`bitnexus verify`: chains that hold, and what is said of those that do not."""
+"""`bitnexus verify` on valid and invalid chains."""
 
 import shutil
 import subprocess
@@ -34,7 +34,6 @@ class Stage(NamedTuple):
     author: Author
 
     def verify(self, *options):
-        """Verify the folder."""
         return run("verify", "--data-dir", self.folder, *options)
 
     def save(self, *blocks):
@@ -55,7 +54,7 @@ class Stage(NamedTuple):
 
 @pytest.fixture
 def stage(tmp_path):
-    """A node's data folder whose chain and index hold."""
+    """A data directory with a valid chain and index."""
     author = Author()
     genesis = author.genesis
     (tmp_path / "genesis.json").write_text(dump_genesis(genesis_of(genesis)))
@@ -68,8 +67,7 @@ def stage(tmp_path):
     return stage
 
 
-def test_a_folder_that_holds_is_told_so(stage):
-    """One line for the chain and one for the index, with what they have."""
+def test_a_valid_directory_reports_its_chain_and_index(stage):
     result = stage.verify()
     assert (result.code, result.stderr) == (0, "")
     rows = [line.split() for line in result.stdout.splitlines()]
@@ -81,8 +79,7 @@ def test_a_folder_that_holds_is_told_so(stage):
     ]
 
 
-def test_machines_are_told_the_same(stage):
-    """One object: whether all holds, and each verdict."""
+def test_json_output_has_each_verdict(stage):
     document = stage.verify("--json").document
     assert document["ok"] is True
     assert [1, 0] == [verdict["cluster_records"] for verdict in document["verdicts"]]
@@ -109,7 +106,7 @@ def test_the_folder_of_a_running_node_can_be_verified(stage):
 
 
 def test_a_block_that_breaks_a_rule_is_named(stage):
-    """The first bad index and what is wrong are on stderr; the exit code tells."""
+    """The error names the first invalid block and the broken rule."""
     again = stage.author.seal([make_transaction(stage.author.random)] * 2, term=1)
     stage.save(again)
     result = stage.verify()
@@ -124,7 +121,7 @@ def test_a_block_that_breaks_a_rule_is_named(stage):
 
 @pytest.mark.parametrize("index", [0, 2, 4])
 def test_a_flipped_byte_on_disk_is_found(stage, index):
-    """Wherever in the chain it is, also where a store looks before it opens."""
+    """This includes the blocks that the store checks when it opens."""
     edit(stage.folder / "chain", "bodies", key_of(index), flip(-1))
     result = stage.verify()
     assert result.code == ExitCode.VERIFY_FAILED
@@ -139,7 +136,7 @@ def test_a_flipped_byte_on_disk_is_found(stage, index):
     ],
 )
 def test_a_row_of_the_index_that_is_wrong_or_missing_is_found(stage, table, place, words):
-    """The look-ups of ids and of users are compared with the chain they come from."""
+    """The id and user tables are compared with the chain."""
     with closing(ChainStore.open(stage.folder / "chain", readonly=True)) as chain:
         wanted = transaction_id(chain.block(1).transactions[0])
     key = user_key("alice") if table == "users" else wanted
@@ -150,7 +147,7 @@ def test_a_row_of_the_index_that_is_wrong_or_missing_is_found(stage, table, plac
 
 
 def test_an_index_with_a_flipped_bit_is_found(stage):
-    """Its chunks have sums."""
+    """The index chunks have checksums."""
     (key, _), *_ = rows_of(stage.folder / "index")[b"ids"]
     edit(stage.folder / "index", "ids", key, flip(0))
     result = stage.verify()
@@ -159,7 +156,7 @@ def test_an_index_with_a_flipped_bit_is_found(stage):
 
 
 def test_an_index_that_is_absent_is_only_noted(stage):
-    """It is derived: its node makes it anew."""
+    """The node rebuilds the index from the chain."""
     shutil.rmtree(stage.folder / "index")
     result = stage.verify()
     assert result.code == 0
@@ -167,7 +164,7 @@ def test_an_index_that_is_absent_is_only_noted(stage):
 
 
 def test_the_genesis_given_is_trusted_before_the_folders(stage, tmp_path):
-    """A folder that is wholly of another cluster holds in itself, and is found all the same."""
+    """A consistent directory of another cluster still fails verification."""
     other = tmp_path / "other.json"
     other.write_text(dump_genesis(genesis_of(make_genesis(name="other"))))
     result = stage.verify("--genesis", other)
@@ -176,7 +173,7 @@ def test_the_genesis_given_is_trusted_before_the_folders(stage, tmp_path):
 
 
 def test_the_genesis_of_the_configuration_is_found(stage):
-    """A node may keep its genesis elsewhere; a configuration that is wrong is named."""
+    """The configuration may name another genesis file. An invalid configuration is reported."""
     (stage.folder / "genesis.json").rename(stage.folder / "elsewhere.json")
     configuration = stage.folder / "node.toml"
     configuration.write_text('name = "n"\nhttp_port = 0\ngenesis_file = "elsewhere.json"\n')
@@ -197,7 +194,7 @@ def test_the_genesis_of_the_configuration_is_found(stage):
     ],
 )
 def test_a_folder_that_cannot_be_verified_is_named(stage, spoil, words):
-    """What is missing is an error of its own, not a chain that does not hold."""
+    """A missing file is a separate error, not a verification failure."""
     if spoil in {"chain", "cluster"}:
         (stage.folder / "chain").rename(stage.folder / "aside")
     if spoil == "cluster":
@@ -212,7 +209,7 @@ def test_a_folder_that_cannot_be_verified_is_named(stage, spoil, words):
 
 
 def test_postgres_is_compared_with_a_folder(stage):
-    """It needs one; and a database that is away is an error of its own."""
+    """--postgres requires --data-dir, and an unreachable database is a separate error."""
     alone = run("verify", "--postgres", "host=/nowhere")
     assert (alone.code, alone.error) == (
         ExitCode.USAGE,
@@ -223,8 +220,8 @@ def test_postgres_is_compared_with_a_folder(stage):
     assert away.error.startswith("PostgreSQL: ")
 
 
-def told_node(*users):
-    """A node that tells a chain with one block for each user."""
+def node_with_users(*users):
+    """Return a node that serves a chain with one block for each user."""
     node = FakeNode()
     for number, user_id in enumerate(users):
         raw = encode_transaction(
@@ -234,10 +231,10 @@ def told_node(*users):
     return node
 
 
-def test_the_chain_a_node_tells_is_walked():
-    """More blocks than are asked for at a time, from two nodes, one of which lags."""
+def test_the_chain_that_a_node_serves_is_verified():
+    """The chain is longer than one request, and one of the two nodes lags."""
     users = [f"user-{number}" for number in range(40)]
-    with serving(told_node(*users), told_node(*users[:20])) as (one, two):
+    with serving(node_with_users(*users), node_with_users(*users[:20])) as (one, two):
         result = run("verify", "--node", one, "--node", two)
     assert (result.code, result.stderr) == (0, "")
     rows = [line.split() for line in result.stdout.splitlines()[1:3]]
@@ -245,9 +242,9 @@ def test_the_chain_a_node_tells_is_walked():
     assert rows == [["node", one, "41", "41", "valid"], ["node", two, "21", "21", "valid"]]
 
 
-def test_a_node_that_tells_a_false_block_is_named():
-    """A signature that is not the sealer's, told by a node that does not mind."""
-    node = told_node("alice", "bob", "carol")
+def test_a_node_that_serves_a_forged_block_is_named():
+    """The node serves a block with an invalid signature."""
+    node = node_with_users("alice", "bob", "carol")
     block = node.blocks[2]
     node.blocks[2] = replace(block, signature=bytes(64))
     with serving(node) as (url,):
@@ -257,16 +254,16 @@ def test_a_node_that_tells_a_false_block_is_named():
 
 
 def test_a_fork_between_nodes_is_named():
-    """Each chain holds in itself; together they are proof of a crime."""
-    with serving(told_node("alice", "bob"), told_node("alice", "eve")) as (one, two):
+    """Each chain is valid, but together they prove a fork."""
+    with serving(node_with_users("alice", "bob"), node_with_users("alice", "eve")) as (one, two):
         result = run("verify", "--node", one, "--node", two)
     assert result.code == ExitCode.VERIFY_FAILED
     assert result.error.startswith(f"{two}: block 2: fork: the hash is ")
 
 
-def test_a_block_a_node_does_not_tell_is_named():
-    """A node that claims more than it can show does not hold."""
-    node = told_node("alice", "bob")
+def test_a_block_that_a_node_cannot_serve_is_named():
+    """A node fails verification if it cannot serve a block that it claims to have."""
+    node = node_with_users("alice", "bob")
     with serving(node) as (url,):
         node.damaged = {1}
         damaged = run("verify", "--node", url, "--timeout", "0.3")
@@ -275,8 +272,8 @@ def test_a_block_a_node_does_not_tell_is_named():
 
 
 def test_the_genesis_of_a_node_can_be_pinned(tmp_path):
-    """Without a pin a node could tell a chain of its own making."""
-    node = told_node("alice")
+    """Without a pinned genesis, a node could serve a fabricated chain."""
+    node = node_with_users("alice")
     own, other = tmp_path / "own.json", tmp_path / "other.json"
     own.write_text(dump_genesis(genesis_of(node.blocks[0])))
     other.write_text(dump_genesis(genesis_of(make_genesis(name="other"))))
@@ -287,8 +284,8 @@ def test_the_genesis_of_a_node_can_be_pinned(tmp_path):
     assert "block 0: cluster: " in result.error
 
 
-def test_pages_that_are_damaged_on_the_way_are_no_fault_of_block_0(stage, monkeypatch):
-    """LMDB finds them, after blocks that hold."""
+def test_damaged_pages_are_not_attributed_to_block_0(stage, monkeypatch):
+    """LMDB detects the damage after some valid blocks."""
 
     def walk(chain, **_options):
         yield Step(0, 1)
@@ -301,8 +298,8 @@ def test_pages_that_are_damaged_on_the_way_are_no_fault_of_block_0(stage, monkey
     assert "block 0" not in result.stdout
 
 
-def test_an_error_of_the_system_is_known_where_a_folder_is_at_work():
-    """Elsewhere it may be a fault of the program's own, and must be seen as one."""
+def test_os_errors_are_expected_only_in_directory_commands():
+    """Elsewhere an OSError may be a bug, which must not be hidden."""
     with pytest.raises(ConnectionResetError), known_errors():
         raise ConnectionResetError
     with pytest.raises(CommandError) as caught, known_errors(includes_os_errors=True):

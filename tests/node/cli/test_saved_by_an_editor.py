@@ -1,4 +1,4 @@
-"""Every text file that people edit is taken as Windows and its editors save it."""
+"""Editable text files are accepted in the encodings that Windows editors save."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What a node imports before it serves: every restart waits for it."""
+"""The imports of a node before it serves, which delay every restart."""
 
 import asyncio
 import subprocess
@@ -36,13 +36,13 @@ except SystemExit: pass
 @pytest.mark.parametrize(
     ("module", "later"),
     [
-        # The index process starts first, and what the servers and PostgreSQL need comes meanwhile.
+        # The index process starts first, and the servers' imports load concurrently.
         ("bitnexus.node.__main__", {"httptools", "httpx", "psycopg", "rich.console", "typer"}),
         ("bitnexus.node.index.process", {"asyncio", "psycopg", "structlog", "zmq"}),
     ],
 )
 def test_a_start_imports_no_more_than_it_needs(module, later):
-    """Each of these takes from a twentieth to a sixth of the time until a node serves."""
+    """Each of these imports would add 5 to 17% to the startup time."""
     program = f"import sys, {module}; print(*sys.modules)"
     imported = subprocess.run(
         [sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True
@@ -53,7 +53,7 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
 @pytest.mark.parametrize(
     ("program", "later"),
     [
-        # An application that imports the client pays for asyncio and TLS when it calls.
+        # The client imports asyncio and TLS only at its first call.
         (
             "from bitnexus import Ledger, LedgerClient, NewTransaction, UnknownOutcomeError",
             {
@@ -77,7 +77,7 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
     ],
 )
 def test_a_call_of_the_ledger_imports_no_more_than_it_needs(program, later):
-    """Most commands take less time than each of these."""
+    """Each of these imports takes longer than most commands do."""
     imported = subprocess.run(
         [sys.executable, "-c", f"{program}\nimport sys; print(*sys.modules)"],
         cwd=ROOT,
@@ -90,7 +90,7 @@ def test_a_call_of_the_ledger_imports_no_more_than_it_needs(program, later):
 
 @pytest.mark.asyncio
 async def test_the_rest_is_imported_while_the_index_process_starts(tmp_path, monkeypatch):
-    """And not before it, though the pages of a chain that is there are verified first."""
+    """The imports must not precede it, although an existing chain is verified first."""
     order = []
     start_process = asyncio.create_subprocess_exec
 

@@ -1,4 +1,4 @@
-"""The Python client: against the real HTTP API, call by call."""
+"""Each call of the Python client, against the real HTTP API."""
 
 import uuid
 from datetime import UTC, date, datetime, timedelta, timezone
@@ -45,7 +45,6 @@ USERS = [
 
 @pytest.mark.asyncio
 async def test_a_transaction_is_recorded_and_read(stage):
-    """Its receipt, its history, its block and the cluster, by every call of the client."""
     async with LedgerClient([stage.server.url]) as client:
         receipt = await record(client)
         assert (1, 0) == (receipt.index, receipt.position)
@@ -65,10 +64,10 @@ async def test_a_transaction_is_recorded_and_read(stage):
 
 @pytest.mark.asyncio
 async def test_any_user_is_found(stage):
-    """Slashes, dots, percent signs and letters of every script reach the node as they are."""
+    """Slashes, dots, percent signs and non-Latin letters reach the node unchanged."""
     async with LedgerClient([stage.server.url]) as client:
         for number, user in enumerate(USERS):
-            # Some are names that only earlier releases took.
+            # Some of these names were valid only in earlier releases.
             raw = encode_transaction(
                 transaction_id=bytes([number]) * 16, user_id=user, kind="k", payload=user
             )
@@ -79,7 +78,7 @@ async def test_any_user_is_found(stage):
 
 @pytest.mark.asyncio
 async def test_permanent_refusal_is_not_retried(stage):
-    """A reserved kind, a bad parameter, a block that is not there: each its own error."""
+    """A reserved kind, a bad parameter and a missing block each raise their own error."""
     async with LedgerClient([stage.server.url]) as client:
         with pytest.raises(RejectedError, match=r"\$\.kind") as caught:
             await record(client, kind="genesis")
@@ -94,7 +93,7 @@ async def test_permanent_refusal_is_not_retried(stage):
 @pytest.mark.parametrize("payload", [float("nan"), {1: "x"}, (1,), 2**64, {"a": "\0"}])
 @pytest.mark.asyncio
 async def test_value_that_json_would_alter_is_never_sent(stage, payload):
-    """NaN would become null, an int key text and a tuple a list, without a word."""
+    """JSON would silently turn NaN into null, an int key into text and a tuple into a list."""
     async with LedgerClient([stage.server.url]) as client:
         with pytest.raises(InvalidTransactionError):
             await record(client, payload=payload)
@@ -107,7 +106,7 @@ async def test_value_that_json_would_alter_is_never_sent(stage, payload):
 
 @pytest.mark.asyncio
 async def test_a_batch_may_be_rejected_as_a_whole(stage):
-    """Nothing of it is recorded, and the place of the fault is told."""
+    """Nothing is recorded, and the error names the invalid transaction."""
     new = [NewTransaction(user_id="a", kind=kind, payload=1) for kind in ("k", "genesis")]
     async with LedgerClient([stage.server.url]) as client:
         with pytest.raises(RejectedError, match=r"\$\.transactions\[1\]\.kind"):
@@ -116,8 +115,7 @@ async def test_a_batch_may_be_rejected_as_a_whole(stage):
 
 
 @pytest.mark.asyncio
-async def test_an_empty_batch_is_no_call(stage):
-    """No receipts for no transactions."""
+async def test_an_empty_batch_sends_no_request(stage):
     async with LedgerClient([stage.server.url]) as client:
         assert [] == await client.record_transactions([])
     assert [] == stage.node.submits
@@ -140,13 +138,12 @@ async def test_an_empty_batch_is_no_call(stage):
     ],
 )
 def test_bad_urls_are_refused_at_once(urls):
-    """With the URL in the message."""
     with pytest.raises(UsageError, match=r"URL|tcp://"):
         LedgerClient(urls)
 
 
 DAY = date(2023, 11, 14)
-"""When the blocks of the node in memory are sealed: one each second."""
+"""The day on which the in-memory node seals its blocks, one per second."""
 
 
 @pytest.fixture
@@ -175,7 +172,7 @@ def test_history_of_a_period_and_kind(ledger):
 
 def test_invalid_date_is_named(ledger):
     with pytest.raises(UsageError, match="time zone"):
-        list(ledger.transactions("ada", since=datetime(2023, 11, 14)))  # noqa: DTZ001 - the fault
+        list(ledger.transactions("ada", since=datetime(2023, 11, 14)))  # noqa: DTZ001 - the error under test
     with pytest.raises(UsageError, match="not a date"):
         ledger.totals("ada", until=20231114)
     with pytest.raises(RejectedError, match=r"query\.from"):
@@ -185,14 +182,14 @@ def test_invalid_date_is_named(ledger):
 
 
 def test_filter_that_is_not_a_string_is_refused(ledger):
-    """`None` as text would be the beginning of no name, and a wrong answer."""
+    """The text "None" would match no name and silently give a wrong result."""
     with pytest.raises(UsageError, match="prefix must be a string, not None"):
         list(ledger.users(None))
     with pytest.raises(UsageError, match="kind must be a string, not 3"):
         ledger.totals("ada", kind=3)
 
 
-def test_a_url_that_is_no_text_is_a_mistake():
+def test_a_url_that_is_not_a_string_is_a_usage_error():
     with pytest.raises(UsageError, match="a URL must be a str"):
         Ledger([Path("node1")])
 

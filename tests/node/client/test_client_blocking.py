@@ -110,7 +110,7 @@ def test_works_where_an_event_loop_runs(url):
 
 
 def test_interrupt_ends_a_call(served):
-    """Ctrl-C while it waits for events; the same ledger goes on."""
+    """Ctrl-C interrupts a wait for events, and the client remains usable."""
     _, url = served
     with Ledger(url) as ledger:
         events = ledger.events(0)
@@ -167,7 +167,7 @@ def test_a_fork_and_the_end_of_a_program_that_closes_nothing(url):
     assert ("child 0 rows 3\n", "", 0) == (done.stdout, done.stderr, done.returncode)
 
 
-def test_a_ledger_that_nobody_holds_is_closed(url):
+def test_an_unreferenced_ledger_is_closed(url):
     ledger = Ledger(url)
     pay(ledger)
     client = ledger._client
@@ -213,6 +213,6 @@ def test_every_error_of_a_call_is_a_client_error_that_says_what_to_do():
         lambda ledger: ledger.blocks("x"),
     ],
 )
-def test_senseless_arguments_end_in_a_client_error(url, call):
+def test_invalid_arguments_raise_a_client_error(url, call):
     with Ledger(url) as ledger, pytest.raises(LedgerClientError):
         call(ledger)

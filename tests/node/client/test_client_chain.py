@@ -1,4 +1,4 @@
-"""The Python client follows and verifies the chain: over nodes that end, lie or lack."""
+"""The client follows and verifies the chain across nodes that stop, lie or lack blocks."""
 
 import asyncio
 import json
@@ -33,13 +33,13 @@ ID = UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
 
 
 def twins(count):
-    """Nodes of one cluster, which have the same blocks."""
+    """Return nodes of one cluster with identical blocks."""
     return [FakeNode() for _ in range(count)]
 
 
 @asynccontextmanager
 async def http_apis(*nodes):
-    """The api of each, until the end."""
+    """Serve the HTTP API of each node."""
     async with AsyncExitStack() as stack:
         servers = [HttpServer(node, "127.0.0.1", 0) for node in nodes]
         for server in servers:
@@ -49,7 +49,6 @@ async def http_apis(*nodes):
 
 
 def client_of(servers, timeout_s=10.0):
-    """A client of these nodes."""
     return LedgerClient([server.url for server in servers], timeout_s=timeout_s)
 
 
@@ -57,8 +56,8 @@ def client_of(servers, timeout_s=10.0):
 
 
 @pytest.mark.asyncio
-async def test_a_consumer_goes_on_at_another_node():
-    """Whenever the one it is at stops: each block once, none left out, linked by its hash."""
+async def test_a_consumer_fails_over_to_another_node():
+    """Across failovers, each block arrives exactly once and is linked to the previous block."""
     nodes = twins(3)
     for node in nodes:
         seal(node, count=4)
@@ -79,8 +78,8 @@ async def test_a_consumer_goes_on_at_another_node():
 
 
 @pytest.mark.asyncio
-async def test_without_an_index_it_is_what_comes_from_now_on(stage, monkeypatch):
-    """A block that is applied the moment after the stream was opened is told at once."""
+async def test_a_stream_starts_at_the_next_block_by_default(stage, monkeypatch):
+    """A block that is applied just after the stream opens is delivered immediately."""
     seal(stage.node, count=3)
     feed = stage.server.service.api.events
     opened, inner = asyncio.Event(), feed.open
@@ -103,7 +102,7 @@ async def test_without_an_index_it_is_what_comes_from_now_on(stage, monkeypatch)
 
 @pytest.mark.asyncio
 async def test_a_damaged_block_is_read_elsewhere():
-    """The first node ends its stream there; the second has it."""
+    """The first node ends its stream at the damaged block, and the second node serves it."""
     nodes = twins(2)
     for node in nodes:
         seal(node, count=6)
@@ -118,7 +117,7 @@ async def test_a_damaged_block_is_read_elsewhere():
 
 @pytest.mark.asyncio
 async def test_two_chains_are_told_apart():
-    """A node of another chain cannot go on with what the first began."""
+    """A node with a different chain cannot resume the stream."""
     nodes = [FakeNode(), FakeNode("another")]
     for node in nodes:
         seal(node, count=3)
@@ -132,7 +131,7 @@ async def test_two_chains_are_told_apart():
 
 @pytest.mark.asyncio
 async def test_a_block_that_no_node_has_ends_in_time():
-    """It is not asked for without a pause, nor for ever."""
+    """The retries are spaced out and bounded."""
     (node,) = twins(1)
     seal(node, count=3)
     node.damaged = {2}
@@ -145,7 +144,7 @@ async def test_a_block_that_no_node_has_ends_in_time():
 
 @pytest.mark.asyncio
 async def test_no_node_at_all_ends_in_time(stage):
-    """With a typed error; and what is refused for good is raised at once."""
+    """A permanent refusal is raised immediately."""
     url = stage.server.url
     await stage.server.stop()
     async with LedgerClient([url], timeout_s=0.05) as ledger:
@@ -154,8 +153,7 @@ async def test_no_node_at_all_ends_in_time(stage):
 
 
 @pytest.mark.asyncio
-async def test_a_place_that_is_none_is_refused(stage):
-    """It will not become one elsewhere."""
+async def test_an_invalid_position_is_refused(stage):
     async with LedgerClient([stage.server.url]) as ledger:
         with pytest.raises(RejectedError, match="Last-Event-ID"):
             await anext(ledger.events(1 << 64))
@@ -175,7 +173,7 @@ SKIPS = [
 @pytest.mark.parametrize("text", SKIPS)
 @pytest.mark.asyncio
 async def test_a_server_that_skips_or_repeats_is_left(stage, text):
-    """Nothing of what it says then is handed out; the next node goes on."""
+    """The invalid events are discarded, and the stream resumes at the next node."""
     seal(stage.node, count=3)
     async with LedgerClient([stage.server.url]) as ledger:
         first, second = [
@@ -202,8 +200,8 @@ async def test_a_server_that_skips_or_repeats_is_left(stage, text):
 
 
 @pytest.mark.asyncio
-async def test_a_real_node_tells_its_own_chain(tmp_path):
-    """What is on disk from genesis on, then what is recorded meanwhile, as it is applied."""
+async def test_a_real_node_streams_its_chain(tmp_path):
+    """The stream has the stored blocks from genesis, and then new blocks as they are applied."""
     async with Node(cluster_folders(tmp_path, 1)[0]) as node, AsyncExitStack() as stack:
         for number in range(20):
             await node.record_transaction(user_id="ada", kind="note", payload=number)
@@ -226,7 +224,7 @@ async def test_a_real_node_tells_its_own_chain(tmp_path):
 
 
 def read(text, *, step):
-    """The events of a text that comes in pieces."""
+    """Parse the events of a text that arrives in pieces of `step` bytes."""
     reader = EventReader()
     found = []
     for start in range(0, len(text), step):
@@ -236,7 +234,7 @@ def read(text, *, step):
 
 @pytest.mark.parametrize("step", [1, 2, 3, 7, 1000])
 def test_events_are_read_in_any_pieces(step):
-    """Comments, ids without data, lines that are joined, and either end of a line."""
+    """The text has comments, ids without data, multi-line data, and both line endings."""
     text = (
         b"retry: 5\n\nid: 3\n\n: alive\n\nid: 4\ndata: a\n\nevent: end\ndata:b\ndata: c\n\n"
         b"id: 5\r\ndata: d\r\n\r\nnonsense\nid\n\nid: 6\nda"
@@ -253,8 +251,8 @@ def test_events_are_read_in_any_pieces(step):
 @pytest.mark.parametrize(
     "text", [b"x" * 101, b"data: " + b"x" * 101, b"data: xxxxx\n" * 21, b"id: \xff\n"]
 )
-def test_a_stream_that_is_none_is_refused(text):
-    """However it grows beyond what an event may have, memory does not."""
+def test_an_oversized_or_malformed_event_is_refused(text):
+    """Memory use stays bounded if an event exceeds the size limit."""
     with pytest.raises(StreamError):
         EventReader(max_bytes=100).feed(text)
 
@@ -264,7 +262,7 @@ def test_a_stream_that_is_none_is_refused(text):
 
 @pytest.mark.asyncio
 async def test_a_head_is_verified_by_the_members(stage):
-    """Or by the keys that the caller knows."""
+    """The caller can also supply the trusted keys."""
     seal(stage.node, count=3)
     async with LedgerClient([stage.server.url]) as ledger:
         signed = await ledger.head()
@@ -276,7 +274,7 @@ async def test_a_head_is_verified_by_the_members(stage):
 
 @pytest.mark.asyncio
 async def test_a_proof_is_verified_before_it_is_given(stage):
-    """Against the cluster that the caller means; and it can be kept."""
+    """The proof is checked against the given cluster id, and can be saved."""
     await stage.record(id=str(ID))
     async with LedgerClient([stage.server.url]) as ledger:
         proved = await ledger.proof(ID, cluster_id=stage.node.cluster_id)
@@ -291,7 +289,7 @@ async def test_a_proof_is_verified_before_it_is_given(stage):
 
 @pytest.mark.asyncio
 async def test_client_asks_another_node_if_the_signer_joined_later():
-    """Nobody knows its key by the blocks of that size; the client goes on by itself."""
+    """The signer's key is unknown at that tree size, so the client fails over automatically."""
     key = SigningKey(b"4" * 32)
     late = Member("node4", bytes(key.verify_key), "h:7004", "h:8004")
     nodes = twins(2)
@@ -310,7 +308,7 @@ async def test_client_asks_another_node_if_the_signer_joined_later():
 
 @pytest.mark.asyncio
 async def test_another_size_than_was_asked_for_is_refused(stage, monkeypatch):
-    """Whatever else the answer proves."""
+    """The response is refused even if its proof is valid."""
     await stage.record(id=str(ID))
     seal(stage.node, count=3)
     proving = stage.node.proving
@@ -326,8 +324,7 @@ async def test_another_size_than_was_asked_for_is_refused(stage, monkeypatch):
 
 
 @pytest.mark.asyncio
-async def test_a_proof_of_something_else_is_none(stage, monkeypatch):
-    """A node that proves another transaction than was asked for proves nothing."""
+async def test_a_proof_of_another_transaction_is_refused(stage, monkeypatch):
     await stage.record(id=str(ID))
     await stage.record(id=str(UUID(int=5)))
     status = await stage.node.receipt_status(UUID(int=5).bytes)
@@ -343,7 +340,7 @@ async def test_a_proof_of_something_else_is_none(stage, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_later_head_continues_the_one_that_is_known():
-    """A node whose chain is another is convicted by two heads."""
+    """Two inconsistent heads prove that a node has a different chain."""
     one, other = twins(2)
     seal(one, count=3)
     seal(other, count=3, size=11)

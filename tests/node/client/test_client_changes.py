@@ -1,4 +1,4 @@
-"""The client's calls that change the cluster: sent on to the leader, never made twice blindly."""
+"""Cluster changes by the client follow redirects to the leader and are retried only if safe."""
 
 import asyncio
 import socket
@@ -36,7 +36,7 @@ NO_LEADER = problem(503, "no-leader")
 
 
 def sent_to(url, path=f"{MEMBERS}/node2?timeout_ms=1"):
-    """The answer of a node that does not lead."""
+    """Return a follower's redirect to `url`."""
     return Answer(307, problem(307, "not-leader").body, {"location": url + path})
 
 
@@ -50,8 +50,8 @@ async def test_a_member_key_may_be_der_but_not_a_private_key(stage):
 
 
 @pytest.mark.asyncio
-async def test_every_change_by_its_call(stage):
-    """A member is added, promoted, moved and removed, and the leadership handed over."""
+async def test_each_change_has_a_client_method(stage):
+    """The test adds, promotes, moves and removes a member, and transfers leadership."""
     async with LedgerClient([stage.server.url]) as ledger:
         added = await ledger.add_member(name="node4", public_key=KEY, peer="h:1", http="h:2")
         assert (1, ["leader", "learner"]) == (added.index, [one.role for one in added.members])
@@ -81,7 +81,7 @@ async def test_every_change_by_its_call(stage):
 
 @pytest.mark.asyncio
 async def test_refusals_have_types(stage):
-    """By reason, unknown members apart; bad input is rejected as everywhere."""
+    """Unknown members, refused changes and bad input raise different errors."""
     async with LedgerClient([stage.server.url]) as ledger:
         with pytest.raises(NotFoundError, match="node9 is not a member"):
             await ledger.remove_member("node9")
@@ -97,8 +97,8 @@ async def test_refusals_have_types(stage):
 
 
 @pytest.mark.asyncio
-async def test_the_leader_is_given_all_the_time_there_is(stage):
-    """What one node is given before the next is tried is no bound here."""
+async def test_the_leader_gets_the_whole_timeout(stage):
+    """The per-attempt timeout does not apply to cluster changes."""
     async with LedgerClient([stage.server.url], attempt_timeout_s=0.5, timeout_s=20) as ledger:
         with pytest.raises(NotFoundError):
             await ledger.remove_member("node9")
@@ -111,7 +111,7 @@ async def test_the_leader_is_given_all_the_time_there_is(stage):
 
 @pytest.mark.asyncio
 async def test_the_call_follows_to_the_leader():
-    """With the same method and body, and the time that is left now."""
+    """The redirected request has the same method and body, and the remaining timeout."""
     async with ScriptedNode(Answer(200, {"leader": "node2"})) as leader:
         path = "/api/v1/cluster/transfer-leadership?timeout_ms=1"
         async with (
@@ -126,7 +126,7 @@ async def test_the_call_follows_to_the_leader():
 
 @pytest.mark.asyncio
 async def test_a_leader_that_cannot_be_reached_is_asked_for_elsewhere():
-    """Nothing was sent to it, so the call may begin anew: it leads no more, or moved."""
+    """Nothing was sent to the leader, so the call can safely start again."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         nowhere = f"http://127.0.0.1:{taken.getsockname()[1]}"
     async with (
@@ -138,8 +138,8 @@ async def test_a_leader_that_cannot_be_reached_is_asked_for_elsewhere():
 
 
 @pytest.mark.asyncio
-async def test_nodes_that_send_a_call_in_a_circle_are_left():
-    """For a moment each may take the other for the leader."""
+async def test_a_redirect_loop_causes_a_failover():
+    """Two nodes can briefly each consider the other to be the leader."""
 
     def around(_):
         return sent_to(circle.url)
@@ -154,15 +154,15 @@ async def test_nodes_that_send_a_call_in_a_circle_are_left():
 
 
 @pytest.mark.asyncio
-async def test_a_circle_that_does_not_end_is_told_as_one(monkeypatch):
-    """Two nodes of one address, say: the words of the last that sends it on do not help alone."""
+async def test_an_endless_redirect_loop_is_reported(monkeypatch):
+    """The last redirect alone would not explain the failure, such as a shared address."""
 
     def around(_):
         return sent_to(circle.url)
 
     monkeypatch.setattr(
         "bitnexus.node.client.retrying._FIRST_PAUSE_S", 100.0
-    )  # beyond the call's time
+    )  # longer than the call's timeout
     circle = ScriptedNode(*[around] * 4)
     async with circle, LedgerClient([circle.url], timeout_s=20) as ledger:
         with pytest.raises(
@@ -176,8 +176,8 @@ async def test_a_circle_that_does_not_end_is_told_as_one(monkeypatch):
     "location", ["", "ftp://h/x", "http://h/elsewhere", f"http://h{MEMBERS}/node3"]
 )
 @pytest.mark.asyncio
-async def test_a_call_becomes_no_other_call_on_its_way(location):
-    """Only the node may be another one."""
+async def test_a_redirect_to_another_path_is_refused(location):
+    """A redirect may change only the node."""
     async with (
         ScriptedNode(Answer(307, b"", {"location": location})) as node,
         LedgerClient([node.url]) as ledger,
@@ -186,8 +186,8 @@ async def test_a_call_becomes_no_other_call_on_its_way(location):
             await ledger.remove_member("node2")
 
 
-def test_a_token_stays_under_tls_on_its_way():
-    """A node behind something that speaks TLS for it does not know, and names plain HTTP."""
+def test_a_redirect_never_downgrades_tls():
+    """A node behind a TLS proxy redirects to plain HTTP, which would expose the token."""
     request = Request("DELETE", f"{MEMBERS}/node2")
     for asked, told, expected in (
         ("https", "http", "https"),
@@ -203,7 +203,6 @@ def test_a_token_stays_under_tls_on_its_way():
 @pytest.mark.parametrize("step", [NO_LEADER, problem(503, "unavailable"), problem(408, "too-slow")])
 @pytest.mark.asyncio
 async def test_change_that_was_certainly_not_made_is_retried(step):
-    """At the next node."""
     async with (
         ScriptedNode(step) as first,
         ScriptedNode(REMOVED) as second,
@@ -225,7 +224,7 @@ async def test_change_that_was_certainly_not_made_is_retried(step):
 )
 @pytest.mark.asyncio
 async def test_change_with_unknown_outcome_is_not_retried(step):
-    """Its fate is unknown, and whoever asked must look."""
+    """The caller must check whether the change was made."""
     async with (
         ScriptedNode(step) as first,
         ScriptedNode() as second,
@@ -238,8 +237,8 @@ async def test_change_with_unknown_outcome_is_not_retried(step):
 
 @pytest.mark.parametrize("reason", ["change-under-way", "no-commit-in-term", "transfer-under-way"])
 @pytest.mark.asyncio
-async def test_a_refusal_that_passes_is_waited_out(reason):
-    """At the node that leads; at the deadline the refusal is the answer."""
+async def test_a_transient_refusal_is_retried(reason):
+    """The call is retried at the leader, and the refusal is raised at the deadline."""
     refusal = problem(409, "change-refused", reason=reason)
     async with (
         ScriptedNode(refusal, refusal, REMOVED, refusal) as node,
@@ -260,7 +259,7 @@ async def test_a_refusal_that_passes_is_waited_out(reason):
 
 @pytest.mark.asyncio
 async def test_without_any_leader_the_call_ends_in_time(monkeypatch):
-    """Nothing is changed then, and the reason is told."""
+    """Nothing is changed, and the error has the reason."""
     monkeypatch.setattr("bitnexus.node.client.retrying._FIRST_PAUSE_S", 60.0)
     async with (
         ScriptedNode(NO_LEADER) as node,

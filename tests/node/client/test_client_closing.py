@@ -1,4 +1,4 @@
-"""The client is closed while calls are under way: they end with a typed error, and nothing more."""
+"""Closing the client ends the calls in flight with a typed error."""
 
 import asyncio
 import socket
@@ -24,24 +24,24 @@ __all__ = ["stage"]
 pytestmark = pytest.mark.asyncio
 
 AT_ONCE_S = 5.0
-"""Far less than a call may take, and far more than a busy machine needs to end one."""
+"""Far below the call timeout, and far above the time that a busy machine needs to end a call."""
 LONG_S = 60.0
 
 
 def begin(client):
-    """A call with a time of its own, which shares no request."""
+    """Start a call with its own timeout, so that it is not coalesced."""
     return asyncio.create_task(record(client, timeout_s=LONG_S))
 
 
 async def expect_closed(call, kind):
-    """The call ends at once, with that error."""
+    """Assert that the call ends promptly with an error of type `kind`."""
     async with asyncio.timeout(AT_ONCE_S):
         with pytest.raises(kind, match="the client is closed"):
             await call
 
 
 async def close_in_a_pause(client):
-    """Close it while a call of it waits for its next attempt."""
+    """Close the client while a call waits for its next attempt."""
     pausing = watch_for_pause(client)
     call = begin(client)
     await pausing.wait()
@@ -50,7 +50,7 @@ async def close_in_a_pause(client):
 
 
 def watch_for_pause(client):
-    """An event for the client's first pause, which is as long as ever."""
+    """Return an event that is set when the client starts its first pause."""
     pausing = asyncio.Event()
 
     async def sleep(seconds):
@@ -62,8 +62,8 @@ def watch_for_pause(client):
     return pausing
 
 
-class Names:
-    """The look-up of names in the loop of the test: all are 127.0.0.1, once the test says so."""
+class FakeResolver:
+    """A fake resolver that returns 127.0.0.1 for every name once the test releases it."""
 
     def __init__(self, monkeypatch):
         self.asked, self.told = asyncio.Event(), asyncio.Event()
@@ -76,7 +76,7 @@ class Names:
 
 
 async def test_closing_ends_a_call_over_http():
-    """It may be recorded; no other node is asked."""
+    """The outcome is unknown, and no other node is tried."""
     arrived = asyncio.Event()
 
     def be_silent(_):
@@ -93,7 +93,7 @@ async def test_closing_ends_a_call_over_http():
 
 
 async def test_closing_ends_a_call_over_a_client_port():
-    """It may be recorded; the client does not connect again."""
+    """The outcome is unknown, and the client does not reconnect."""
     async with port_stage() as stage:
         stage.node.gate = asyncio.Event()
         client = LedgerClient([stage.port.url])
@@ -106,8 +106,8 @@ async def test_closing_ends_a_call_over_a_client_port():
 
 
 async def test_a_client_port_that_is_found_after_closing_is_left_alone(monkeypatch):
-    """The look-up of its name was under way."""
-    names = Names(monkeypatch)
+    """The client is closed during the name lookup."""
+    names = FakeResolver(monkeypatch)
     async with port_stage() as stage:
         client = LedgerClient([f"tcp://named:{stage.port.port}?key={IDENTITY.public_key.hex()}"])
         call = begin(client)
@@ -119,8 +119,8 @@ async def test_a_client_port_that_is_found_after_closing_is_left_alone(monkeypat
         assert 0 == stage.port.metrics["client_connections_accepted_total"]
 
 
-async def test_a_closed_client_says_so():
-    """To whoever calls it after that, over HTTP and over a client port."""
+async def test_calling_a_closed_client_is_a_usage_error():
+    """This applies to HTTP and to client ports."""
     for url in (f"http://{NOWHERE}", f"tcp://{NOWHERE}?key={IDENTITY.public_key.hex()}"):
         client = LedgerClient(url)
         await client.aclose()
@@ -130,21 +130,20 @@ async def test_a_closed_client_says_so():
 
 
 async def test_closing_ends_a_pause_over_http():
-    """However long the ledger asked to wait."""
+    """The pause ends regardless of the delay that the node requested."""
     async with ScriptedNode(problem(429, "queue-full", retry_after_s=50)) as node:
         await close_in_a_pause(LedgerClient(node.url))
 
 
 async def test_closing_ends_a_pause_over_a_client_port():
-    """As over HTTP."""
     async with port_stage() as stage:
         stage.node.refusals[b"alice"] = Refusal(b"", RefusalReason.QUEUE_FULL, "full", 50)
         await close_in_a_pause(LedgerClient(stage.port.url))
 
 
-async def test_closing_waits_for_no_name(monkeypatch):
-    """A look-up may never return; nothing is sent if it does."""
-    names = Names(monkeypatch)
+async def test_closing_does_not_wait_for_a_name_lookup(monkeypatch):
+    """A lookup may hang. If it returns later, nothing is sent."""
+    names = FakeResolver(monkeypatch)
     async with ScriptedNode() as node:
         http_url = node.url.replace("127.0.0.1", "named")
         for url in (http_url, f"tcp://named:1?key={IDENTITY.public_key.hex()}"):
@@ -161,7 +160,6 @@ async def test_closing_waits_for_no_name(monkeypatch):
 
 
 async def test_closing_ends_a_stream_and_refuses_changes(stage):
-    """With an error that callers can name."""
     client = LedgerClient(stage.server.url)
     events = client.events(0)
     assert 0 == (await anext(events)).index

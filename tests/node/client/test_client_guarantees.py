@@ -1,4 +1,4 @@
-"""The Python client's guarantees: each transaction is recorded once, and answered in time."""
+"""The Python client records each transaction once and returns within its timeout."""
 
 import asyncio
 import math
@@ -42,16 +42,16 @@ def answer_all(seen):
 
 
 def payloads(node):
-    """What a node was sent, in order."""
+    """Return the payloads that a node received, in order."""
     return [
         one["payload"] for seen in node.seen for one in seen.json.get("transactions", [seen.json])
     ]
 
 
 async def test_a_payload_is_recorded_as_it_was_when_the_call_began():
-    """The caller's next call is given the same dict, changed, while this one waits for its turn."""
+    """The caller mutates the dict for its next call while this call is still queued."""
     calls = MAX_REQUESTS + 3
-    script = [answer_all] * (MAX_REQUESTS + 1)  # whoever waits goes along with all others
+    script = [answer_all] * (MAX_REQUESTS + 1)  # all queued calls share one request
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
         state = {}
         under_way = []
@@ -64,7 +64,7 @@ async def test_a_payload_is_recorded_as_it_was_when_the_call_began():
 
 
 async def test_a_batch_is_sent_again_as_it_was():
-    """Or its own first attempt would be a conflict."""
+    """A changed payload would conflict with the first attempt."""
     state = {"balance": 1}
 
     def change(seen):
@@ -77,8 +77,8 @@ async def test_a_batch_is_sent_again_as_it_was():
         assert [{"balance": 1}] * 2 == payloads(node)
 
 
-async def test_the_receipt_of_another_transaction_is_none():
-    """Alone and in a batch: whoever mixes up answers proves nothing."""
+async def test_a_receipt_with_another_id_is_refused():
+    """This applies to single transactions and to batches."""
     script = (Answer(201, receipt_for(OTHER)), of_each(lambda _: receipt_for(OTHER), status=201))
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
         with pytest.raises(UnknownOutcomeError, match=OTHER):
@@ -90,8 +90,7 @@ async def test_the_receipt_of_another_transaction_is_none():
             await client.record_transactions([new])
 
 
-async def test_the_receipt_of_another_transaction_is_none_over_a_client_port(monkeypatch):
-    """As over HTTP."""
+async def test_a_receipt_with_another_id_is_refused_over_a_client_port(monkeypatch):
     monkeypatch.setattr("bitnexus.node.api.serializers.uuid_text", lambda _: OTHER)
     async with port_stage() as stage, LedgerClient([stage.port.url]) as client:
         with pytest.raises(UnknownOutcomeError, match=OTHER):
@@ -100,7 +99,7 @@ async def test_the_receipt_of_another_transaction_is_none_over_a_client_port(mon
 
 @pytest.mark.parametrize("identifier", ["", b"", 0])
 async def test_an_id_is_a_uuid_or_none(identifier):
-    """One that is empty would be replaced by another in each retry."""
+    """An empty id would be replaced by a different generated id in each retry."""
     async with ScriptedNode() as node, LedgerClient([node.url]) as client:
         with pytest.raises(InvalidTransactionError, match="must be a UUID"):
             await record(client, transaction_id=identifier)
@@ -108,7 +107,7 @@ async def test_an_id_is_a_uuid_or_none(identifier):
 
 
 async def test_an_answer_that_never_ends_is_given_up():
-    """Though something comes all the time."""
+    """The timeout applies although data keeps arriving."""
     gone = asyncio.Event()
 
     async def drip(reader, writer):
@@ -138,7 +137,7 @@ async def test_an_answer_that_never_ends_is_given_up():
     ],
 )
 async def test_there_is_always_a_pause(answer, pause_s):
-    """Who is told to wait for no time, or nothing that can be read, floods nobody."""
+    """A zero or malformed Retry-After must not cause a flood of retries."""
     async with ScriptedNode(answer, committed) as node, LedgerClient([node.url]) as client:
         pauses = watch_pauses(client)
         await record(client)
@@ -153,15 +152,15 @@ async def test_there_is_always_a_pause(answer, pause_s):
     ],
 )
 async def test_a_wait_without_end_ends_the_call(answer):
-    """As any that is longer than the call may take, however many digits it has."""
+    """A Retry-After beyond the deadline ends the call, however many digits it has."""
     async with ScriptedNode(answer) as node, LedgerClient([node.url]) as client:
         with pytest.raises((UnavailableError, UnknownOutcomeError)):
             await record(client)
 
 
 @pytest.mark.parametrize("timeout_s", [math.nan, 0, 0.0, -1])
-async def test_a_call_without_time_is_a_mistake(timeout_s):
-    """Nothing is sent, and the caller hears that; a call of NaN seconds would never end."""
+async def test_a_non_positive_timeout_is_a_usage_error(timeout_s):
+    """Nothing is sent. A timeout of NaN would never expire."""
     for name in ("timeout_s", "attempt_timeout_s"):
         with pytest.raises(UsageError, match="greater than 0 s"):
             LedgerClient([f"http://{NOWHERE}"], **{name: timeout_s})
@@ -172,7 +171,7 @@ async def test_a_call_without_time_is_a_mistake(timeout_s):
 
 @pytest.mark.parametrize("timeout_s", [None, 5.0])
 async def test_a_client_is_for_one_event_loop(timeout_s):
-    """On another one its connections would break after they had carried the transaction."""
+    """On another loop, its connections would fail after sending the transaction."""
     async with ScriptedNode(committed) as node, LedgerClient([node.url]) as client:
         await record(client)
 

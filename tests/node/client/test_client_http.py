@@ -1,4 +1,4 @@
-"""The client's HTTP: what nodes, proxies and broken connections may do."""
+"""The client's HTTP layer against nodes, proxies and broken connections."""
 
 import asyncio
 import ssl
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.asyncio
 
 @asynccontextmanager
 async def serving(*answers, is_closing=False):
-    """Give the URL of a server and the heads that it is sent: one connection gets all answers."""
+    """Yield a server's URL and the request heads it received. One connection gets all responses."""
     heads = []
 
     async def serve(reader, writer):
@@ -66,7 +66,7 @@ async def test_a_whole_answer_leaves_the_connection_for_the_next(answer, content
         assert 2 == len(heads)
 
 
-async def test_a_url_of_the_wrong_scheme_is_told():
+async def test_a_url_with_the_wrong_scheme_is_reported():
     async with (
         serving(b"\x15\x03\x01\x00\x02\x02\x46", is_closing=True) as (url, _),
         http() as client,
@@ -82,7 +82,7 @@ async def test_a_url_of_the_wrong_scheme_is_told():
 
 
 async def say_no(reader, writer):
-    """As a server without TLS answers its first words."""
+    """Respond to a TLS handshake like a plain HTTP server."""
     await reader.read(1)
     writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
     writer.close()
@@ -115,7 +115,7 @@ async def test_a_connection_that_the_server_has_closed_meanwhile_is_not_used():
 
 @pytest.mark.parametrize("turns", range(1, 6))
 async def test_a_call_that_is_cancelled_leaves_no_connection_open(turns):
-    """Whenever that happens, also while a kept connection is looked at."""
+    """The call is cancelled at any point, including during the check of a pooled connection."""
     ended = []
 
     async def serve(reader, writer):
@@ -142,7 +142,7 @@ async def test_a_call_that_is_cancelled_leaves_no_connection_open(turns):
 
 
 async def test_a_connection_that_outlives_its_client_is_closed():
-    """The client is closed while a call of it is answered: nobody would close it later."""
+    """The client is closed while a response is pending, so nothing would close it later."""
     asked, told = asyncio.Event(), asyncio.Event()
 
     async def serve(reader, writer):
@@ -192,7 +192,7 @@ async def test_failed_connect_means_the_request_was_not_sent():
             await get(client, f"http://{NOWHERE}")
 
 
-async def test_an_early_refusal_of_a_large_body_is_heard():
+async def test_an_early_refusal_of_a_large_body_is_received():
     refusal = b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}"
     async with serving(refusal, is_closing=True) as (url, _), http() as client:
         body = bytes(4 << 20)

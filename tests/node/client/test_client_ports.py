@@ -1,6 +1,6 @@
-"""`LedgerClient` over client ports: the same calls, retries and errors as over HTTP.
+"""`LedgerClient` has the same calls, retries and errors over client ports as over HTTP.
 
-libzmq and sockets are real, the nodes are held in memory.
+The tests use real libzmq sockets and in-memory nodes.
 """
 
 import asyncio
@@ -36,40 +36,37 @@ from tests.node.port_stage import DEADLINE_S, IDENTITY, port_stage
 pytestmark = pytest.mark.asyncio
 KEY = IDENTITY.public_key.hex()
 NAMED = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
-"""The addresses of a name; nobody listens at the first ones."""
+"""The addresses of a host name. Only the last has a listener."""
 
 
 @pytest_asyncio.fixture
 async def stage():
-    """A port that lets everybody in."""
+    """A client port without authentication."""
     async with port_stage() as stage:
         yield stage
 
 
 def new(user_id="alice", payload=1):
-    """A transaction without an id."""
     return NewTransaction(user_id=user_id, kind="deposit", payload=payload)
 
 
 def link_of(ledger):
-    """The client's one link."""
     (link,) = ledger._ports._links
     return link
 
 
 def new_link(url):
-    """A link of a new client."""
     return PortLink(PortAddress.of(url), z85.decode(zmq.curve_keypair()[1]))
 
 
 def look_up(number):
-    """A request that is answered at once."""
+    """Return a request that the node can respond to immediately."""
     return LookUp(number, bytes(16), is_linearizable=False, timeout_ms=1_000)
 
 
 @contextmanager
 def deaf(host, port):
-    """An address whose queue of new connections is full: what more come hear nothing."""
+    """Listen with a full accept queue, so that further connection attempts hang."""
     with ExitStack() as stack:
         listener = stack.enter_context(socket.socket())
         listener.bind((host, port))
@@ -81,8 +78,8 @@ def deaf(host, port):
         yield
 
 
-async def test_a_connection_that_is_there_just_after_a_look_is_not_missed(stage, monkeypatch):
-    """The second look takes the edge: nothing else would tell of it, and every call would wait."""
+async def test_a_connection_that_completes_after_a_poll_is_not_missed(stage, monkeypatch):
+    """The second poll consumes the edge-triggered event, so missing it would hang every call."""
     look, missed = _Connection._events, []
 
     def look_too_soon(self):
@@ -101,7 +98,7 @@ async def test_a_connection_that_is_there_just_after_a_look_is_not_missed(stage,
 
 
 async def test_many_calls_at_once_share_a_connection_and_its_messages(stage):
-    """Each has its own receipt; what one turn of the loop sends is one call of the node."""
+    """The calls of one event-loop iteration become one submission, with a receipt for each."""
     async with LedgerClient([stage.port.url]) as ledger:
         first = await record(ledger)
         receipts = await asyncio.gather(*(record(ledger, user_id=f"user-{n}") for n in range(200)))
@@ -114,7 +111,6 @@ async def test_many_calls_at_once_share_a_connection_and_its_messages(stage):
 
 
 async def test_receipts_are_those_of_http(stage):
-    """In the same shape."""
     async with LedgerClient([stage.port.url]) as ledger:
         receipt = await record(ledger)
         lookup = await ledger.receipt(receipt.id)
@@ -129,7 +125,6 @@ async def test_receipts_are_those_of_http(stage):
 
 
 async def test_a_batch_has_its_receipts_in_order(stage):
-    """Over one message."""
     async with LedgerClient([stage.port.url]) as ledger:
         receipts = await ledger.record_transactions([new(f"user-{n}") for n in range(50)])
     users = [
@@ -140,7 +135,7 @@ async def test_a_batch_has_its_receipts_in_order(stage):
 
 
 async def test_refusals_are_the_exceptions_of_http(stage):
-    """Conflict at once; what may pass is tried again until the time is up."""
+    """A conflict is raised immediately, and transient refusals are retried until the deadline."""
     async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
         await record(ledger, transaction_id=ID)
         with pytest.raises(ConflictError) as conflict:
@@ -161,8 +156,8 @@ async def test_refusals_are_the_exceptions_of_http(stage):
             await record(ledger, kind="membership")
 
 
-async def test_a_batch_that_is_refused_in_part_tells_of_each(stage):
-    """The others are recorded all the same."""
+async def test_a_partly_refused_batch_reports_each_outcome(stage):
+    """The other transactions are still recorded."""
     stage.node.refusals[b"mallory"] = Refusal(b"", RefusalReason.CONFLICT, "taken", None)
     async with LedgerClient([stage.port.url]) as ledger:
         with pytest.raises(BatchError) as caught:
@@ -172,7 +167,7 @@ async def test_a_batch_that_is_refused_in_part_tells_of_each(stage):
 
 
 async def test_a_batch_that_is_too_large_is_refused_before_it_is_sent(stage):
-    """A port would hang up on it."""
+    """The port would close the connection."""
     async with LedgerClient([stage.port.url]) as ledger:
         with pytest.raises(RejectedError, match="more than 8388608 bytes") as caught:
             await ledger.record_transactions([new(payload="x" * 60_000) for _ in range(150)])
@@ -183,15 +178,16 @@ async def test_a_batch_that_is_too_large_is_refused_before_it_is_sent(stage):
             await ledger.record_transactions(
                 [new(), NewTransaction(user_id="a", kind="genesis", payload=1)]
             )
-        with pytest.raises(RejectedError, match=r"\$.kind"):  # one is a batch as well
+        # A single transaction is sent as a batch too.
+        with pytest.raises(RejectedError, match=r"\$.kind"):
             await ledger.record_transactions(
                 [NewTransaction(user_id="a", kind="genesis", payload=1)]
             )
     assert 0 == stage.node.recorded
 
 
-async def test_a_call_goes_on_at_the_next_node_with_the_same_bytes():
-    """Where one cannot, where nobody listens, and where the connection ends under it."""
+async def test_a_call_fails_over_with_the_same_bytes():
+    """The client fails over after a refusal, a failed connect and a dropped connection."""
     async with AsyncExitStack() as stack:
         first, second = [await stack.enter_async_context(port_stage()) for _ in range(2)]
         with socket.socket() as bound:
@@ -214,8 +210,8 @@ async def test_a_call_goes_on_at_the_next_node_with_the_same_bytes():
         assert submission.transactions == (recorded,)
 
 
-async def test_a_broken_connection_is_made_anew(stage):
-    """At the next call, or by a call that is under way."""
+async def test_a_broken_connection_is_reopened(stage):
+    """The next call or a call in flight reconnects."""
     async with LedgerClient([stage.port.url]) as ledger:
         for count in (1, 2, 3):
             await record(ledger)
@@ -227,7 +223,7 @@ async def test_a_broken_connection_is_made_anew(stage):
 
 
 async def test_unsent_request_is_known_to_be_unrecorded():
-    """Nobody listens: unavailable. No answer: unknown, with the id to ask again with."""
+    """A failed connect means unavailable. A missing response means an unknown outcome."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         url = f"tcp://127.0.0.1:{silent.getsockname()[1]}?key={KEY}"
@@ -247,8 +243,8 @@ async def test_unsent_request_is_known_to_be_unrecorded():
         assert ID == caught.value.transaction_id
 
 
-async def test_a_client_s_key_decides_where_only_some_are_let_in():
-    """The wrong one hears why."""
+async def test_a_port_with_client_keys_checks_the_key():
+    """A client with the wrong key gets an error that names the cause."""
     public, secret = (z85.decode(key) for key in zmq.curve_keypair())
     async with port_stage(client_keys=[public]) as stage:
         async with LedgerClient([stage.port.url], client_key=secret) as ledger:
@@ -258,7 +254,7 @@ async def test_a_client_s_key_decides_where_only_some_are_let_in():
                 await record(ledger)
 
 
-async def test_a_node_that_is_another_is_not_spoken_to(stage):
+async def test_a_node_with_another_key_is_rejected(stage):
     """The key in the URL is the node's identity."""
     other = stage.port.url.replace(KEY, (b"\x58" + b"\x66" * 31).hex())
     async with LedgerClient([other], timeout_s=0.2) as ledger:
@@ -267,8 +263,7 @@ async def test_a_node_that_is_another_is_not_spoken_to(stage):
     assert 0 == stage.node.recorded
 
 
-async def test_without_an_http_url_the_rest_is_refused_in_words(stage):
-    """A typed error, at once."""
+async def test_http_only_calls_need_an_http_url(stage):
     async with LedgerClient([stage.port.url]) as ledger:
         for call in (ledger.history_page("alice"), ledger.block(0), ledger.cluster()):
             with pytest.raises(NoHttpError, match="HTTP URL"):
@@ -289,13 +284,12 @@ async def test_without_an_http_url_the_rest_is_refused_in_words(stage):
     ],
 )
 async def test_invalid_port_url_is_refused_at_once(url):
-    """With the URL in the message."""
     with pytest.raises(ValueError, match="tcp://"):
         LedgerClient([url])
 
 
-async def test_an_address_in_words():
-    """Without the key, which is long."""
+async def test_a_port_address_is_parsed_and_printed():
+    """The text omits the key, which is long."""
     address = PortAddress.of(f"tcp://[::1]:9001?key={KEY}")
     assert ("::1", 9001, IDENTITY.public_key) == (address.host, address.port, address.public_key)
     assert "tcp://[::1]:9001" == str(address)
@@ -304,7 +298,7 @@ async def test_an_address_in_words():
 
 
 async def test_malformed_answer_is_an_error(stage, monkeypatch):
-    """Bytes that are no answer end the connection; an answer that makes no sense is an error."""
+    """Undecodable bytes close the connection, and an invalid response raises an error."""
     async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
         ledger._ports._is_checked = lambda _: True
         monkeypatch.setattr("bitnexus.node.zmq_port.connection.encode_answers", lambda _: b"?")
@@ -317,7 +311,7 @@ async def test_malformed_answer_is_an_error(stage, monkeypatch):
 
 
 async def test_a_call_that_is_given_up_leaves_nothing_behind(stage):
-    """Its answer, when it comes, is nobody's."""
+    """The late response is discarded."""
     async with LedgerClient([stage.port.url]) as ledger:
         stage.node.gate = asyncio.Event()
         call = asyncio.create_task(record(ledger))
@@ -330,7 +324,7 @@ async def test_a_call_that_is_given_up_leaves_nothing_behind(stage):
 
 
 async def test_an_answer_is_not_missed_where_a_request_takes_the_edge(stage):
-    """Libzmq tells once that something came; whoever uses the socket next takes that note away."""
+    """The libzmq event is edge-triggered, and any use of the socket consumes it."""
     loop = asyncio.get_running_loop()
     async with LedgerClient([stage.port.url]) as ledger:
         await record(ledger)
@@ -351,7 +345,7 @@ async def test_an_answer_is_not_missed_where_a_request_takes_the_edge(stage):
 
 
 async def test_all_addresses_of_a_name_are_tried(stage, monkeypatch):
-    """As of localhost, which is two: the node listens at one of them."""
+    """A name such as localhost has several addresses, and the node listens on only one."""
     places = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, 0)) for host in NAMED]
     monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: places)
     url = f"tcp://named:{stage.port.port}?key={KEY}"
@@ -365,15 +359,15 @@ async def test_all_addresses_of_a_name_are_tried(stage, monkeypatch):
             await record(ledger)
 
 
-async def test_a_host_that_is_no_name_is_not_found():
-    """The resolver refuses it in a way of its own."""
+async def test_a_malformed_host_name_is_not_found():
+    """The resolver raises a different exception for a malformed name."""
     async with LedgerClient([f"tcp://10.0.0..5:1?key={KEY}"], timeout_s=0.5) as ledger:
         with pytest.raises(UnavailableError, match="cannot resolve the host name"):
             await record(ledger)
 
 
 async def test_a_name_that_is_never_found_costs_all_callers_the_same_time(monkeypatch):
-    """Each has its own, and does not wait until those before it have had theirs."""
+    """The callers' timeouts run concurrently."""
     loop = asyncio.get_running_loop()
 
     async def never(*_, **__):
@@ -388,7 +382,7 @@ async def test_a_name_that_is_never_found_costs_all_callers_the_same_time(monkey
 
 
 async def test_an_address_that_does_not_answer_at_all_is_given_up(stage, monkeypatch):
-    """The kernel would try for two minutes; the name's next address is the node's."""
+    """The kernel would retry for two minutes, while the node listens on the next address."""
     monkeypatch.setattr("bitnexus.node.client.zmq_link.CONNECT_S", 0.5)
     places = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, 0)) for host in NAMED[::2]]
     monkeypatch.setattr("socket.getaddrinfo", lambda *_, **__: places)

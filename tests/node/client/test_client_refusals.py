@@ -1,6 +1,6 @@
-"""Refusals after retries: an earlier attempt may have recorded the transaction all the same.
+"""Refusals after retries, when an earlier attempt may have recorded the transaction.
 
-Over HTTP the nodes answer from a script; client ports are real, with nodes held in memory.
+The HTTP nodes are scripted. The client ports are real, with in-memory nodes.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ def batch(*users):
 
 
 def refuse_all(stage, kind, monkeypatch):
-    """Let a node refuse every request as a whole, for a reason that does not pass."""
+    """Make a node refuse every request permanently."""
     stage.node.fault = NodeFailedError("replaced by the problem")
     answer = make_problem(kind, "scripted")
     monkeypatch.setattr("bitnexus.node.zmq_port.connection.error_problem", lambda _: answer)
@@ -67,8 +67,8 @@ async def hang_up(stage):
         (STRANGE, UnknownOutcomeError),
     ],
 )
-async def test_a_refusal_says_nothing_of_an_earlier_attempt(refusal, alone):
-    """The first node may have recorded it; without that attempt the refusal is the outcome."""
+async def test_a_refusal_does_not_resolve_an_earlier_attempt(refusal, alone):
+    """The first node may have recorded it. Without that attempt, the refusal is the outcome."""
     async with (
         ScriptedNode(HangUp()) as first,
         ScriptedNode(refusal, refusal) as second,
@@ -81,8 +81,8 @@ async def test_a_refusal_says_nothing_of_an_earlier_attempt(refusal, alone):
             await record(client, transaction_id=ID)
 
 
-async def test_a_conflict_is_one_after_any_attempt():
-    """The chain holds something else under this id, whoever was asked before."""
+async def test_a_conflict_is_final_after_any_attempt():
+    """A conflict proves that the id has other content, regardless of earlier attempts."""
     async with (
         ScriptedNode(HangUp()) as first,
         ScriptedNode(problem(409, "conflict")) as second,
@@ -94,7 +94,7 @@ async def test_a_conflict_is_one_after_any_attempt():
 
 @pytest.mark.parametrize("before", [[HangUp()], []])
 async def test_coalesced_calls_each_learn_of_an_unknown_outcome(before):
-    """Each of those who went together, when what answers in the end is no ledger."""
+    """The last response to the shared request does not come from a ledger node."""
     script = [committed] * MAX_REQUESTS + before + [STRANGE]
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
         calls = [record(client) for _ in range(MAX_REQUESTS + 2)]
@@ -107,7 +107,7 @@ async def test_coalesced_calls_each_learn_of_an_unknown_outcome(before):
 )
 @pytest.mark.parametrize("refusal", [ELSEWHERE, problem(403, "cross-origin")])
 async def test_a_batch_keeps_its_receipts_when_the_rest_is_refused(refusal, reason, kind):
-    """The rest is unknown where it may be recorded; else the refusal is its outcome."""
+    """The rest has an unknown outcome if it may be recorded, and is refused otherwise."""
     step = of_each(receipt_for, *[refused(503, reason)] * 2, status=207)
     async with (
         ScriptedNode(step) as first,
@@ -124,7 +124,7 @@ async def test_a_batch_keeps_its_receipts_when_the_rest_is_refused(refusal, reas
 
 @pytest.mark.parametrize(("refusal", "alone"), [(ELSEWHERE, RejectedError), (STRANGE, BatchError)])
 async def test_a_batch_that_may_be_recorded_is_not_refused_as_a_whole(refusal, alone):
-    """Each of it has its id to call again with; without the attempt before nothing is recorded."""
+    """Each transaction has an unknown outcome, but only if there was an earlier attempt."""
     async with (
         ScriptedNode(HangUp()) as first,
         ScriptedNode(refusal, refusal) as second,
@@ -146,8 +146,8 @@ async def test_a_batch_that_may_be_recorded_is_not_refused_as_a_whole(refusal, a
     ("kind", "error"),
     [(ProblemKind.MISDIRECTED, UnknownOutcomeError), (ProblemKind.CONFLICT, ConflictError)],
 )
-async def test_a_client_port_s_refusal_says_no_more(kind, error, monkeypatch):
-    """The first node hangs up on the call, the second refuses it; then that one alone is asked."""
+async def test_a_client_port_refusal_does_not_resolve_an_earlier_attempt(kind, error, monkeypatch):
+    """The first node disconnects and the second refuses. Then only the second node is tried."""
     async with port_stage() as first, port_stage() as second:
         first.node.gate = asyncio.Event()
         refuse_all(second, kind, monkeypatch)
@@ -168,7 +168,7 @@ async def test_a_client_port_s_refusal_says_no_more(kind, error, monkeypatch):
     ],
 )
 async def test_a_batch_keeps_its_receipts_over_client_ports_too(reason, kind, monkeypatch):
-    """One node records some of it, the next refuses the rest."""
+    """One node records part of the batch, and the next node refuses the rest."""
     async with port_stage() as first, port_stage() as second:
         first.node.refusals[b"mallory"] = Refusal(b"", reason, "scripted")
         refuse_all(second, ProblemKind.MISDIRECTED, monkeypatch)

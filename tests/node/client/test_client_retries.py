@@ -1,4 +1,4 @@
-"""The Python client's retries, against nodes that answer from a script."""
+"""The Python client's retries, against scripted nodes."""
 
 import asyncio
 import uuid
@@ -44,12 +44,12 @@ def receipt_for(identifier):
 
 
 def committed(seen):
-    """Answer a single submit with its receipt."""
+    """Return the receipt response for a single submit."""
     return Answer(201, receipt_for(seen.json["id"]))
 
 
 def problem(status, name, **members):
-    """Answer with problem details."""
+    """Return a response with problem details."""
     body = {
         "type": f"urn:bitnexus:problem:{name}",
         "title": name,
@@ -66,7 +66,7 @@ FULL = problem(429, "queue-full", retry_after_s=60)
 
 
 def of_each(*make, status):
-    """Answer a batch with what is made of each id."""
+    """Return a step that responds to a batch by applying one function to each id."""
 
     def answer(seen):
         ids = [transaction["id"] for transaction in seen.json["transactions"]]
@@ -83,14 +83,13 @@ def refused(status, name):
 
 
 def record(client, **changes):
-    """Record one transaction."""
     return client.record_transaction(
         **{"user_id": "alice", "kind": "deposit", "payload": {"amount": 5}, **changes}
     )
 
 
 def watch_pauses(client):
-    """Let the client's pauses take no time, and return the list they are noted in."""
+    """Skip the client's pauses, and return a list that records their durations."""
     pauses = []
 
     async def sleep(seconds):
@@ -106,7 +105,7 @@ def watch_pauses(client):
 )
 @pytest.mark.asyncio
 async def test_the_next_node_is_tried_with_the_same_id(step):
-    """At once, and the call after that begins where this one ended."""
+    """The failover is immediate, and the next call starts at the node that responded."""
     async with ScriptedNode(step) as first, ScriptedNode(committed, committed) as second:
         async with LedgerClient([first.url, second.url]) as client:
             pauses = watch_pauses(client)
@@ -120,7 +119,6 @@ async def test_the_next_node_is_tried_with_the_same_id(step):
 
 @pytest.mark.asyncio
 async def test_a_node_that_is_not_there_is_passed_over():
-    """A refused connection leads to the next node."""
     async with ScriptedNode(committed) as second:
         urls = [f"http://{NOWHERE}", second.url]
         async with LedgerClient(urls) as client:
@@ -129,7 +127,7 @@ async def test_a_node_that_is_not_there_is_passed_over():
 
 @pytest.mark.asyncio
 async def test_a_node_that_does_not_answer_is_passed_over():
-    """After the time one attempt may take."""
+    """The client fails over after the attempt timeout."""
     async with ScriptedNode(Silence()) as first, ScriptedNode(committed) as second:
         async with LedgerClient([first.url, second.url], attempt_timeout_s=0.05) as client:
             client._pin.checked.add(first.url)  # the check would take some of the attempt's time
@@ -139,7 +137,7 @@ async def test_a_node_that_does_not_answer_is_passed_over():
 
 @pytest.mark.asyncio
 async def test_a_node_that_hangs_takes_no_longer_than_the_call_may(monkeypatch):
-    """The way of its answer is part of the time that the caller has set."""
+    """The call's timeout includes the time that the response spends in transit."""
     bounds = []
     within = Waits.within
 
@@ -157,7 +155,7 @@ async def test_a_node_that_hangs_takes_no_longer_than_the_call_may(monkeypatch):
 
 @pytest.mark.asyncio
 async def test_when_every_node_was_tried_the_client_backs_off():
-    """No pause between nodes, a growing and jittered one between rounds."""
+    """The client pauses only between rounds, with a growing, jittered delay."""
     async with (
         ScriptedNode(UNKNOWN, UNKNOWN, UNKNOWN) as first,
         ScriptedNode(UNKNOWN, UNKNOWN, committed) as second,
@@ -182,7 +180,7 @@ async def test_when_every_node_was_tried_the_client_backs_off():
 )
 @pytest.mark.asyncio
 async def test_a_full_queue_is_waited_for(answer, pause_s):
-    """As long as the ledger says, at the same node: the queue is the leader's."""
+    """The client waits for Retry-After at the same node, because the queue is the leader's."""
     async with ScriptedNode(answer, committed) as first, ScriptedNode() as second:
         async with LedgerClient([first.url, second.url]) as client:
             pauses = watch_pauses(client)
@@ -192,8 +190,8 @@ async def test_a_full_queue_is_waited_for(answer, pause_s):
 
 
 @pytest.mark.asyncio
-async def test_a_full_disk_is_left_for_a_node_with_room():
-    """At once: the disk is that node's own, whoever leads; the queue is the leader's."""
+async def test_a_full_disk_causes_an_immediate_failover():
+    """The client fails over immediately, because a full disk affects only that node."""
     full = problem(507, "no-space", retry_after_s=5)
     async with ScriptedNode(full) as first, ScriptedNode(committed) as second:
         async with LedgerClient([first.url, second.url]) as client:
@@ -204,7 +202,7 @@ async def test_a_full_disk_is_left_for_a_node_with_room():
 
 @pytest.mark.asyncio
 async def test_a_wait_beyond_the_deadline_is_not_begun():
-    """Nothing was recorded, and the caller hears so at once."""
+    """The call fails immediately, and reports that nothing was recorded."""
     async with ScriptedNode(FULL) as node:
         async with LedgerClient([node.url]) as client:
             pauses = watch_pauses(client)
@@ -216,7 +214,7 @@ async def test_a_wait_beyond_the_deadline_is_not_begun():
 @pytest.mark.parametrize("step", [HangUp(), UNKNOWN, problem(500, "internal"), Answer(504, b"")])
 @pytest.mark.asyncio
 async def test_out_of_time_after_it_may_have_been_recorded(step):
-    """The error carries the id to ask again with, also when a later attempt surely failed."""
+    """The error has the id for a retry, even if a later attempt failed definitively."""
     async with ScriptedNode(step, FULL) as node:
         async with LedgerClient([node.url]) as client:
             watch_pauses(client)
@@ -237,7 +235,7 @@ async def test_out_of_time_after_it_may_have_been_recorded(step):
 )
 @pytest.mark.asyncio
 async def test_unknown_outcome_of_a_coalesced_request_is_kept(together, may_be_recorded):
-    """Two calls share a request, go on together or alone, and hear from a full queue at the end."""
+    """Two calls share a request, are retried together or separately, and meet a full queue."""
     script = [committed] * MAX_REQUESTS + together
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
         watch_pauses(client)
@@ -249,7 +247,7 @@ async def test_unknown_outcome_of_a_coalesced_request_is_kept(together, may_be_r
 
 @pytest.mark.asyncio
 async def test_unresolved_calls_are_retried_together_after_a_pause():
-    """As long as the ledger asks for; whoever has a receipt is not sent again."""
+    """The pause follows Retry-After, and calls with a receipt are not sent again."""
     some = of_each(receipt_for, *[refused(429, "queue-full")] * 2, status=207)
     script = [*[committed] * MAX_REQUESTS, some, of_each(receipt_for, receipt_for, status=201)]
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
@@ -260,8 +258,8 @@ async def test_unresolved_calls_are_retried_together_after_a_pause():
 
 
 @pytest.mark.asyncio
-async def test_the_last_one_that_a_shared_request_leaves_open_waits_as_well():
-    """It goes on alone, and no sooner than the ledger asks for."""
+async def test_the_last_unresolved_call_of_a_shared_request_waits_too():
+    """The remaining call is retried alone, after Retry-After."""
     some = of_each(receipt_for, refused(429, "queue-full"), status=207)
     script = [*[committed] * MAX_REQUESTS, some, committed]
     async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
@@ -272,20 +270,20 @@ async def test_the_last_one_that_a_shared_request_leaves_open_waits_as_well():
 
 @pytest.mark.asyncio
 async def test_out_of_time_when_nothing_can_have_been_recorded():
-    """No node was reached, or each said that it cannot: the caller need not wonder."""
+    """Every node was unreachable or refused, so the outcome is certain."""
     async with ScriptedNode(UNAVAILABLE, FULL) as node:
         urls = [f"http://{NOWHERE}", node.url]
         async with LedgerClient(urls) as client:
             watch_pauses(client)
             with pytest.raises(UnavailableError):
                 await record(client)
-        # The first node is passed over again in the second round.
+        # The first node is skipped again in the second round.
         assert 2 == len(node.seen)
 
 
 @pytest.mark.asyncio
 async def test_an_attempt_that_is_cut_short_hides_no_reason():
-    """Who waits for a node whose certificate is not trusted hears of that, not of a timeout."""
+    """An untrusted certificate is reported instead of the final timeout."""
     attempts = Attempts(NodePicker(2, attempt_timeout_s=1), timeout_s=60)
     await attempts.prepare_retry(Failure("it is not trusted", may_be_recorded=False))
     attempts._deadline = 0.0
@@ -295,7 +293,7 @@ async def test_an_attempt_that_is_cut_short_hides_no_reason():
 
 @pytest.mark.asyncio
 async def test_the_deadline_bounds_what_a_node_is_given():
-    """Never more than is left of the call, nor than the API takes."""
+    """A node's timeout exceeds neither the call's remaining time nor the API's maximum."""
     async with ScriptedNode(committed, committed) as node:
         async with LedgerClient([node.url], timeout_s=0.5) as client:
             await record(client)
@@ -307,7 +305,7 @@ async def test_the_deadline_bounds_what_a_node_is_given():
 
 @pytest.mark.asyncio
 async def test_reads_go_to_another_node_too():
-    """A node without a leader is passed over; at the deadline the reason is told."""
+    """A node without a leader is skipped, and the reason is reported at the deadline."""
     members = Answer(200, {"node": "n2", "leader": "n2", "members": [], "of a later version": 1})
     async with (
         ScriptedNode(problem(503, "no-leader")) as first,
@@ -323,7 +321,7 @@ async def test_reads_go_to_another_node_too():
 
 @pytest.mark.asyncio
 async def test_answer_of_another_service_is_an_error():
-    """An answer of another shape is not taken for one of ours; who gave it may have recorded."""
+    """The outcome is unknown, because the responding server may have recorded the transaction."""
     pages = (Answer(201, b"<html>"), Answer(201, {"id": 7}), Answer(200, {}), Answer(418, b""))
     async with ScriptedNode(*pages) as node, LedgerClient([node.url]) as client:
         for _ in range(2):
@@ -336,8 +334,8 @@ async def test_answer_of_another_service_is_an_error():
 
 
 @pytest.mark.asyncio
-async def test_only_what_is_open_of_a_batch_is_sent_again():
-    """With the same ids; receipts come back in the order of the call."""
+async def test_only_unresolved_transactions_of_a_batch_are_sent_again():
+    """The ids stay the same, and the receipts keep the order of the call."""
     new = [NewTransaction(user_id="alice", kind="k", payload=number) for number in range(3)]
     step = of_each(receipt_for, refused(503, "unknown"), refused(429, "queue-full"), status=207)
     async with ScriptedNode(step, of_each(receipt_for, receipt_for, status=201)) as node:
@@ -352,7 +350,7 @@ async def test_only_what_is_open_of_a_batch_is_sent_again():
 
 @pytest.mark.asyncio
 async def test_a_batch_that_is_refused_as_one_is_sent_again():
-    """A 503 with the problem of each, then a 503 of something that stands before the node."""
+    """The first 503 lists each transaction's problem, and the second comes from a proxy."""
     new = [NewTransaction(user_id="alice", kind="k", payload=1)]
 
     def all_unknown(seen):
@@ -369,7 +367,7 @@ async def test_a_batch_that_is_refused_as_one_is_sent_again():
 
 @pytest.mark.asyncio
 async def test_a_batch_that_runs_out_of_time():
-    """What has a receipt keeps it, a conflict stays one, the rest is unknown."""
+    """Receipts and conflicts are kept, and the rest has an unknown outcome."""
     new = [NewTransaction(user_id="alice", kind="k", payload=number) for number in range(3)]
     step = of_each(receipt_for, refused(409, "conflict"), refused(503, "unknown"), status=207)
     async with ScriptedNode(step, FULL) as node, LedgerClient([node.url]) as client:
@@ -391,8 +389,8 @@ async def test_a_batch_that_runs_out_of_time():
     ],
 )
 @pytest.mark.asyncio
-async def test_a_batch_answer_that_makes_no_sense(answer):
-    """Is not taken for receipts: each has its id to call again with."""
+async def test_a_malformed_batch_response_gives_unknown_outcomes(answer):
+    """Each transaction has an unknown outcome, with its id for a retry."""
     new = [NewTransaction(user_id="alice", kind="k", payload=1)]
     async with ScriptedNode(answer) as node, LedgerClient([node.url]) as client:
         with pytest.raises(BatchError) as caught:
@@ -402,7 +400,7 @@ async def test_a_batch_answer_that_makes_no_sense(answer):
 
 @pytest.mark.asyncio
 async def test_many_calls_that_lose_a_node_move_on_together():
-    """Each goes to the next node, and none past it."""
+    """Concurrent failures advance the client by only one node."""
     async with (
         ScriptedNode(*[HangUp()] * 8) as first,
         ScriptedNode(*[committed] * 8) as second,
@@ -415,7 +413,7 @@ async def test_many_calls_that_lose_a_node_move_on_together():
 
 @pytest.mark.asyncio
 async def test_a_late_failure_does_not_lead_back():
-    """A call that fails at a node others have left already goes where they are."""
+    """A call that fails late at an abandoned node continues at the current node."""
     nodes = HttpNodes(["http://a", "http://b", "http://c"], attempt_timeout_s=1)
     for failed_at, expected in ((0, 1), (1, 2), (0, 2), (2, 0)):
         nodes.leave(failed_at)
@@ -425,7 +423,7 @@ async def test_a_late_failure_does_not_lead_back():
 
 @pytest.mark.asyncio
 async def test_an_https_node_is_checked_against_the_systems_roots():
-    """A node that cannot prove who it is is never spoken to; this one speaks no TLS at all."""
+    """No request is sent to an unauthenticated node. This node does not support TLS."""
     async with ScriptedNode() as node:
         url = node.url.replace("http:", "https:")
         async with LedgerClient([url], timeout_s=0.5) as client:
@@ -438,7 +436,7 @@ async def test_an_https_node_is_checked_against_the_systems_roots():
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("ends_s", "told"), [(5.0, "no connection"), (9.99, "bad certificate")])
 async def test_an_attempt_that_ran_out_of_time_hides_no_earlier_cause(monkeypatch, ends_s, told):
-    """Its time to connect ends just before the deadline."""
+    """The last connect times out just before the deadline."""
     now_s = [0.0]
     attempts = Attempts(NodePicker(1, attempt_timeout_s=10), timeout_s=10)
     monkeypatch.setattr(attempts, "_loop", SimpleNamespace(time=lambda: now_s[0]))

@@ -1,4 +1,4 @@
-"""Nodes that accept connections and never answer slow nobody down."""
+"""Nodes that accept connections but never respond do not delay calls."""
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.asyncio
 SILENCE_S = client_nodes.SILENCE_S
 ATTEMPT_S = 25.0
 AT_ONCE_S = 20.0
-"""Below what one node is given here; far more than a busy machine needs."""
+"""Below the attempt timeout, and far above the time that a busy machine needs."""
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +31,7 @@ def usual_silence(monkeypatch):
 
 
 class Frozen:
-    """A stopped process: the kernel accepts connections for it, and nobody reads them."""
+    """Simulates a suspended process, whose connections the kernel accepts but are never read."""
 
     async def __aenter__(self):
         self.connections = 0
@@ -45,7 +45,7 @@ class Frozen:
         self.writers = [*getattr(self, "writers", []), writer]
 
     async def __aexit__(self, *_):
-        for _turn in range(5):  # asyncio takes some to make a transport of an accepted socket
+        for _turn in range(5):  # asyncio needs several iterations to set up an accepted socket
             await asyncio.sleep(0)
         self.server.close()
         for writer in getattr(self, "writers", []):
@@ -54,7 +54,7 @@ class Frozen:
 
 @asynccontextmanager
 async def two_frozen_and_one():
-    """Two frozen nodes, one that is well, and a client that knows them in this order."""
+    """Two frozen nodes, a healthy node, and a client that lists them in this order."""
     async with AsyncExitStack() as stack:
         frozen = [await stack.enter_async_context(Frozen()) for _ in range(2)]
         stage = await stack.enter_async_context(api_stage())
@@ -118,7 +118,7 @@ async def test_a_silent_node_may_have_recorded_what_another_refuses():
 
 
 async def test_a_node_that_waits_for_the_leader_is_not_given_up():
-    """Another that has nothing to say either does not end the call."""
+    """A second node that is silent too does not end the call."""
     answer = asyncio.Event()
 
     async def late(reader, writer):
@@ -182,14 +182,14 @@ async def test_status_shows_a_frozen_node_as_silent():
                 nodes = ("--node", frozen.url, "--node", url)
                 return run("status", *nodes, "--timeout", "60")
 
-        # Whoever waits for the frozen node waits for a minute, and others for a quarter of that.
+        # Waiting for the frozen node would take 60 s, while the other nodes get 15 s.
         async with asyncio.timeout(45):
             done = await asyncio.to_thread(ask)
     assert (0, "node1") == (done.code, done.stdout.splitlines()[2].split()[0])
 
 
 async def test_a_change_goes_to_a_node_that_answers():
-    """The frozen one is never sent it: it might make it later."""
+    """The change is never sent to the frozen node, which might apply it later."""
     async with (
         Frozen() as frozen,
         ScriptedNode(REMOVED) as second,
@@ -202,7 +202,7 @@ async def test_a_change_goes_to_a_node_that_answers():
 
 
 async def test_a_change_is_not_sent_on_to_a_leader_that_is_frozen():
-    """Another leads soon, and the nodes name that one then."""
+    """Another leader is elected soon, and the nodes then redirect to it."""
     async with Frozen() as frozen:
         path = "/api/v1/cluster/members/node2"
         on = Answer(307, b"", {"location": frozen.url + path})

@@ -150,7 +150,7 @@ async def test_filtered_subscriber_gets_progress_marks_and_resumes_at_another_no
 
 
 async def test_scoped_token_receives_only_its_own_users(tmp_path):
-    """With the blocking client. Neither a filter nor a progress mark widens the scope."""
+    """Neither a filter nor a progress mark widens the scope of a blocking client."""
     async with guarded(tmp_path) as (server, _):
         entry = access_entry("shop", "shop", frozenset({Right.READ}), ("shop-*",))
         (tmp_path / "access.toml").write_text(entry)

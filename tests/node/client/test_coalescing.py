@@ -1,4 +1,4 @@
-"""Coalescing: which single calls share a request, and that each gets its own answer."""
+"""Coalescing: which single calls share a request, and that each gets its own result."""
 
 import asyncio
 import uuid
@@ -35,11 +35,10 @@ def receipt_of(new):
 
 
 def _begin():
-    """The attempts of a request."""
     return Attempts(NodePicker(1, attempt_timeout_s=LONG_S), LONG_S)
 
 
-class Desk:
+class CoalescerHarness:
     """A coalescer, and the requests that it makes; each waits until the test releases it."""
 
     def __init__(self):
@@ -47,11 +46,11 @@ class Desk:
         self.requests = []
         self.gate = asyncio.Event()
         self.instead = {}
-        """What those in a request of many hear instead of a receipt, by number."""
+        """Outcomes that replace the receipt in a shared request, by transaction number."""
         self.refused = lambda _: None
 
     def call(self, number, size_bytes=100, timeout_s=LONG_S):
-        """A caller with the transaction of that number."""
+        """Start a call for the transaction with this number."""
         new = NewTransaction(id=uuid.UUID(int=number), user_id="a", kind="k", payload=1)
         return asyncio.create_task(self.coalescer.record(new, size_bytes, timeout_s=timeout_s))
 
@@ -72,20 +71,20 @@ class Desk:
         return [receipt_of(new) for new in news]
 
     async def settle(self):
-        """Let everybody come as far as they can."""
+        """Run the event loop until all calls are blocked."""
         for _ in range(10):
             await asyncio.sleep(0)
 
     async def answer(self, calls):
-        """Let all requests go on; what each of these callers hears in the end."""
+        """Release all requests, and return the result or exception of each call."""
         await self.settle()
         self.gate.set()
         return await asyncio.gather(*calls, return_exceptions=True)
 
 
-async def test_one_caller_never_waits_for_company():
-    """Each goes at once, as long as few requests are under way."""
-    desk = Desk()
+async def test_a_single_call_is_sent_immediately():
+    """Each call is sent immediately while few requests are in flight."""
+    desk = CoalescerHarness()
     calls = [desk.call(number) for number in range(MAX_REQUESTS)]
     await desk.settle()
     assert [[0], [1]] == desk.requests
@@ -93,9 +92,8 @@ async def test_one_caller_never_waits_for_company():
     assert [str(uuid.UUID(int=n)) for n in range(2)] == [(await call).id for call in calls]
 
 
-async def test_the_rest_goes_together_and_each_hears_its_own_answer():
-    """In the order of the calls."""
-    desk = Desk()
+async def test_queued_calls_share_a_request_and_get_their_own_results():
+    desk = CoalescerHarness()
     calls = [desk.call(number) for number in range(40)]
     receipts = await desk.answer(calls)
     assert [[0], [1], list(range(2, 40))] == desk.requests
@@ -107,8 +105,8 @@ async def test_the_rest_goes_together_and_each_hears_its_own_answer():
     [(MAX_TOGETHER + 10, 1, MAX_TOGETHER), (10, MAX_TOGETHER_BYTES // 3, 3), (5, 1 << 30, 1)],
 )
 async def test_a_request_has_its_limits(callers, size_bytes, together):
-    """What is beyond goes with the next one; one that is too large alone."""
-    desk = Desk()
+    """Excess calls go into the next request, and an oversized call is sent alone."""
+    desk = CoalescerHarness()
     calls = [desk.call(number, size_bytes) for number in range(MAX_REQUESTS + callers)]
     await desk.answer(calls)
     assert together == max(map(len, desk.requests))
@@ -117,8 +115,8 @@ async def test_a_request_has_its_limits(callers, size_bytes, together):
 
 
 async def test_some_of_many_may_fail():
-    """Whoever has no receipt hears why, and only that one."""
-    desk = Desk()
+    """Only the failed call gets an error."""
+    desk = CoalescerHarness()
     away = UnavailableError("nobody there")
     desk.instead = {5: away}
     calls = [desk.call(number) for number in range(8)]
@@ -128,8 +126,8 @@ async def test_some_of_many_may_fail():
 
 
 async def test_unresolved_call_does_not_delay_its_batch():
-    """It goes on alone; the others have their answers by then."""
-    desk = Desk()
+    """The call is retried alone after the other calls have returned."""
+    desk = CoalescerHarness()
     desk.instead = {5: None}
     calls = [desk.call(number) for number in range(8)]
     await desk.settle()
@@ -140,9 +138,9 @@ async def test_unresolved_call_does_not_delay_its_batch():
     assert [5] == desk.requests[-1]
 
 
-async def test_a_caller_that_never_had_its_turn_knows_that_nothing_was_sent():
-    """And one whose request is under way that it may be recorded; each in its own time."""
-    desk = Desk()
+async def test_a_call_that_times_out_in_the_queue_is_reported_as_unsent():
+    """A call in flight has an unknown outcome instead. Each call has its own timeout."""
+    desk = CoalescerHarness()
     sent = [desk.call(number, timeout_s=0.01) for number in range(MAX_REQUESTS)]
     waiting = desk.call(7, timeout_s=0.01)
     outcomes = await asyncio.gather(*sent, waiting, return_exceptions=True)
@@ -154,8 +152,8 @@ async def test_a_caller_that_never_had_its_turn_knows_that_nothing_was_sent():
 
 
 async def test_refused_call_does_not_fail_its_batch():
-    """Where all are refused together each is tried alone."""
-    desk = Desk()
+    """If a whole batch is refused, each call is retried alone."""
+    desk = CoalescerHarness()
     desk.refused = lambda numbers: REFUSED if 4 in numbers else None
     calls = [desk.call(number) for number in range(6)]
     outcomes = await desk.answer(calls)
@@ -164,8 +162,8 @@ async def test_refused_call_does_not_fail_its_batch():
 
 
 async def test_authentication_failure_fails_the_whole_batch():
-    """Hundreds that ask again one by one would hear of it after their time."""
-    desk = Desk()
+    """Hundreds of separate retries would time out before they got the same error."""
+    desk = CoalescerHarness()
     desk.refused = lambda _: AccessError(REFUSED.problem)
     desk.gate.set()
     calls = [desk.call(number) for number in range(40)]
@@ -175,8 +173,8 @@ async def test_authentication_failure_fails_the_whole_batch():
 
 
 async def test_forbidden_user_does_not_fail_its_batch():
-    """The others may well be of users that it does name."""
-    desk = Desk()
+    """The other calls may be for users within the token's scope."""
+    desk = CoalescerHarness()
     fault = Fault(path="$.transactions[2].user_id", detail="shop is held to other users")
     held = AccessError(msgspec.structs.replace(REFUSED.problem, status=403, errors=[fault]))
     desk.refused = lambda numbers: held if 4 in numbers else None
@@ -187,8 +185,8 @@ async def test_forbidden_user_does_not_fail_its_batch():
 
 
 async def test_error_reaches_every_call_of_the_batch():
-    """And the next go on."""
-    desk = Desk()
+    """Later calls still succeed."""
+    desk = CoalescerHarness()
     fault = ZeroDivisionError("a bug of ours")
     desk.refused = lambda numbers: fault if len(numbers) > 1 else None
     calls = [desk.call(number) for number in range(5)]
@@ -198,8 +196,8 @@ async def test_error_reaches_every_call_of_the_batch():
 
 
 async def test_a_caller_that_has_gone_is_not_answered():
-    """Those it went with are."""
-    desk = Desk()
+    """The other calls of its batch get their results."""
+    desk = CoalescerHarness()
     calls = [desk.call(number) for number in range(5)]
     await desk.settle()
     calls[3].cancel()
@@ -209,9 +207,9 @@ async def test_a_caller_that_has_gone_is_not_answered():
     assert [str(uuid.UUID(int=4))] == [one.id for one in outcomes[4:] if isinstance(one, Receipt)]
 
 
-async def test_closing_leaves_nobody_waiting():
-    """Neither those under way nor those that wait for their turn."""
-    desk = Desk()
+async def test_closing_ends_every_call():
+    """Calls in flight and queued calls both end."""
+    desk = CoalescerHarness()
     calls = [desk.call(number) for number in range(5)]
     await desk.settle()
     desk.coalescer.close()
@@ -220,8 +218,8 @@ async def test_closing_leaves_nobody_waiting():
 
 
 async def test_unresolved_calls_are_batched_again():
-    """Not one after the other; whoever has an answer hears it before that."""
-    desk = Desk()
+    """Resolved calls return before the remaining calls are sent again together."""
+    desk = CoalescerHarness()
 
     def leave_two_open(numbers):
         desk.instead = {3: None, 4: None} if numbers == [2, 3, 4, 5] else {}
@@ -242,8 +240,8 @@ async def test_unresolved_calls_are_batched_again():
 
 @pytest.mark.parametrize(("refusal", "then"), [(None, [[2, 4]]), (REFUSED, [[2], [4]])])
 async def test_nothing_more_is_sent_for_a_caller_that_has_gone(refusal, then):
-    """Neither together with others whose outcome is open, nor alone where all were refused."""
-    desk = Desk()
+    """A cancelled call is retried neither in a batch nor alone."""
+    desk = CoalescerHarness()
 
     def lose_one(numbers):
         if numbers != [2, 3, 4]:

@@ -212,7 +212,7 @@ def test_the_sheet_is_asked_for_where_several_have_rows(tmp_path):
 
 
 def test_the_ledgers_own_output_is_taken(tmp_path):
-    """Exports, histories and blocks go into another ledger with their ids, oldest first."""
+    """Exports, histories and blocks can be imported with their ids, oldest first."""
     rows = [ONE | {"id": str(UUID(int=at)), "payload": at} for at in (1, 2, 3)]
     node = FakeNode()
     with serving(node) as (url,):
@@ -234,7 +234,7 @@ def test_the_ledgers_own_output_is_taken(tmp_path):
 
 
 @pytest.mark.parametrize("option", ["--id-from", "--encoding", "--user", "--sheet"])
-def test_an_empty_option_is_a_mistake(option, tmp_path):
+def test_an_empty_option_is_refused(option, tmp_path):
     """An unset shell variable must not silently change how ids are derived."""
     file = tmp_path / "file.json"
     file.write_text('{"user_id": "alice", "kind": "sale", "payload": 1}')

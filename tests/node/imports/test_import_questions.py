@@ -1,4 +1,4 @@
-"""Whatever could change an amount is understood, or `bitnexus import` asks, in one round."""
+"""`bitnexus import` resolves anything that could change an amount, or asks in one round."""
 
 import shlex
 from decimal import Decimal

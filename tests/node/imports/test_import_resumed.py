@@ -1,4 +1,4 @@
-"""`submit --file` of transactions without ids: recorded once, however often it is begun."""
+"""`submit --file` records transactions without ids once, however often it is restarted."""
 
 import json
 import os
@@ -56,7 +56,7 @@ def test_the_same_file_is_recorded_once(node, submit, tmp_path):
 
 
 def test_it_is_recorded_again_only_on_purpose(node, submit, tmp_path):
-    """Two equal sales of a day are two, and so are those of the next day."""
+    """Equal sales in one file are both recorded, and `--again` records them once more."""
     file = write(tmp_path, [sale(3), sale(3)])
     assert 0 == submit(file).code
     assert 0 == submit(file, "--again").code
@@ -94,7 +94,7 @@ def test_a_file_of_one_line_may_grow(node, submit, tmp_path):
 
 
 def test_same_command_resumes_after_a_refusal(node, submit, tmp_path):
-    """The last transaction waits for all others, so that an unfinished file shows."""
+    """The last transaction is sent last, so that an unfinished file can be detected."""
     file = write(tmp_path, [sale(1), sale(2, "bob"), sale(3), sale(4)])
     node.refusals = {b"bob": Refusal(b"", RefusalReason.NO_SPACE, "no room", 5)}
     full = submit(file, "--timeout", "0.3")

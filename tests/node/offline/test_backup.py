@@ -36,25 +36,25 @@ from tests.storage.membership_chain import MembershipChain
 
 
 @pytest.fixture(scope="module")
-def society():
+def member_chain():
     """Three members and the chain they have sealed."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(BLOCKS):
-        society.record()
-    return society
+        member_chain.record()
+    return member_chain
 
 
 @pytest.fixture
-def folder(tmp_path, society):
+def folder(tmp_path, member_chain):
     """A member's data directory, whose last two blocks are not known to be committed."""
-    return make_folder(tmp_path / "n2", society.blocks, committed=BLOCKS - 2)
+    return make_folder(tmp_path / "n2", member_chain.blocks, committed=BLOCKS - 2)
 
 
-def test_backup_is_the_committed_chain_without_votes(tmp_path, folder, society):
+def test_backup_is_the_committed_chain_without_votes(tmp_path, folder, member_chain):
     """The copy is exact, and omits the tail, the vote, the member's term and the key."""
     result = back_up(folder, tmp_path / "b")
     assert 0 == result.code
-    assert bytes_of(society.blocks[:-2]) == chain_of(tmp_path / "b")
+    assert bytes_of(member_chain.blocks[:-2]) == chain_of(tmp_path / "b")
     with closing(ChainStore.open(tmp_path / "b" / "chain", readonly=True)) as chain:
         assert HardState(1, None, BLOCKS - 2) == chain.hard_state
     seed = (folder / "identity.key").read_bytes().strip()
@@ -65,12 +65,12 @@ def test_backup_is_the_committed_chain_without_votes(tmp_path, folder, society):
     )
 
 
-def test_manifest_lists_the_cluster_the_last_block_and_the_files(tmp_path, folder, society):
+def test_manifest_lists_the_cluster_the_last_block_and_the_files(tmp_path, folder, member_chain):
     document = back_up(folder, tmp_path / "b", "--json").document
-    last = society.blocks[-3]
+    last = member_chain.blocks[-3]
     manifest = json.loads((tmp_path / "b" / "manifest.json").read_text())
     assert (str(tmp_path / "b"), manifest) == (document["folder"], document["manifest"])
-    assert (1, "society", society.genesis.hash.hex(), BLOCKS - 2, last.hash.hex()) == tuple(
+    assert (1, "society", member_chain.genesis.hash.hex(), BLOCKS - 2, last.hash.hex()) == tuple(
         manifest[key] for key in ("format", "cluster", "cluster_id", "through", "hash")
     )
     assert {
@@ -80,17 +80,17 @@ def test_manifest_lists_the_cluster_the_last_block_and_the_files(tmp_path, folde
     } == {file["name"]: file["sha256"] for file in manifest["files"]}
 
 
-def test_indexed_blocks_count_as_committed(tmp_path, folder, society):
+def test_indexed_blocks_count_as_committed(tmp_path, folder, member_chain):
     """An idle node saves no hard state after its last commit, but its own index records it."""
-    cluster_id = society.genesis.hash
+    cluster_id = member_chain.genesis.hash
     with closing(open_index(folder, cluster_id=cluster_id, readonly=False)) as index:
-        index.apply(society.blocks[:-1])
+        index.apply(member_chain.blocks[:-1])
     assert 0 == back_up(folder, tmp_path / "b").code
-    assert bytes_of(society.blocks[:-1]) == chain_of(tmp_path / "b")
+    assert bytes_of(member_chain.blocks[:-1]) == chain_of(tmp_path / "b")
     shutil.rmtree(folder / "chain")
     other = MembershipChain(3)
     for _ in range(BLOCKS):
-        other.seal([make_transaction(society.random)])
+        other.seal([make_transaction(member_chain.random)])
     make_folder(tmp_path / "other", other.blocks, committed=BLOCKS - 2)
     (tmp_path / "other" / "chain").rename(folder / "chain")
     assert 0 == back_up(folder, tmp_path / "c").code
@@ -98,7 +98,7 @@ def test_indexed_blocks_count_as_committed(tmp_path, folder, society):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
-def test_interrupted_backup_leaves_no_partial_backup(tmp_path, folder, society, number):
+def test_interrupted_backup_leaves_no_partial_backup(tmp_path, folder, member_chain, number):
     """A second run creates the backup and removes the leftovers."""
     code = interrupt(number, "backup", "--data-dir", folder, "--output", tmp_path / "b")
     assert code == (-number if number is signal.SIGKILL else 128 + number)
@@ -112,11 +112,11 @@ def test_interrupted_backup_leaves_no_partial_backup(tmp_path, folder, society, 
         result.error,
     )
     assert 0 == back_up(folder, tmp_path / "b").code
-    assert bytes_of(society.blocks[:-2]) == chain_of(tmp_path / "b")
+    assert bytes_of(member_chain.blocks[:-2]) == chain_of(tmp_path / "b")
     assert ["b", "n2"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
-def test_backup_fills_an_existing_empty_directory(tmp_path, folder, society):
+def test_backup_fills_an_existing_empty_directory(tmp_path, folder, member_chain):
     """The directory may be a mount point, and a killed run's leftovers are not a backup."""
     output = tmp_path / "b"
     output.mkdir()
@@ -125,7 +125,7 @@ def test_backup_fills_an_existing_empty_directory(tmp_path, folder, society):
     assert [".partial"] == [entry.name for entry in output.iterdir()]
     assert 0 == back_up(folder, output).code
     assert before == output.stat().st_ino
-    assert bytes_of(society.blocks[:-2]) == chain_of(output)
+    assert bytes_of(member_chain.blocks[:-2]) == chain_of(output)
     assert ["chain", "genesis.json", "manifest.json"] == sorted(
         entry.name for entry in output.iterdir()
     )
@@ -179,11 +179,11 @@ print(json.dumps([(result.code, result.stderr) for result in results]))
 @pytest.fixture(scope="module")
 def made(tmp_path_factory):
     """A backup of a member's data directory."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(FEW_BLOCKS):
-        society.record()
+        member_chain.record()
     base = tmp_path_factory.mktemp("made")
-    folder = make_folder(base / "n2", society.blocks, committed=FEW_BLOCKS)
+    folder = make_folder(base / "n2", member_chain.blocks, committed=FEW_BLOCKS)
     assert 0 == back_up(folder, base / "b").code
     return base / "b"
 

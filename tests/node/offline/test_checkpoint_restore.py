@@ -35,35 +35,35 @@ PAYLOADS = (
 
 
 @pytest.fixture(scope="module")
-def society():
+def member_chain():
     """A chain with membership changes, empty blocks and payloads of all kinds."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for number in range(1, BLOCKS - 1):
         raws = [
             encode_transaction(
-                transaction_id=society.random.randbytes(16),
+                transaction_id=member_chain.random.randbytes(16),
                 user_id=f"Zoë {number}",
                 kind="note",
                 payload=payload,
             )
             for payload in PAYLOADS[: number % (len(PAYLOADS) + 1)]
         ]
-        society.seal(raws, by=number % 3 + 1, term=1 + number // 20)
-    society.change(ChangeKind.REMOVE, 3, term=9)
-    society.change(ChangeKind.ADD, 4, term=9)
-    return society
+        member_chain.seal(raws, by=number % 3 + 1, term=1 + number // 20)
+    member_chain.change(ChangeKind.REMOVE, 3, term=9)
+    member_chain.change(ChangeKind.ADD, 4, term=9)
+    return member_chain
 
 
 @pytest.fixture
-def filled(database, society):
+def filled(database, member_chain):
     """The DSN of a database with checkpoints of the chain."""
 
     async def fill():
         async with await CheckpointStore.connect(
-            database, cluster_id=society.genesis.hash
+            database, cluster_id=member_chain.genesis.hash
         ) as store:
             await store.ensure_schema()
-            await store.append(society.blocks)
+            await store.append(member_chain.blocks)
 
     asyncio.run(fill())
     return database
@@ -74,29 +74,29 @@ def restore(folder, dsn, *options):
     return run("checkpoint", "restore", *arguments, *options)
 
 
-def test_chain_is_restored_byte_for_byte(tmp_path, filled, society):
+def test_chain_is_restored_byte_for_byte(tmp_path, filled, member_chain):
     """A new node can run on the directory, and the database matches it."""
     result = restore(tmp_path / "n7", filled, "--json")
-    assert (0, "", BLOCKS, society.tip.hash.hex()) == (
+    assert (0, "", BLOCKS, member_chain.tip.hash.hex()) == (
         result.code,
         result.stderr,
         result.document["through"],
         result.document["hash"],
     )
-    assert bytes_of(society.blocks) == chain_of(tmp_path / "n7")
+    assert bytes_of(member_chain.blocks) == chain_of(tmp_path / "n7")
     assert is_unused(load_config(tmp_path / "n7").identity_file)
     assert 0 == run("verify", "--data-dir", tmp_path / "n7", "--postgres", filled).code
 
 
-def test_blocks_up_to_the_cursor_are_restored(tmp_path, filled, society):
+def test_blocks_up_to_the_cursor_are_restored(tmp_path, filled, member_chain):
     """Rows beyond the cursor were never checkpointed, and are left alone."""
     with psycopg.connect(filled, autocommit=True) as connection:
         connection.execute(
             "UPDATE bitnexus.checkpoint SET index = %s, hash = %s",
-            (BLOCKS - 5, society.blocks[BLOCKS - 5].hash),
+            (BLOCKS - 5, member_chain.blocks[BLOCKS - 5].hash),
         )
     assert 0 == restore(tmp_path / "n7", filled).code
-    assert bytes_of(society.blocks[: BLOCKS - 4]) == chain_of(tmp_path / "n7")
+    assert bytes_of(member_chain.blocks[: BLOCKS - 4]) == chain_of(tmp_path / "n7")
 
 
 CHANGES = {
@@ -127,34 +127,34 @@ CHANGES = {
 """Changes to the rows of block 30."""
 
 
-def test_a_changed_row_is_refused_with_its_block(tmp_path, filled, society):
+def test_a_changed_row_is_refused_with_its_block(tmp_path, filled, member_chain):
     """No directory is created, whichever column was changed."""
     named = {}
     for name, statement in CHANGES.items():
         execute(filled, statement)
         result = restore(tmp_path / "n7", filled)
         named[name] = (result.code, result.error.split(": ")[:2])
-        asyncio.run(repair(filled, society.blocks[BAD]))
+        asyncio.run(repair(filled, member_chain.blocks[BAD]))
     expected = (ExitCode.VERIFY_FAILED, ["PostgreSQL failed verification", f"block {BAD}"])
     assert dict.fromkeys(CHANGES, expected) == named
     assert [] == list(tmp_path.iterdir())
 
 
-def test_a_changed_column_is_named_and_the_recorded_one_restored(tmp_path, filled, society):
+def test_a_changed_column_is_named_and_the_recorded_one_restored(tmp_path, filled, member_chain):
     """The restore uses the row's exact bytes, and names the row so that SQL can find it."""
     changes = {"payload": "'{\"a\": 1}'", "user_id": "'mallory'", "kind": "'gift'"}
     names = []
     for position, (column, value) in enumerate(changes.items()):
         set_column = f"UPDATE bitnexus.transactions SET {column} = {value}"  # noqa: S608 - constants
         execute(filled, f"{set_column} WHERE block_index = 34 AND position = {position}")
-        found = decode_transaction(society.blocks[34].transactions[position])
+        found = decode_transaction(member_chain.blocks[34].transactions[position])
         names.append(f"block 34, transaction {position} (id {UUID(bytes=found.id)}): ")
     result = restore(tmp_path / "n7", filled)
     assert [
         f"warning: PostgreSQL: {name}changed in column {column}; restored from the original bytes"
         for name, column in zip(names, changes, strict=True)
     ] == result.stderr.splitlines()
-    assert (0, bytes_of(society.blocks)) == (result.code, chain_of(tmp_path / "n7"))
+    assert (0, bytes_of(member_chain.blocks)) == (result.code, chain_of(tmp_path / "n7"))
     execute(filled, "UPDATE bitnexus.transactions SET kind = 'gift'")
     lines = restore(tmp_path / "n8", filled).stderr.splitlines()
     assert 11 == len(lines)
@@ -190,8 +190,8 @@ async def repair(dsn, block):
         await _copy_transactions(cursor, [block])
 
 
-def test_forged_block_with_a_recomputed_hash_lacks_the_signature(tmp_path, filled, society):
-    header = msgspec.structs.replace(society.blocks[BAD].header, nonce=1)
+def test_forged_block_with_a_recomputed_hash_lacks_the_signature(tmp_path, filled, member_chain):
+    header = msgspec.structs.replace(member_chain.blocks[BAD].header, nonce=1)
     forged = sha256(msgspec.msgpack.encode(header)).digest()
     execute(filled, "UPDATE bitnexus.blocks SET nonce = 1, hash = %s WHERE index = 30", forged)
     result = restore(tmp_path / "n7", filled)
@@ -209,14 +209,14 @@ def test_the_last_block_must_be_the_one_that_the_cursor_names(tmp_path, filled):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_interrupted_restore_leaves_no_directory(tmp_path, filled, society, number):
+def test_interrupted_restore_leaves_no_directory(tmp_path, filled, member_chain, number):
     """A second run completes the restore."""
     arguments = ("--postgres", filled, "--data-dir", tmp_path / "n7", *NEW_NODE)
     code = interrupt(number, "checkpoint", "restore", *arguments)
     assert code == (ExitCode.INTERRUPTED if number is signal.SIGINT else -signal.SIGKILL)
     assert not (tmp_path / "n7").exists()
     assert 0 == restore(tmp_path / "n7", filled).code
-    assert bytes_of(society.blocks) == chain_of(tmp_path / "n7")
+    assert bytes_of(member_chain.blocks) == chain_of(tmp_path / "n7")
     assert ExitCode.ALREADY_THERE == restore(tmp_path / "n7", filled).code
     assert ["n7"] == [entry.name for entry in tmp_path.iterdir()]
 

@@ -38,26 +38,28 @@ WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
 
 @pytest.fixture(scope="module")
-def society():
+def member_chain():
     """Blocks of three transactions, with every tenth block empty."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for number in range(1, BLOCKS + 1):
         count = 3 if number % 10 else 0
-        society.seal([make_transaction(society.random, memo="Grüße\n") for _ in range(count)])
-    return society
+        member_chain.seal(
+            [make_transaction(member_chain.random, memo="Grüße\n") for _ in range(count)]
+        )
+    return member_chain
 
 
 @pytest.fixture
-def folder(tmp_path, society):
+def folder(tmp_path, member_chain):
     """A member's data directory, whose last two blocks are not known to be committed."""
-    return make_folder(tmp_path / "n2", society.blocks, committed=COMMITTED)
+    return make_folder(tmp_path / "n2", member_chain.blocks, committed=COMMITTED)
 
 
 def export(folder, output, what, *options):
     return run("export", "--data-dir", folder, "--output", output, "--what", what, *options)
 
 
-def test_every_committed_block_can_be_rebuilt_from_its_line(tmp_path, folder, society):
+def test_every_committed_block_can_be_rebuilt_from_its_line(tmp_path, folder, member_chain):
     result = export(folder, tmp_path / "lines", "blocks", "--json")
     assert (0, COMMITTED, COMMITTED + 1) == (
         result.code,
@@ -68,32 +70,32 @@ def test_every_committed_block_can_be_rebuilt_from_its_line(tmp_path, folder, so
     own = sum(b'"user_id":"cluster"' in line for line in lines)
     assert own == result.document["cluster_records"] > 0
     details = [msgspec.json.decode(line, type=BlockDetail) for line in lines]
-    assert bytes_of(society.blocks[:-2]) == bytes_of([rebuild_block(one) for one in details])
+    assert bytes_of(member_chain.blocks[:-2]) == bytes_of([rebuild_block(one) for one in details])
 
 
-def test_transactions_are_exported_in_chain_order(tmp_path, folder, society):
+def test_transactions_are_exported_in_chain_order(tmp_path, folder, member_chain):
     """Each line has its position, and the uncommitted tail is omitted."""
     assert 0 == export(folder, tmp_path / "lines", "transactions").code
     lines = [json.loads(line) for line in (tmp_path / "lines").read_text().split("\n")[:-1]]
     assert [
         (block.index, position, uuid_text(decode_transaction(raw).id))
-        for block in society.blocks[:-2]
+        for block in member_chain.blocks[:-2]
         for position, raw in enumerate(block.transactions)
     ] == [(line["index"], line["position"], line["id"]) for line in lines]
 
 
 @WHAT
 def test_export_from_a_running_node_equals_the_export_of_its_directory(
-    tmp_path, folder, society, what
+    tmp_path, folder, member_chain, what
 ):
     """This also holds if the export resumes in the middle of a line."""
     assert 0 == export(folder, tmp_path / "whole", what).code
     whole = (tmp_path / "whole").read_bytes()
     node = FakeNode()
-    node.blocks = society.blocks[: COMMITTED + 1]
+    node.blocks = member_chain.blocks[: COMMITTED + 1]
     node.proving = ProofBuilder(
         node.applied_blocks,
-        cluster_id=society.genesis.hash,
+        cluster_id=member_chain.genesis.hash,
         signing_key=make_key(2),
         on_damage=lambda _: None,
     )
@@ -108,9 +110,9 @@ def test_export_from_a_running_node_equals_the_export_of_its_directory(
     assert (ExitCode.UNREACHABLE, False) == (gone.code, (tmp_path / "none").exists())
 
 
-def test_export_fails_if_no_leader_confirms_the_node(tmp_path, society):
+def test_export_fails_if_no_leader_confirms_the_node(tmp_path, member_chain):
     node = FakeNode()
-    node.blocks, node.leader = society.blocks[:3], None
+    node.blocks, node.leader = member_chain.blocks[:3], None
     with serving(node) as (url,):
         result = run("export", "--node", url, "--output", tmp_path / "lines", "--timeout", "0.3")
     assert (ExitCode.UNREACHABLE, True) == (result.code, "cannot confirm" in result.error)
@@ -118,11 +120,11 @@ def test_export_fails_if_no_leader_confirms_the_node(tmp_path, society):
 
 
 @pytest.mark.parametrize("lie", ["hash", "transactions"])
-def test_block_that_a_node_serves_wrongly_is_not_written(tmp_path, society, lie):
+def test_block_that_a_node_serves_wrongly_is_not_written(tmp_path, member_chain, lie):
     """The re-encoded block must match the reported hash and the header's root."""
     node = FakeNode()
-    lies = {"hash": bytes(32), "transactions": (make_transaction(society.random),) * 3}
-    node.blocks = [*society.blocks[:3], replace(society.blocks[3], **{lie: lies[lie]})]
+    lies = {"hash": bytes(32), "transactions": (make_transaction(member_chain.random),) * 3}
+    node.blocks = [*member_chain.blocks[:3], replace(member_chain.blocks[3], **{lie: lies[lie]})]
     with serving(node) as (url,):
         result = run("export", "--node", url, "--output", tmp_path / "lines")
     assert (ExitCode.REFUSED, True) == (result.code, "block 3" in result.error)
@@ -215,9 +217,9 @@ def test_export_to_a_full_disk_names_the_path(tmp_path, folder):
 
 
 @WHAT
-def test_resume_appends_new_blocks(tmp_path, folder, society, what):
+def test_resume_appends_new_blocks(tmp_path, folder, member_chain, what):
     """The result equals a single run, and the file need not exist at first."""
-    grown = make_folder(tmp_path / "n3", society.blocks, committed=BLOCKS)
+    grown = make_folder(tmp_path / "n3", member_chain.blocks, committed=BLOCKS)
     assert 0 == export(grown, tmp_path / "whole", what).code
     assert 0 == export(folder, tmp_path / "part", what, "--resume").code
     assert 0 == export(grown, tmp_path / "part", what, "--resume").code

@@ -25,27 +25,27 @@ from tests.storage.membership_chain import MembershipChain
 WHAT = pytest.mark.parametrize("what", ["blocks", "transactions"])
 
 
-def make_society(seed=0):
+def make_member_chain(seed=0):
     """Return a chain with full and empty blocks, two leaders and two membership changes."""
-    society = MembershipChain(3)
-    society.random = random.Random(seed)
+    member_chain = MembershipChain(3)
+    member_chain.random = random.Random(seed)
     for number in range(1, BLOCKS + 1):
         if number in {20, 40}:
             kind = ChangeKind.ADD if number == 20 else ChangeKind.REMOVE
-            society.change(kind, 4, by=1 + number // 30, term=1 + number // 30)
+            member_chain.change(kind, 4, by=1 + number // 30, term=1 + number // 30)
             continue
         count = 3 if number % 10 else 0
-        transactions = [make_transaction(society.random, memo="Grüße\n") for _ in range(count)]
-        society.seal(transactions, by=1 + number // 30, term=1 + number // 30)
-    return society
+        transactions = [make_transaction(member_chain.random, memo="Grüße\n") for _ in range(count)]
+        member_chain.seal(transactions, by=1 + number // 30, term=1 + number // 30)
+    return member_chain
 
 
-SOCIETY = make_society()
+MEMBER_CHAIN = make_member_chain()
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
-    return make_folder(tmp_path_factory.mktemp("n") / "n2", SOCIETY.blocks, committed=BLOCKS)
+    return make_folder(tmp_path_factory.mktemp("n") / "n2", MEMBER_CHAIN.blocks, committed=BLOCKS)
 
 
 @pytest.fixture(scope="module")
@@ -175,7 +175,7 @@ def test_a_changed_proof_is_refused(tmp_path, folder, made, what, old, new):
 
 @WHAT
 def test_edited_field_of_the_proof_is_rejected_or_not_reported(tmp_path, what):
-    blocks = SOCIETY.blocks[:4]
+    blocks = MEMBER_CHAIN.blocks[:4]
     file = tmp_path / "export"
     assert 0 == export(make_folder(tmp_path / "n2", blocks, committed=3), file, what).code
     parts = list(map(json.loads, proof_of(file).read_text().splitlines()))
@@ -216,7 +216,7 @@ def test_file_and_proof_forged_together_are_found(tmp_path, folder, made, what):
     """An attacker can make both files consistent but cannot sign, so no digest is trusted alone."""
     file, _ = copied(made, what, tmp_path)
     forged = MembershipChain(3)
-    for block in SOCIETY.blocks[1:]:
+    for block in MEMBER_CHAIN.blocks[1:]:
         lies = [make_transaction(forged.random) for _ in block.transactions]
         transactions = lies if block.index == 7 else block.transactions
         forged.seal(transactions, by=9, term=block.term)
@@ -248,7 +248,7 @@ def test_the_proof_of_another_ledger_is_refused(tmp_path, folder, made, what):
     resumed = export(folder, file, what, "--resume")
     assert (ExitCode.REFUSED, before) == (resumed.code, content(file))
     assert "is the proof of another export" in resumed.error
-    known = ("--cluster-id", SOCIETY.genesis.hash.hex())
+    known = ("--cluster-id", MEMBER_CHAIN.genesis.hash.hex())
     assert ExitCode.VERIFY_FAILED == verify(file, *known).code
     assert 0 == verify(tmp_path / "others").code
     assert ExitCode.VERIFY_FAILED == verify(tmp_path / "others", *known).code
@@ -257,13 +257,13 @@ def test_the_proof_of_another_ledger_is_refused(tmp_path, folder, made, what):
 @WHAT
 def test_an_auditor_needs_the_ledger_id_and_the_two_files(tmp_path, made, what):
     genesis = tmp_path / "genesis.json"
-    genesis.write_text(dump_genesis(genesis_of(SOCIETY.genesis)))
-    for known in (("--genesis", genesis), ("--cluster-id", SOCIETY.genesis.hash.hex())):
+    genesis.write_text(dump_genesis(genesis_of(MEMBER_CHAIN.genesis)))
+    for known in (("--genesis", genesis), ("--cluster-id", MEMBER_CHAIN.genesis.hash.hex())):
         result = verify(made / what, *known)
         assert (0, "") == (result.code, result.stderr)
         assert "valid, its last block is signed by n3" in result.stdout
     (verdict,) = verify(made / what, "--json").document["verdicts"]
-    assert (BLOCKS, SOCIETY.blocks[-1].hash.hex(), "n3") == (
+    assert (BLOCKS, MEMBER_CHAIN.blocks[-1].hash.hex(), "n3") == (
         verdict["through"],
         verdict["block_hash"],
         verdict["sealer"],
@@ -283,7 +283,7 @@ def test_verify_export_refuses_bad_arguments(tmp_path, made):
 @WHAT
 def test_backup_or_another_member_can_resume_the_export(tmp_path, folder, what):
     """Neither has the key that authenticated the proof, so the file is verified on its own."""
-    short = make_folder(tmp_path / "short", SOCIETY.blocks[:45], committed=44, number=1)
+    short = make_folder(tmp_path / "short", MEMBER_CHAIN.blocks[:45], committed=44, number=1)
     assert 0 == back_up(folder, tmp_path / "backup").code
     file = tmp_path / "lines"
     assert 0 == export(short, file, what).code
@@ -343,20 +343,20 @@ def test_forged_block_is_not_added_to_the_proof(tmp_path, monkeypatch, what, mar
     monkeypatch.setattr("bitnexus.node.offline.export.MARKED_BYTES", marked_bytes)
     lies = [make_transaction(random.Random(1))]
     header = msgspec.structs.replace(
-        SOCIETY.blocks[index].header,
+        MEMBER_CHAIN.blocks[index].header,
         transactions_root=transactions_root(lies),
         transaction_count=1,
     )
-    blocks = list(SOCIETY.blocks)
+    blocks = list(MEMBER_CHAIN.blocks)
     blocks[index] = assemble_block(header, bytes(SIGNATURE_BYTES), lies)
     file = tmp_path / "lines"
     options = {"what": What(what), "on_block": lambda _: None}
     with pytest.raises(BrokenChainError) as caught:
         write_export(HeldSource(blocks), file, may_resume=False, **options)
     assert caught.value.index in {index, index + 1}
-    true = b"".join(line for one in SOCIETY.blocks for line in lines_of(one, What(what)))
+    true = b"".join(line for one in MEMBER_CHAIN.blocks for line in lines_of(one, What(what)))
     assert true.startswith(file.read_bytes())
-    write_export(HeldSource(SOCIETY.blocks), file, may_resume=True, **options)
+    write_export(HeldSource(MEMBER_CHAIN.blocks), file, may_resume=True, **options)
     assert true == file.read_bytes()
 
 
@@ -366,7 +366,7 @@ def test_any_pair_that_a_crash_leaves_is_completed(tmp_path, monkeypatch, what, 
     """The file and the proof may each end anywhere, with or without trailing NUL bytes."""
     monkeypatch.setattr("bitnexus.node.offline.export.MARKED_BYTES", 3000)
     options = {"what": What(what), "on_block": lambda _: None, "secret": secret}
-    file, source = tmp_path / "lines", HeldSource(SOCIETY.blocks)
+    file, source = tmp_path / "lines", HeldSource(MEMBER_CHAIN.blocks)
     write_export(source, file, may_resume=False, **options)
     whole, proof = content(file)
     assert proof.count(b'{"through"') > 3
@@ -377,4 +377,4 @@ def test_any_pair_that_a_crash_leaves_is_completed(tmp_path, monkeypatch, what, 
             path.write_bytes(kept + bytes(chance.choice([0, 0, 4096])))
         write_export(source, file, may_resume=True, **options)
         assert whole == file.read_bytes()
-        assert BLOCKS == audit_export(file, cluster_id=SOCIETY.genesis.hash).chain.last.index
+        assert BLOCKS == audit_export(file, cluster_id=MEMBER_CHAIN.genesis.hash).chain.last.index

@@ -6,10 +6,14 @@ from tests.storage.membership_chain import MembershipChain
 
 
 def test_last_blocks_are_exported_with_a_warning(tmp_path):
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(5):
-        society.record()
-    export = ("export", "--data-dir", make_folder(tmp_path / "node", society.blocks, committed=3))
+        member_chain.record()
+    export = (
+        "export",
+        "--data-dir",
+        make_folder(tmp_path / "node", member_chain.blocks, committed=3),
+    )
     result = run(*export, "--uncommitted", "--output", tmp_path / "all.jsonl", "--json")
     assert (5, 6) == (result.document["through"], result.document["lines"])
     assert "warning: the blocks after block 3 may never have been committed\n" == result.stderr

@@ -18,11 +18,11 @@ KEY_WARNING = f"warning: {NO_RECOVERY_KEY}\n"
 
 
 @pytest.fixture(scope="module")
-def society():
-    society = MembershipChain(3)
+def member_chain():
+    member_chain = MembershipChain(3)
     for _ in range(3):
-        society.record()
-    return society
+        member_chain.record()
+    return member_chain
 
 
 @contextmanager
@@ -32,49 +32,49 @@ def running(folder, node):
         yield
 
 
-def test_backup_of_a_ready_node_prints_the_time_and_no_freshness_warning(tmp_path, society):
-    folder = make_folder(tmp_path / "n2", society.blocks, committed=3)
+def test_backup_of_a_ready_node_prints_the_time_and_no_freshness_warning(tmp_path, member_chain):
+    folder = make_folder(tmp_path / "n2", member_chain.blocks, committed=3)
     with running(folder, FakeNode()):
         result = back_up(folder, tmp_path / "b")
     assert (0, KEY_WARNING) == (result.code, result.stderr)
-    assert f"sealed at {time_text(society.tip.timestamp_us)}" in result.stdout
+    assert f"sealed at {time_text(member_chain.tip.timestamp_us)}" in result.stdout
 
 
-def test_backup_of_a_stopped_node_warns(tmp_path, society):
-    folder = make_folder(tmp_path / "n2", society.blocks, committed=3)
+def test_backup_of_a_stopped_node_warns(tmp_path, member_chain):
+    folder = make_folder(tmp_path / "n2", member_chain.blocks, committed=3)
     (folder / "lock").touch()
     result = back_up(folder, tmp_path / "b", "--json")
-    sealed = time_text(society.tip.timestamp_us)
+    sealed = time_text(member_chain.tip.timestamp_us)
     warning = f"the backup may lack transactions after {sealed}, because the node is not running"
     assert (0, f"{KEY_WARNING}warning: {warning}\n") == (result.code, result.stderr)
     assert (sealed, warning) == (result.document["last_block_time"], result.document["warning"])
 
 
-def test_backup_of_a_node_without_a_leader_warns(tmp_path, society):
-    folder, node = make_folder(tmp_path / "n2", society.blocks, committed=3), FakeNode()
+def test_backup_of_a_node_without_a_leader_warns(tmp_path, member_chain):
+    folder, node = make_folder(tmp_path / "n2", member_chain.blocks, committed=3), FakeNode()
     node.leader = None
     with running(folder, node):
         result = back_up(folder, tmp_path / "b")
     assert (0, True) == (result.code, "the node is not ready" in result.stderr)
 
 
-def test_backup_waits_for_the_commit_of_the_newest_block(tmp_path, society, monkeypatch):
-    folder, on_disk = make_folder(tmp_path / "n2", society.blocks, committed=3), [3, 2, 2]
+def test_backup_waits_for_the_commit_of_the_newest_block(tmp_path, member_chain, monkeypatch):
+    folder, on_disk = make_folder(tmp_path / "n2", member_chain.blocks, committed=3), [3, 2, 2]
     monkeypatch.setattr(freshness, "committed_index", lambda *_: on_disk.pop())
     with running(folder, FakeNode()):
         assert (KEY_WARNING, []) == (back_up(folder, tmp_path / "b").stderr, on_disk)
 
 
-def test_backup_warns_if_that_commit_does_not_reach_the_disk(tmp_path, society, monkeypatch):
-    folder = make_folder(tmp_path / "n2", society.blocks, committed=2)
+def test_backup_warns_if_that_commit_does_not_reach_the_disk(tmp_path, member_chain, monkeypatch):
+    folder = make_folder(tmp_path / "n2", member_chain.blocks, committed=2)
     monkeypatch.setattr(freshness, "_COMMIT_WAIT_S", 0)
     with running(folder, FakeNode()):
         assert "has not recorded a commit of block 3" in back_up(folder, tmp_path / "b").stderr
 
 
 @pytest.mark.parametrize("has_leader", [True, False])
-def test_export_of_a_directory_warns_if_its_node_has_no_leader(tmp_path, society, has_leader):
-    folder, node = make_folder(tmp_path / "n2", society.blocks, committed=3), FakeNode()
+def test_export_of_a_directory_warns_if_its_node_has_no_leader(tmp_path, member_chain, has_leader):
+    folder, node = make_folder(tmp_path / "n2", member_chain.blocks, committed=3), FakeNode()
     if not has_leader:
         node.leader = None
     with running(folder, node):

@@ -27,20 +27,20 @@ def no_member_responds(monkeypatch):
 
 
 @pytest.fixture
-def society():
+def member_chain():
     """After block OWN, a later term brings a new member and three more blocks."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(OWN):
-        society.record()
-    society.change(ChangeKind.ADD, 4, term=12)
+        member_chain.record()
+    member_chain.change(ChangeKind.ADD, 4, term=12)
     for _ in range(3):
-        society.record(term=12)
-    return society
+        member_chain.record(term=12)
+    return member_chain
 
 
 @pytest.fixture(params=["own chain", "backup"])
-def survivor(request, tmp_path, society, database):
-    folder = make_folder(tmp_path / "n2", society.blocks[: OWN + 1], committed=OWN)
+def survivor(request, tmp_path, member_chain, database):
+    folder = make_folder(tmp_path / "n2", member_chain.blocks[: OWN + 1], committed=OWN)
     options = ()
     if request.param == "backup":
         assert 0 == back_up(folder, tmp_path / "b").code
@@ -82,9 +82,9 @@ def copy(dsn, blocks):
     asyncio.run(fill())
 
 
-def test_newer_blocks_are_taken(survivor, society, database, monkeypatch):
+def test_newer_blocks_are_taken(survivor, member_chain, database, monkeypatch):
     monkeypatch.setattr(postgres_tail, "_SAVE_BYTES", 1_000)
-    copy(database, society.blocks)
+    copy(database, member_chain.blocks)
     planned = survivor.recover("--json").document
     assert "adds 4 newer blocks" in survivor.recover().stdout
     assert survivor.before == survivor.chain()
@@ -92,16 +92,16 @@ def test_newer_blocks_are_taken(survivor, society, database, monkeypatch):
     assert planned | {"done": True, "incarnation": done["incarnation"]} == done
     keys = ("postgres_blocks", "given_up", "new_term")
     assert [4, ["n1", "n3", "n4"], 13] == [done[key] for key in keys]
-    assert bytes_of(society.blocks) == survivor.chain()[:-1]
+    assert bytes_of(member_chain.blocks) == survivor.chain()[:-1]
     assert 0 == run("verify", "--data-dir", survivor.folder, "--postgres", database).code
 
 
 @pytest.mark.parametrize("copied", [0, 2, OWN + 1])
-def test_database_without_newer_blocks_changes_nothing(survivor, society, database, copied):
+def test_database_without_newer_blocks_changes_nothing(survivor, member_chain, database, copied):
     if copied:
-        copy(database, society.blocks[:copied])
+        copy(database, member_chain.blocks[:copied])
     assert 0 == survivor.recover("--yes", "--json").document["postgres_blocks"]
-    assert bytes_of(society.blocks[: OWN + 1]) == survivor.chain()[:-1]
+    assert bytes_of(member_chain.blocks[: OWN + 1]) == survivor.chain()[:-1]
 
 
 def test_unreachable_database_stops_recovery_unless_ignored(survivor, tmp_path):
@@ -112,8 +112,8 @@ def test_unreachable_database_stops_recovery_unless_ignored(survivor, tmp_path):
     assert (0, True) == (result.code, "NOT COMPARED" in result.stdout)
 
 
-def test_other_history_is_refused(survivor, society, database):
-    copy(database, society.blocks)
+def test_other_history_is_refused(survivor, member_chain, database):
+    copy(database, member_chain.blocks)
     with psycopg.connect(database) as connection:
         connection.execute("UPDATE bitnexus.blocks SET hash = sha256('') WHERE index = %s", (OWN,))
     code, error = survivor.refusal()
@@ -127,16 +127,16 @@ def test_other_history_is_refused(survivor, society, database):
         "UPDATE bitnexus.blocks SET signature = sha512('') WHERE index = 7",
     ],
 )
-def test_invalid_newer_block_is_refused(survivor, society, database, change):
-    copy(database, society.blocks)
+def test_invalid_newer_block_is_refused(survivor, member_chain, database, change):
+    copy(database, member_chain.blocks)
     with psycopg.connect(database) as connection:
         connection.execute(change)
     code, error = survivor.refusal()
     assert (ExitCode.VERIFY_FAILED, True) == (code, "block 7" in error)
 
 
-def test_member_that_a_newer_block_removes_is_refused(survivor, society, database):
-    society.change(ChangeKind.REMOVE, 2, term=12)
-    copy(database, society.blocks)
+def test_member_that_a_newer_block_removes_is_refused(survivor, member_chain, database):
+    member_chain.change(ChangeKind.REMOVE, 2, term=12)
+    copy(database, member_chain.blocks)
     code, error = survivor.refusal()
     assert (ExitCode.REFUSED, True) == (code, "not a member" in error)

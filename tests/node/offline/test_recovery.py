@@ -28,7 +28,7 @@ class Survivor(NamedTuple):
     """The data directory of one stopped member."""
 
     folder: Path
-    society: MembershipChain
+    member_chain: MembershipChain
 
     def open(self):
         """Open the member's chain."""
@@ -38,21 +38,21 @@ class Survivor(NamedTuple):
         return run("node", "recover", "--data-dir", self.folder, *options)
 
 
-def settle(base, society, number, *, committed):
+def settle(base, member_chain, number, *, committed):
     """Create the data directory of member `number` with all blocks."""
-    term = society.tip.term + 2
+    term = member_chain.tip.term + 2
     folder = base / f"n{number}"
-    make_folder(folder, society.blocks, committed=committed, number=number, term=term)
-    return Survivor(folder, society)
+    make_folder(folder, member_chain.blocks, committed=committed, number=number, term=term)
+    return Survivor(folder, member_chain)
 
 
 @pytest.fixture
 def survivor(tmp_path):
     """Member 2 of three, with four blocks, of which two are known to be committed."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(4):
-        society.record()
-    return settle(tmp_path, society, 2, committed=2)
+        member_chain.record()
+    return settle(tmp_path, member_chain, 2, committed=2)
 
 
 def test_without_yes_nothing_is_changed(survivor):
@@ -63,7 +63,7 @@ def test_without_yes_nothing_is_changed(survivor):
     for words in (
         "n2 becomes the only member, without the consent of n1, n3.",
         "last block of term 1, block 4",
-        survivor.society.tip.hash.hex(),
+        survivor.member_chain.tip.hash.hex(),
         "whose last block has the highest term, and break a tie by the longest chain",
         "committed through block 2, according to n2",
         "force-committed blocks 3 to 4",
@@ -74,20 +74,20 @@ def test_without_yes_nothing_is_changed(survivor):
     ):
         assert words in said
     with survivor.open() as chain:
-        own = survivor.society.members[2].public_key
+        own = survivor.member_chain.members[2].public_key
         assert (4, HardState(3, own, 2)) == (chain.last_index, chain.hard_state)
 
 
 def test_output_lists_the_incarnations_of_the_chain(tmp_path):
     """A dropped member has a shorter list, whereas its terms would not reveal that."""
-    society = MembershipChain(3)
-    society.record()
-    old = settle(tmp_path, society, 2, committed=1)
-    recovered = society.change(ChangeKind.RECOVER, 1, term=4)
-    society.change(ChangeKind.ADD, 4, term=5)
-    society.change(ChangeKind.PROMOTE, 4, term=5)
-    new = settle(tmp_path, society, 1, committed=4)
-    first = {"index": 0, "hash": society.genesis.hash.hex()}
+    member_chain = MembershipChain(3)
+    member_chain.record()
+    old = settle(tmp_path, member_chain, 2, committed=1)
+    recovered = member_chain.change(ChangeKind.RECOVER, 1, term=4)
+    member_chain.change(ChangeKind.ADD, 4, term=5)
+    member_chain.change(ChangeKind.PROMOTE, 4, term=5)
+    new = settle(tmp_path, member_chain, 1, committed=4)
+    first = {"index": 0, "hash": member_chain.genesis.hash.hex()}
     second = {"index": 2, "hash": recovered.hash.hex()}
     assert [first] == old.recover("--unsafe", "--json").document["incarnations"]
     assert [first, second] == new.recover("--unsafe", "--json").document["incarnations"]
@@ -102,7 +102,7 @@ def test_output_lists_the_incarnations_of_the_chain(tmp_path):
 def test_with_yes_one_save_makes_the_node_the_only_member_and_leader(survivor):
     """The block is sealed in the next term with the node's own vote, and is committed."""
     document = survivor.recover("--unsafe", "--yes", "--json").document
-    own = survivor.society.members[2]
+    own = survivor.member_chain.members[2]
     with survivor.open() as chain:
         block = chain.block(5)
         assert HardState(4, own.public_key, 5) == chain.hard_state
@@ -115,9 +115,9 @@ def test_with_yes_one_save_makes_the_node_the_only_member_and_leader(survivor):
         "member": "n2",
         "last_term": 1,
         "last_index": 4,
-        "last_hash": survivor.society.tip.hash.hex(),
+        "last_hash": survivor.member_chain.tip.hash.hex(),
         "commit_index": 2,
-        "incarnations": [{"index": 0, "hash": survivor.society.genesis.hash.hex()}],
+        "incarnations": [{"index": 0, "hash": survivor.member_chain.genesis.hash.hex()}],
         "given_up": ["n1", "n3"],
         "answering": [],
         "new_term": 4,
@@ -150,10 +150,10 @@ def test_recovery_is_refused_while_a_member_answers(tmp_path, *, is_ours):
     """A flag overrides the refusal, and a node of another cluster at the address does not count."""
     there = FakeNode()
     with serving(there) as (url,):
-        society = MembershipChain(3, http_of_3=url.removeprefix("http://"))
-        society.record()
-        survivor = settle(tmp_path, society, 2, committed=1)
-        there.cluster_id = society.genesis.hash if is_ours else there.cluster_id
+        member_chain = MembershipChain(3, http_of_3=url.removeprefix("http://"))
+        member_chain.record()
+        survivor = settle(tmp_path, member_chain, 2, committed=1)
+        there.cluster_id = member_chain.genesis.hash if is_ours else there.cluster_id
         assert ["n3"] * is_ours == survivor.recover("--unsafe", "--json").document["answering"]
         done = survivor.recover("--unsafe", "--yes")
         if is_ours:
@@ -172,15 +172,15 @@ def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
     there = FakeNode()
     with serving(there) as (url,):
         address = url.removeprefix("http://")
-        society = MembershipChain(3) if is_told else MembershipChain(3, http_of_3=address)
-        there.cluster_id = society.genesis.hash
-        third = society.members[3]
-        society.members[3] = msgspec.structs.replace(third, http="127.0.0.1:1")
-        society.change(ChangeKind.MOVE, 3)
-        survivor = settle(tmp_path, society, 2, committed=1)
+        member_chain = MembershipChain(3) if is_told else MembershipChain(3, http_of_3=address)
+        there.cluster_id = member_chain.genesis.hash
+        third = member_chain.members[3]
+        member_chain.members[3] = msgspec.structs.replace(third, http="127.0.0.1:1")
+        member_chain.change(ChangeKind.MOVE, 3)
+        survivor = settle(tmp_path, member_chain, 2, committed=1)
         if is_told:
             seed = msgspec.structs.replace(third, http=address)
-            invitation = Invitation(society.genesis.hash, 9, (seed,))
+            invitation = Invitation(member_chain.genesis.hash, 9, (seed,))
             (survivor.folder / JOIN_FILE).write_text(dump_invitation(invitation))
         refused = survivor.recover("--unsafe", "--yes")
     assert (ExitCode.REFUSED, True) == (refused.code, "still respond: n3." in refused.error)
@@ -188,8 +188,8 @@ def test_moved_member_is_probed_at_its_old_address(tmp_path, *, is_told):
 
 def test_mistyped_host_does_not_prevent_a_recovery(tmp_path):
     """The host stays in the chain permanently, and is not a valid name for the resolver."""
-    society = MembershipChain(3, http_of_3="10.0.0..5:8003")
-    survivor = settle(tmp_path, society, 2, committed=0)
+    member_chain = MembershipChain(3, http_of_3="10.0.0..5:8003")
+    survivor = settle(tmp_path, member_chain, 2, committed=0)
     assert ExitCode.OK == survivor.recover("--unsafe", "--yes").code
 
 
@@ -197,11 +197,11 @@ def test_member_unknown_to_the_chain_is_probed_too(tmp_path):
     """Only `node rejoin` recorded that member, and it may be part of a majority."""
     there = FakeNode()
     with serving(there) as (url,):
-        society = MembershipChain(3)
-        there.cluster_id = society.genesis.hash
-        survivor = settle(tmp_path, society, 2, committed=0)
-        fourth = msgspec.structs.replace(society.members[4], http=url.removeprefix("http://"))
-        invitation = Invitation(society.genesis.hash, 9, (society.members[2], fourth))
+        member_chain = MembershipChain(3)
+        there.cluster_id = member_chain.genesis.hash
+        survivor = settle(tmp_path, member_chain, 2, committed=0)
+        fourth = msgspec.structs.replace(member_chain.members[4], http=url.removeprefix("http://"))
+        invitation = Invitation(member_chain.genesis.hash, 9, (member_chain.members[2], fourth))
         (survivor.folder / JOIN_FILE).write_text(dump_invitation(invitation))
         refused = survivor.recover("--unsafe", "--yes")
     assert (ExitCode.REFUSED, True) == (refused.code, "still respond: n4." in refused.stderr)
@@ -245,18 +245,18 @@ def test_a_damaged_chain_is_refused(survivor):
 
 def test_recovery_of_a_non_member_is_refused(tmp_path):
     """Membership follows the node's own chain, including its uncommitted blocks."""
-    society = MembershipChain(3)
-    society.change(ChangeKind.REMOVE, 2)
-    result = settle(tmp_path, society, 2, committed=0).recover("--unsafe", "--yes")
+    member_chain = MembershipChain(3)
+    member_chain.change(ChangeKind.REMOVE, 2)
+    result = settle(tmp_path, member_chain, 2, committed=0).recover("--unsafe", "--yes")
     assert ExitCode.REFUSED == result.code
     assert "is not a member of the cluster" in result.error
 
 
 def test_a_learner_is_refused(tmp_path):
     """A learner was in no majority, so a majority may have blocks that it lacks."""
-    society = MembershipChain(3)
-    society.change(ChangeKind.ADD, 4)
-    result = settle(tmp_path, society, 4, committed=1).recover("--unsafe", "--yes")
+    member_chain = MembershipChain(3)
+    member_chain.change(ChangeKind.ADD, 4)
+    result = settle(tmp_path, member_chain, 4, committed=1).recover("--unsafe", "--yes")
     assert (ExitCode.REFUSED, True) == (result.code, "n4 is a learner" in result.error)
 
 

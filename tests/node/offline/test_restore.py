@@ -32,22 +32,22 @@ BAD = 20
 
 
 @pytest.fixture(scope="module")
-def society():
+def member_chain():
     """Three members with the third removed, a learner, and one more block."""
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(BLOCKS - 2):
-        society.record()
-    society.change(ChangeKind.REMOVE, 3)
-    society.change(ChangeKind.ADD, 4)
-    society.record()
-    return society
+        member_chain.record()
+    member_chain.change(ChangeKind.REMOVE, 3)
+    member_chain.change(ChangeKind.ADD, 4)
+    member_chain.record()
+    return member_chain
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory, society):
+def made(tmp_path_factory, member_chain):
     """The location of a member's directory and its backup of all blocks but the last."""
     base = tmp_path_factory.mktemp("made")
-    folder = make_folder(base / "n2", society.blocks, committed=BLOCKS)
+    folder = make_folder(base / "n2", member_chain.blocks, committed=BLOCKS)
     assert 0 == back_up(folder, base / "b").code
     return base
 
@@ -59,11 +59,11 @@ def backup(tmp_path, made):
     return tmp_path / "b"
 
 
-def node_of(society, *, blocks=BLOCKS):
+def node_of(member_chain, *, blocks=BLOCKS):
     """Return a fake node of the cluster that serves this many blocks after genesis."""
     node = FakeNode()
-    node.cluster_id = node.incarnation = society.genesis.hash
-    node.blocks = society.blocks[: blocks + 1]
+    node.cluster_id = node.incarnation = member_chain.genesis.hash
+    node.blocks = member_chain.blocks[: blocks + 1]
     return node
 
 
@@ -71,16 +71,18 @@ def restore(folder, backup, *options):
     return run("node", "init", "--data-dir", folder, *NEW_NODE, "--from-backup", backup, *options)
 
 
-def test_a_new_node_has_the_backups_chain_and_a_key_of_its_own(tmp_path, backup, society):
+def test_a_new_node_has_the_backups_chain_and_a_key_of_its_own(tmp_path, backup, member_chain):
     """The chain is identical, includes the former members, and survives repeated starts."""
     result = restore(tmp_path / "n7", backup, "--json")
     assert (0, BLOCKS) == (result.code, result.document["through"])
-    assert bytes_of(society.blocks[:-1]) == chain_of(tmp_path / "n7")
+    assert bytes_of(member_chain.blocks[:-1]) == chain_of(tmp_path / "n7")
     config = load_config(tmp_path / "n7")
     bootstrap = load_bootstrap(config)
-    assert bootstrap.identity.public_key not in {one.public_key for one in society.members.values()}
+    assert bootstrap.identity.public_key not in {
+        one.public_key for one in member_chain.members.values()
+    }
     assert is_unused(config.identity_file)
-    assert (BLOCKS, society.roster.latest.members) == (
+    assert (BLOCKS, member_chain.roster.latest.members) == (
         bootstrap.invitation.index,
         bootstrap.invitation.members,
     )
@@ -90,31 +92,31 @@ def test_a_new_node_has_the_backups_chain_and_a_key_of_its_own(tmp_path, backup,
     assert 0 == run("verify", "--data-dir", tmp_path / "n7").code
 
 
-def test_a_restored_chain_is_refused_under_a_used_key(tmp_path, backup, society):
+def test_a_restored_chain_is_refused_under_a_used_key(tmp_path, backup, member_chain):
     """If it were copied into a member's directory, that member would forget its votes."""
     shutil.rmtree(tmp_path / "n2" / "chain")
     shutil.copytree(backup / "chain", tmp_path / "n2" / "chain")
     config = load_config(tmp_path / "n2")
     for _ in range(2):
         with pytest.raises(LostChainError, match="restored from a backup, and n2 has run"):
-            open_chain(config, society.genesis)
+            open_chain(config, member_chain.genesis)
 
 
-def test_joining_node_gets_the_current_members_from_the_cluster(tmp_path, backup, society):
-    with serving(node_of(society, blocks=BLOCKS + 1)) as (url,):
+def test_joining_node_gets_the_current_members_from_the_cluster(tmp_path, backup, member_chain):
+    with serving(node_of(member_chain, blocks=BLOCKS + 1)) as (url,):
         result = restore(tmp_path / "n7", backup, "--join", url)
     assert (0, True) == (result.code, f"member.json --node {url}" in result.stdout)
     invitation = load_bootstrap(load_config(tmp_path / "n7")).invitation
     assert (BLOCKS + 1, ["node1"]) == (invitation.index, [one.name for one in invitation.members])
 
 
-def test_cluster_that_lacks_the_backups_blocks_is_not_joined(tmp_path, backup, society):
+def test_cluster_that_lacks_the_backups_blocks_is_not_joined(tmp_path, backup, member_chain):
     """The node would treat a diverged cluster as an attacker, and a shorter one may yet diverge."""
     other = MembershipChain(3)
     other.random.seed(9)
     for _ in range(BLOCKS):
         other.record()
-    with serving(node_of(other), node_of(society, blocks=BLOCKS - 1), FakeNode()) as urls:
+    with serving(node_of(other), node_of(member_chain, blocks=BLOCKS - 1), FakeNode()) as urls:
         results = [restore(tmp_path / "n7", backup, "--join", url) for url in urls]
     assert [ExitCode.OTHER_CLUSTER, ExitCode.REFUSED, ExitCode.OTHER_CLUSTER] == [
         result.code for result in results
@@ -186,7 +188,7 @@ def test_a_manifest_that_is_wrong_is_refused(tmp_path, backup, key, value, words
     "number",
     [pytest.param(signal.SIGINT, marks=pytest.mark.thorough), signal.SIGTERM, signal.SIGKILL],
 )
-def test_interrupted_restore_leaves_no_directory(tmp_path, backup, society, number):
+def test_interrupted_restore_leaves_no_directory(tmp_path, backup, member_chain, number):
     """A second run completes the restore."""
     arguments = ("node", "init", "--data-dir", tmp_path / "n7", *NEW_NODE, "--from-backup", backup)
     code = interrupt(number, *arguments)
@@ -194,11 +196,11 @@ def test_interrupted_restore_leaves_no_directory(tmp_path, backup, society, numb
     assert (number is signal.SIGKILL) == (tmp_path / "n7.partial").exists()
     assert not (tmp_path / "n7").exists()
     assert 0 == run(*arguments).code
-    assert bytes_of(society.blocks[:-1]) == chain_of(tmp_path / "n7")
+    assert bytes_of(member_chain.blocks[:-1]) == chain_of(tmp_path / "n7")
     assert ["b", "n2", "n7"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
-def test_restore_fills_an_existing_empty_directory(tmp_path, backup, society):
+def test_restore_fills_an_existing_empty_directory(tmp_path, backup, member_chain):
     """It may be a mount point, or the only directory that a service's user can write."""
     folder = tmp_path / "n7"
     folder.mkdir()
@@ -208,7 +210,7 @@ def test_restore_fills_an_existing_empty_directory(tmp_path, backup, society):
     assert [".partial"] == [entry.name for entry in folder.iterdir()]
     assert 0 == run(*arguments).code
     assert before == folder.stat().st_ino
-    assert bytes_of(society.blocks[:-1]) == chain_of(folder)
+    assert bytes_of(member_chain.blocks[:-1]) == chain_of(folder)
     assert not (folder / ".partial").exists()
     assert ["b", "n2", "n7"] == sorted(entry.name for entry in tmp_path.iterdir())
 

@@ -1,7 +1,7 @@
-"""Heads and proofs: their golden bytes, what holds, and every way in which one does not.
+"""Golden heads and proofs, and every way in which verification can fail.
 
-What a proof says is computed once more here, with code of the test's own that follows the words of
-RFC 6962 and shares nothing with the ledger's.
+The tests recompute each proof with their own implementation of RFC 6962, which shares no code with
+the ledger.
 """
 
 import json
@@ -28,7 +28,7 @@ VECTORS = json.loads(
 )
 NODE4 = Member("node4", bytes(SigningKey(b"4" * 32).verify_key), "h:7004", "h:8004")
 WANTED = 3
-"""The transaction that is proved: of a block of five."""
+"""The number of the proved transaction, in a block of five."""
 
 
 def raw_of(number):
@@ -58,7 +58,7 @@ async def prove(node, number=WANTED, size=6):
 
 
 def refusal_of(document, **against):
-    """Why a proof does not hold."""
+    """Return the error message for an invalid proof."""
     with pytest.raises(ProofError) as caught:
         verify_proof(json.dumps(document), **against)
     return str(caught.value)
@@ -68,7 +68,7 @@ def refusal_of(document, **against):
 
 
 def tree_hash(leaves):
-    """MTH."""
+    """Compute MTH of RFC 6962."""
     if not leaves:
         return sha256().digest()
     if len(leaves) == 1:
@@ -78,7 +78,7 @@ def tree_hash(leaves):
 
 
 def path_of(m, leaves):
-    """PATH."""
+    """Compute PATH of RFC 6962."""
     if len(leaves) == 1:
         return []
     k = largest_power_below(len(leaves))
@@ -88,7 +88,7 @@ def path_of(m, leaves):
 
 
 def subproof(m, leaves, *, b):
-    """SUBPROOF."""
+    """Compute SUBPROOF of RFC 6962."""
     if m == len(leaves):
         return [] if b else [tree_hash(leaves)]
     k = largest_power_below(len(leaves))
@@ -98,7 +98,7 @@ def subproof(m, leaves, *, b):
 
 
 def largest_power_below(n):
-    """K."""
+    """Compute k of RFC 6962, the largest power of two below n."""
     k = 1
     while 2 * k < n:
         k *= 2
@@ -121,7 +121,7 @@ def test_a_signature_of_another_implementation_verifies():
 
 
 def test_the_head_of_the_specification_is_read():
-    """The example of C2SP `tlog-checkpoint`, to the last byte."""
+    """The example of C2SP `tlog-checkpoint` round-trips byte for byte."""
     signed = parse_head(VECTORS["checkpoint"])
     assert ("example.com/behind-the-sofa", 20852163) == (signed.head.origin, signed.head.size)
     assert VECTORS["checkpoint"] == f"{signed.head.text}\n" + VECTORS["checkpoint"].split("\n\n")[1]
@@ -131,7 +131,7 @@ def test_the_head_of_the_specification_is_read():
 
 
 def test_a_head_is_signed_as_the_specification_says():
-    """Three lines, an empty one, and a line of name, key id and signature over the three."""
+    """The note has three text lines, an empty line, and a signature line over the text."""
     key = SigningKey(bytes(32))
     head = Head(origin_of(b"\x07" * 32), 12, b"\x01" * 32)
     note = head.signed(key)
@@ -168,7 +168,6 @@ OTHERS = [
 
 @pytest.mark.parametrize(("reason", "change"), OTHERS)
 def test_another_note_is_refused(reason, change):
-    """With the reason; nothing of it is believed."""
     key = SigningKey(bytes(32))
     note = change(Head(origin_of(bytes(32)), 12, b"\x01" * 32).signed(key))
     with pytest.raises(HeadError, match=reason):
@@ -176,7 +175,7 @@ def test_another_note_is_refused(reason, change):
 
 
 def test_signatures_of_others_are_ignored():
-    """Beside a known one; as witnesses add them."""
+    """Witnesses add such signatures alongside the known signature."""
     one, other = SigningKey(bytes(32)), SigningKey(b"\x09" * 32)
     head = Head(origin_of(bytes(32)), 12, b"\x01" * 32)
     line = head.signed(other).rpartition("\n\n")[2]
@@ -200,8 +199,7 @@ async def test_head_and_proof_are_the_golden_ones():
     )
 
 
-def test_the_golden_proof_holds():
-    """And tells what is proved."""
+def test_the_golden_proof_verifies():
     proved = verify_proof(json.dumps(VECTORS["proof"]))
     assert VECTORS["proof"]["cluster_id"] == proved.cluster_id.hex()
     assert (1, 2, raw_of(WANTED)) == (proved.index, proved.position, proved.raw)
@@ -212,35 +210,37 @@ def test_the_golden_proof_holds():
     )
 
 
-def test_the_golden_proof_holds_by_other_code():
-    """Hashes, positions, roots and signatures, computed by the test alone."""
+def test_the_golden_proof_verifies_with_independent_code():
+    """The test recomputes the hashes, positions, roots and signatures independently."""
     proof = VECTORS["proof"]
     headers = [bytes.fromhex(one["header"]) for one in proof["members"]]
     block = bytes.fromhex(proof["block"]["header"])
     assert proof["cluster_id"] == sha256(headers[0]).hexdigest()
     fields = msgspec.msgpack.decode(block)
     leaf = sha256(b"\x00" + bytes.fromhex(proof["transaction"])).digest()
-    assert fields[5] == up(leaf, proof["position"], fields[6], proof["transaction_path"])
+    assert fields[5] == root_from_path(
+        leaf, proof["position"], fields[6], proof["transaction_path"]
+    )
     root = b64decode(proof["head"].split("\n")[2])
     for each in (proof["block"], *proof["members"]):
         block_hash = sha256(bytes.fromhex(each["header"])).digest()
         leaf = sha256(b"\x00" + block_hash).digest()
-        assert root == up(leaf, each["index"], proof["size"], each["history_path"])
+        assert root == root_from_path(leaf, each["index"], proof["size"], each["history_path"])
         if each["index"]:
             sealer = VerifyKey(msgspec.msgpack.decode(bytes.fromhex(each["header"]))[9])
             sealer.verify(block_hash, bytes.fromhex(each["signature"]))
 
 
-def up(leaf, index, size, path):
-    """The root that a path leads to, by the recursion of RFC 6962 read backwards."""
+def root_from_path(leaf, index, size, path):
+    """Return the root that an inclusion path leads to, by inverting the recursion of RFC 6962."""
     if size == 1:
         assert [] == path
         return leaf
     k = largest_power_below(size)
     last = bytes.fromhex(path[-1])
     if index < k:
-        return sha256(b"\x01" + up(leaf, index, k, path[:-1]) + last).digest()
-    return sha256(b"\x01" + last + up(leaf, index - k, size - k, path[:-1])).digest()
+        return sha256(b"\x01" + root_from_path(leaf, index, k, path[:-1]) + last).digest()
+    return sha256(b"\x01" + last + root_from_path(leaf, index - k, size - k, path[:-1])).digest()
 
 
 @pytest.mark.asyncio
@@ -263,8 +263,8 @@ async def test_every_transaction_is_proved_at_every_size():
 
 
 @pytest.mark.asyncio
-async def test_a_removed_member_still_vouches_for_what_it_saw():
-    """Its key leads from the cluster id by the block that added it; a stranger's does not."""
+async def test_a_removed_member_can_still_sign_a_head():
+    """The block that added the member links its key to the cluster id, unlike an unknown key."""
     node = await make_node()
     proof = await prove(node)
     head = parse_head(proof["head"]).head
@@ -280,7 +280,7 @@ def flip(text):
 
 
 def tampered():
-    """Every field of the golden proof, changed; and what is said of it."""
+    """Return an altered value for each field of the golden proof, with the expected error."""
     cases = [
         ("format", "$: malformed proof", ["bitnexus-proof/4"]),
         ("format", "format: is bitnexus-proof/2, but the members require", ["bitnexus-proof/2"]),
@@ -298,13 +298,12 @@ def tampered():
 
 @pytest.mark.parametrize(("field", "value", "reason"), tampered())
 def test_a_field_that_was_changed_is_named(field, value, reason):
-    """One at a time."""
     document = {**VECTORS["proof"], field: value}
     assert refusal_of(document).startswith(reason)
 
 
 def places(document, path=()):
-    """Every text, number and list within."""
+    """The paths of all strings, numbers and lists in a document."""
     found = [path] if path else []
     if isinstance(document, dict):
         return [one for key in document for one in places(document[key], (*path, key))]
@@ -314,7 +313,6 @@ def places(document, path=()):
 
 
 def at(document, path):
-    """What is there."""
     for key in path:
         document = document[key]
     return document
@@ -322,7 +320,7 @@ def at(document, path):
 
 @pytest.mark.parametrize("path", places(VECTORS["proof"]), ids=str)
 def test_any_altered_field_is_refused(path):
-    """Each text with another last digit, cut and lengthened; each number one more; lists cut."""
+    """Strings are altered, cut and extended, numbers are incremented, and lists are cut."""
     value = at(VECTORS["proof"], path)
     others = []
     if isinstance(value, str):
@@ -333,7 +331,7 @@ def test_any_altered_field_is_refused(path):
     else:
         others = [value[1:], value[:-1], [*value, value[-1]]] if value else [["00" * 32]]
         if path == ("members",):
-            others.remove(value[:-1])  # see the test of just that
+            others.remove(value[:-1])  # a separate test covers this case
     for other in others:
         document = json.loads(json.dumps(VECTORS["proof"]))
         at(document, path[:-1])[path[-1]] = other
@@ -342,14 +340,14 @@ def test_any_altered_field_is_refused(path):
 
 
 def test_a_proof_of_another_cluster_is_refused():
-    """Though it is whole in itself."""
+    """The proof is otherwise valid."""
     reason = refusal_of(VECTORS["proof"], cluster_id=b"\x01" * 32)
     assert reason.startswith("cluster_id: the proof belongs to another cluster")
 
 
 @pytest.mark.asyncio
-async def test_a_block_of_somebody_who_was_no_member_is_refused():
-    """A chain that a stranger went on with, and whose head a member would have signed."""
+async def test_a_block_sealed_by_a_non_member_is_refused():
+    """A non-member extends the chain, and a member signs the head."""
     node = await make_node()
     stranger = SigningKey(b"\x08" * 32)
     node._sealer = Sealer(stranger, node.cluster_id, node._sealer._random)
@@ -360,7 +358,7 @@ async def test_a_block_of_somebody_who_was_no_member_is_refused():
 
 @pytest.mark.asyncio
 async def test_a_time_that_no_block_may_have_is_refused():
-    """A member alone may seal and sign such a block; no follower would take it."""
+    """A single member can seal and sign such a block, but no follower would accept it."""
     node = await make_node()
     raw = raw_of(20)
     block = node._sealer.seal(node._tip, term=1, transactions=[raw], wall_us=MAX_TIMESTAMP_US + 1)
@@ -375,7 +373,7 @@ async def test_a_time_that_no_block_may_have_is_refused():
 @pytest.mark.asyncio
 @pytest.mark.parametrize("version", [0, 2])
 async def test_a_block_of_an_unknown_version_is_refused(version, monkeypatch):
-    """Sealed by a member, with the fields of version 1: they may mean something else there."""
+    """The block has the fields of version 1, which may mean something else in its version."""
     node = await make_node()
     monkeypatch.setitem(block_module.Sealer.seal.__kwdefaults__, "version", version)
     node.seal([raw_of(20)])
@@ -387,7 +385,7 @@ async def test_a_block_of_an_unknown_version_is_refused(version, monkeypatch):
 
 @pytest.mark.asyncio
 async def test_a_block_that_changes_members_cannot_be_passed_off():
-    """Left out, in another order, or another block in its place."""
+    """The block is omitted, reordered or replaced."""
     node = await make_node()
     proof = await prove(node)
     genesis, added, removed = proof["members"]
@@ -404,8 +402,8 @@ async def test_a_block_that_changes_members_cannot_be_passed_off():
 
 
 @pytest.mark.asyncio
-async def test_the_last_change_may_be_left_out_and_lets_nobody_in():
-    """A proof cannot show that nothing more happened; hidden is at most that somebody has left."""
+async def test_omitting_the_last_change_admits_no_new_signer():
+    """A proof cannot rule out later changes, but omitting one can only hide a removal."""
     node = await make_node()
     proof = await prove(node)
     assert verify_proof(json.dumps({**proof, "members": proof["members"][:2]})).index == 1
@@ -418,7 +416,7 @@ async def test_the_last_change_may_be_left_out_and_lets_nobody_in():
 
 @pytest.mark.asyncio
 async def test_transaction_of_block_0_can_be_proved():
-    """By its hash alone, for nobody signs it: a signature there is somebody's addition."""
+    """Block 0 is unsigned and is proved by its hash, so a signature on it is refused."""
     node = await make_node()
     genesis = node.blocks[0]
     receipt = NodeReceipt(genesis.transactions[0][3:19], 0, 0, genesis.hash, genesis.timestamp_us)
@@ -433,13 +431,11 @@ async def test_transaction_of_block_0_can_be_proved():
 
 @pytest.mark.parametrize("raw", [b"", b"{}", b"[]", b"\xff", b"[" * 100_000, b'{"format":1}'])
 def test_malformed_proof_is_refused(raw):
-    """Whatever the bytes are."""
     with pytest.raises(ProofError, match=r"\$: malformed proof"):
         verify_proof(raw)
 
 
 def test_a_proof_that_is_too_large_is_not_read():
-    """A verifier bounds what it takes in."""
     with pytest.raises(ProofError, match="is larger than"):
         verify_proof(b" " * ((16 << 20) + 1))
 
@@ -449,7 +445,7 @@ def test_a_proof_that_is_too_large_is_not_read():
 
 @pytest.mark.asyncio
 async def test_every_pair_of_sizes_is_consistent():
-    """With the path that RFC 6962 defines."""
+    """The paths are those that RFC 6962 defines."""
     node = await make_node()
     hashes = [block.hash for block in node.blocks]
     for new in range(1, len(hashes) + 1):
@@ -474,7 +470,7 @@ async def test_every_pair_of_sizes_is_consistent():
     ],
 )
 def test_an_inconsistent_answer_is_refused(change, reason):
-    """Two heads of which one does not continue the other are proof of a lie."""
+    """Two inconsistent heads prove that the signer misbehaved."""
     answer = msgspec.convert({**VECTORS["consistency"], **change}, Consistency)
     old_root = bytes.fromhex(VECTORS["consistency"]["old_root"])
     known = Head(parse_head(VECTORS["head"]).head.origin, 3, old_root)

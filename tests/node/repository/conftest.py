@@ -17,18 +17,18 @@ def small_segments(monkeypatch):
 
 
 @pytest.fixture
-def society():
-    society = MembershipChain(3)
+def member_chain():
+    member_chain = MembershipChain(3)
     for _ in range(30):
-        society.record()
-    return society
+        member_chain.record()
+    return member_chain
 
 
 @pytest.fixture
-def node_at(tmp_path, society):
+def node_at(tmp_path, member_chain):
     """Return a function that creates a data directory whose commit index is its argument."""
 
     def make(committed):
-        return make_folder(tmp_path / f"node{committed}", society.blocks, committed=committed)
+        return make_folder(tmp_path / f"node{committed}", member_chain.blocks, committed=committed)
 
     return make

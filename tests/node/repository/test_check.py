@@ -24,11 +24,11 @@ HOUR_S = 3_600
 class Checked:
     """A directory with one segment for each two blocks, and a node that checks it."""
 
-    def __init__(self, node, society, location, chain):
+    def __init__(self, node, member_chain, location, chain):
         self.node, self.location, self.chain, self.now_s = node, location, chain, 0
         self.repository = open_repository(str(location))
         for first in range(0, 31, 2):
-            self.repository.add(society.blocks[first : first + 2])
+            self.repository.add(member_chain.blocks[first : first + 2])
         newest_block(self.repository, chain, 30, may_repair=True)
 
     def run(self, *, after_s=30, through=30):
@@ -57,14 +57,14 @@ class Checked:
 
 
 @pytest.fixture
-def checked(node_at, society, tmp_path, monkeypatch):
+def checked(node_at, member_chain, tmp_path, monkeypatch):
     """A repository of 16 segments, which exceeds every limit of a run."""
     monkeypatch.setattr(check_module, "SPAN_SEGMENTS", 3)
     monkeypatch.setattr(check_module, "RUN_SPANS", 2)
     monkeypatch.setattr(repository_module, "PAGE_NAMES", 3)
     node = node_at(30)
     with closing(ChainStore.open(node / "chain", readonly=True)) as chain:
-        yield Checked(node, society, tmp_path / "repository", chain)
+        yield Checked(node, member_chain, tmp_path / "repository", chain)
 
 
 def test_each_run_reads_a_bounded_part_and_the_next_run_continues(checked):
@@ -82,7 +82,7 @@ def test_the_bytes_of_a_run_are_bounded(checked, monkeypatch):
 
 @pytest.mark.parametrize("lost", [[0], [2], [12], [14], [16], [28], [0, 2, 4, 6], [8, 12, 26]])
 @pytest.mark.parametrize("is_first_check", [True, False])
-def test_missing_segments_are_rewritten_within_a_day(checked, society, lost, is_first_check):
+def test_missing_segments_are_rewritten_within_a_day(checked, member_chain, lost, is_first_check):
     if not is_first_check:
         checked.settle()
     for first in lost:
@@ -91,14 +91,14 @@ def test_missing_segments_are_rewritten_within_a_day(checked, society, lost, is_
     results = checked.settle(after_s=13 * HOUR_S)
     assert 2 * len(lost) == sum(one.rewritten_blocks for one in results)
     assert (0, None) == (results[-1].unchecked_blocks, results[-1].damage)
-    assert bytes_of(society.blocks) == checked.blocks()
+    assert bytes_of(member_chain.blocks) == checked.blocks()
     assert before.items() <= contents(checked.location).items()
 
 
 @pytest.mark.parametrize("damage", sorted(DAMAGE.keys() - {"missing"}))
-def test_damage_is_reported_within_a_month_and_never_replaced(checked, society, damage):
+def test_damage_is_reported_within_a_month_and_never_replaced(checked, member_chain, damage):
     checked.settle()
-    content = DAMAGE[damage](checked.file(12).read_bytes(), society.blocks[12:14])
+    content = DAMAGE[damage](checked.file(12).read_bytes(), member_chain.blocks[12:14])
     checked.file(12).write_bytes(content)
     for after_s in (21 * DAY_S, HOUR_S):
         found = checked.settle(after_s=after_s)[-1].damage
@@ -106,14 +106,14 @@ def test_damage_is_reported_within_a_month_and_never_replaced(checked, society, 
     assert content == checked.file(12).read_bytes()
     checked.file(12).unlink()
     assert None is checked.settle()[-1].damage
-    assert bytes_of(society.blocks) == checked.blocks()
+    assert bytes_of(member_chain.blocks) == checked.blocks()
 
 
-def test_a_clock_that_was_ahead_does_not_postpone_the_check(checked, society):
+def test_a_clock_that_was_ahead_does_not_postpone_the_check(checked, member_chain):
     checked.settle(after_s=365 * DAY_S)
     checked.file(4).unlink()
     checked.settle(after_s=-365 * DAY_S)
-    assert bytes_of(society.blocks) == checked.blocks()
+    assert bytes_of(member_chain.blocks) == checked.blocks()
 
 
 def test_a_gap_before_another_history_is_not_filled(checked):
@@ -132,9 +132,9 @@ def test_a_segment_of_another_history_is_reported_as_such(checked):
     assert "contains another history. Keep this" in checked.settle()[-1].damage.what
 
 
-def test_an_overlap_is_reported(checked, society):
+def test_an_overlap_is_reported(checked, member_chain):
     checked.settle()
-    checked.repository.add(society.blocks[13:14])
+    checked.repository.add(member_chain.blocks[13:14])
     assert f"{segment_name(13)} overlaps" in checked.settle(after_s=DAY_S)[-1].damage.what
 
 
@@ -146,7 +146,7 @@ def test_a_lagging_node_checks_only_its_committed_blocks(checked):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nodes_with_separate_progress_repair_random_losses(checked, society, tmp_path, seed):
+def test_nodes_with_separate_progress_repair_random_losses(checked, member_chain, tmp_path, seed):
     random, nodes = Random(seed), [checked.node, tmp_path]
     for _ in range(25):
         checked.node = random.choice(nodes)
@@ -155,7 +155,7 @@ def test_nodes_with_separate_progress_repair_random_losses(checked, society, tmp
         if len(list(checked.repository.starts())) < 8:
             checked.settle(after_s=DAY_S)
     assert None is checked.settle(after_s=DAY_S)[-1].damage
-    assert bytes_of(society.blocks) == checked.blocks()
+    assert bytes_of(member_chain.blocks) == checked.blocks()
 
 
 def delete(s3, name):
@@ -164,7 +164,7 @@ def delete(s3, name):
 
 
 @pytest.mark.parametrize("name", [segment_name(0), segment_name(11), "manifest.json"])
-def test_the_command_rewrites_a_lost_object_on_s3(s3, society, node_at, tmp_path, name):
+def test_the_command_rewrites_a_lost_object_on_s3(s3, member_chain, node_at, tmp_path, name):
     back_up(node_at(10), s3.location)
     node = node_at(30)
     back_up(node, s3.location)
@@ -172,7 +172,7 @@ def test_the_command_rewrites_a_lost_object_on_s3(s3, society, node_at, tmp_path
     delete(s3, name)
     assert 0 == back_up(node, s3.location)["unchecked_blocks"]
     assert before == contents(s3.location)
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
 
 
 def test_a_gap_that_cannot_be_filled_fails_the_command(s3, node_at):

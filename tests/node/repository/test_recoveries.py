@@ -21,33 +21,33 @@ def old(node_at):
 
 
 @pytest.fixture
-def recovered(old, society, tmp_path):
+def recovered(old, member_chain, tmp_path):
     """A node that was recovered from the first 30 blocks of `old`."""
-    del society.blocks[30:]
-    society.tip = reduce(tip_after, society.blocks, None)
-    society.change(ChangeKind.RECOVER, 1)
-    return make_folder(tmp_path / "recovered", society.blocks, committed=30, number=1)
+    del member_chain.blocks[30:]
+    member_chain.tip = reduce(tip_after, member_chain.blocks, None)
+    member_chain.change(ChangeKind.RECOVER, 1)
+    return make_folder(tmp_path / "recovered", member_chain.blocks, committed=30, number=1)
 
 
 def backup_run(node, location, through=30):
     main(node / "chain", location, through, may_write=True)
 
 
-def test_old_node_saves_the_valid_recovery_among_garbage(s3, old, recovered, society):
+def test_old_node_saves_the_valid_recovery_among_garbage(s3, old, recovered, member_chain):
     backup_run(old, s3.location, through=29)
     backup_run(recovered, s3.location)
     open_repository(s3.location).objects.create(evidence_name(bytes(32)), b"garbage")
     with pytest.raises(OtherChainError):
         backup_run(old, s3.location)
-    assert [old / evidence_name(society.tip.hash)] == list(old.glob("recoveries/*"))
+    assert [old / evidence_name(member_chain.tip.hash)] == list(old.glob("recoveries/*"))
     backup_run(recovered, s3.location)
     assert [] == list(recovered.glob("recoveries/*"))
 
 
-def test_damaged_evidence_is_reported_until_it_is_moved_away(recovered, society, tmp_path):
+def test_damaged_evidence_is_reported_until_it_is_moved_away(recovered, member_chain, tmp_path):
     location = tmp_path / "repository"
     backup_run(recovered, str(location))
-    file = location / evidence_name(society.tip.hash)
+    file = location / evidence_name(member_chain.tip.hash)
     evidence = file.read_bytes()
     file.write_bytes(evidence[:-9])
     with pytest.raises(RepositoryError, match=f"{file.name} is damaged"):
@@ -88,10 +88,10 @@ def test_plan_of_a_recovery_warns_that_it_stops_the_users_of_the_repository(old,
 
 
 @pytest.fixture
-def recover(society, tmp_path, monkeypatch):
+def recover(member_chain, tmp_path, monkeypatch):
     """Return a function that runs `node recover` on a survivor that has blocks 0 to 25."""
     monkeypatch.setattr("bitnexus.node.cli.recover.responding_members", lambda *_: ())
-    survivor = make_folder(tmp_path / "survivor", society.blocks[:26], committed=20)
+    survivor = make_folder(tmp_path / "survivor", member_chain.blocks[:26], committed=20)
     with (survivor / "node.toml").open("a") as file:
         file.write('backup_repository = "../backups"\n')
     return lambda *options: run("node", "recover", "--unsafe", "--data-dir", survivor, *options)
@@ -116,12 +116,14 @@ def test_recovery_accepts_a_repository_without_newer_blocks(old, recover, tmp_pa
 
 
 def test_recovery_refuses_an_uncommitted_block_that_the_repository_contradicts(
-    society, recover, tmp_path
+    member_chain, recover, tmp_path
 ):
-    del society.blocks[25:]
-    society.tip = reduce(tip_after, society.blocks, None)
-    society.record()
+    del member_chain.blocks[25:]
+    member_chain.tip = reduce(tip_after, member_chain.blocks, None)
+    member_chain.record()
     backup_run(
-        make_folder(tmp_path / "other", society.blocks, committed=25), str(tmp_path / "backups"), 25
+        make_folder(tmp_path / "other", member_chain.blocks, committed=25),
+        str(tmp_path / "backups"),
+        25,
     )
     assert 9 == recover("--yes").code

@@ -20,18 +20,18 @@ from tests.storage.membership_chain import MembershipChain
 def node(tmp_path, monkeypatch):
     """A chain that registers key 8 in block 2 and key 9 in block 23."""
     monkeypatch.setattr("bitnexus.node.cli.recover.responding_members", lambda *_: ())
-    society = MembershipChain(3)
-    sealer = Sealer(make_key(1), society.genesis.hash, society.random)
-    switch = sealer.seal(society.tip, term=1, transactions=(), wall_us=0, version=2)
-    society.blocks.append(switch)
-    society.tip = tip_after(society.tip, switch)
+    member_chain = MembershipChain(3)
+    sealer = Sealer(make_key(1), member_chain.genesis.hash, member_chain.random)
+    switch = sealer.seal(member_chain.tip, term=1, transactions=(), wall_us=0, version=2)
+    member_chain.blocks.append(switch)
+    member_chain.tip = tip_after(member_chain.tip, switch)
     for number in (8, 9):
         change = RecoveryKeyChange(bytes(make_key(number).verify_key))
-        raw = change_transaction(change, society.roster.latest, change_id=bytes([number]) * 16)
-        society.seal([raw])
+        raw = change_transaction(change, member_chain.roster.latest, change_id=bytes([number]) * 16)
+        member_chain.seal([raw])
         for _ in range(20):
-            society.record()
-    return make_folder(tmp_path / "node", society.blocks, committed=society.tip.index)
+            member_chain.record()
+    return make_folder(tmp_path / "node", member_chain.blocks, committed=member_chain.tip.index)
 
 
 def restore(location, tmp_path, number, *options):

@@ -30,14 +30,14 @@ def location(request, tmp_path):
 
 
 def other_branch(length):
-    """Return a chain that equals the `society` fixture up to block 20."""
+    """Return a chain that equals the `member_chain` fixture up to block 20."""
     branch = MembershipChain(3)
     for index in range(1, length + 1):
         branch.record(term=1 if index <= 20 else 2)
     return branch
 
 
-def test_each_run_adds_only_the_new_committed_blocks(location, society, node_at, tmp_path):
+def test_each_run_adds_only_the_new_committed_blocks(location, member_chain, node_at, tmp_path):
     first = back_up(node_at(12), location)
     before, node = contents(location), node_at(28)
     second, third = back_up(node, location), back_up(node, location)
@@ -47,7 +47,7 @@ def test_each_run_adds_only_the_new_committed_blocks(location, society, node_at,
     assert before.items() <= after.items()
     assert second["new_bytes"] == sum(len(after[name]) for name in after.keys() - before.keys())
     assert "the node is not running" in second["warning"]
-    assert bytes_of(society.blocks[:29]) == restored(location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks[:29]) == restored(location, tmp_path / "new")
 
 
 def test_a_lagging_node_changes_nothing(location, node_at):
@@ -58,7 +58,7 @@ def test_a_lagging_node_changes_nothing(location, node_at):
     assert before == contents(location)
 
 
-def test_interleaved_runs_write_each_block_once(location, society, node_at, tmp_path):
+def test_interleaved_runs_write_each_block_once(location, member_chain, node_at, tmp_path):
     """Both runs start from an empty repository, and their segments have different ends."""
     repository = open_repository(location)
     with closing(ChainStore.open(node_at(30) / "chain", readonly=True)) as chain:
@@ -67,13 +67,13 @@ def test_interleaved_runs_write_each_block_once(location, society, node_at, tmp_
         while steps := [step for one in runs if (step := next(one, None)) is not None]:
             written += steps
             runs.reverse()
-        assert society.blocks[30] == newest_block(repository, chain, 30)
+        assert member_chain.blocks[30] == newest_block(repository, chain, 30)
     assert 31 == sum(step.blocks for step in written)
     assert any(step.blocks == 0 for step in written)
-    assert bytes_of(society.blocks) == restored(location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(location, tmp_path / "new")
 
 
-def test_concurrent_runs_write_each_block_once(location, society, node_at, tmp_path):
+def test_concurrent_runs_write_each_block_once(location, member_chain, node_at, tmp_path):
     ends = (7, 30, 19, 30)
     start = Barrier(len(ends))
 
@@ -88,10 +88,10 @@ def test_concurrent_runs_write_each_block_once(location, society, node_at, tmp_p
         ThreadPoolExecutor(len(ends)) as pool,
     ):
         assert 31 == sum(pool.map(back_up_through, ends))
-    assert bytes_of(society.blocks) == restored(location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(location, tmp_path / "new")
 
 
-def test_a_run_that_loses_a_race_to_another_branch_stops(location, society, node_at, tmp_path):
+def test_a_run_that_loses_a_race_to_another_branch_stops(location, member_chain, node_at, tmp_path):
     back_up(node_at(20), location)
     repository = open_repository(location)
     other = make_folder(tmp_path / "other", other_branch(30).blocks, committed=30)
@@ -100,7 +100,7 @@ def test_a_run_that_loses_a_race_to_another_branch_stops(location, society, node
         back_up(node_at(22), location)
         with pytest.raises(OtherChainError, match="another branch"):
             list(append_blocks(repository, chain, after=last, through=30))
-    assert bytes_of(society.blocks[:23]) == restored(location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks[:23]) == restored(location, tmp_path / "new")
 
 
 @pytest.mark.parametrize("length", [22, 25, 30])
@@ -131,10 +131,10 @@ def test_a_location_with_other_files_is_refused(location, node_at):
 
 
 def test_a_killed_run_leaves_a_valid_repository_and_the_next_run_continues(tmp_path, monkeypatch):
-    society, location = MembershipChain(3), tmp_path / "repository"
+    member_chain, location = MembershipChain(3), tmp_path / "repository"
     for _ in range(90):
-        society.seal([make_transaction(society.random, memo="x" * 60_000)])
-    node = make_folder(tmp_path / "node", society.blocks, committed=90)
+        member_chain.seal([make_transaction(member_chain.random, memo="x" * 60_000)])
+    node = make_folder(tmp_path / "node", member_chain.blocks, committed=90)
     command = ("backup", "--data-dir", node, "--repository", location)
     monkeypatch.undo()
     second = back_up(node, tmp_path / "full-size")
@@ -145,7 +145,7 @@ def test_a_killed_run_leaves_a_valid_repository_and_the_next_run_continues(tmp_p
     (location / segment_name(0)).with_name("0123.partial").write_bytes(b"half a segment")
     assert 0 == run("verify", "--repository", location).code
     assert 91 - at == back_up(node, location)["new_blocks"]
-    assert bytes_of(society.blocks) == restored(location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(location, tmp_path / "new")
 
 
 def test_a_damaged_block_is_not_backed_up(node_at, tmp_path):
@@ -189,10 +189,10 @@ def test_an_invalid_location_is_refused(node_at, location):
     assert (2, False) == (result.code, "secret" in result.error)
 
 
-def test_a_full_backup_converts_to_a_repository(society, node_at, tmp_path):
+def test_a_full_backup_converts_to_a_repository(member_chain, node_at, tmp_path):
     run("backup", "--data-dir", node_at(9), "--output", tmp_path / "full")
     assert None is back_up(tmp_path / "full", tmp_path / "repository")["warning"]
-    assert bytes_of(society.blocks[:10]) == restored(tmp_path / "repository", tmp_path / "new")
+    assert bytes_of(member_chain.blocks[:10]) == restored(tmp_path / "repository", tmp_path / "new")
 
 
 def test_the_two_kinds_of_backup_are_not_confused(node_at, tmp_path):
@@ -203,15 +203,15 @@ def test_the_two_kinds_of_backup_are_not_confused(node_at, tmp_path):
     assert "with --repository" in run("verify", "--data-dir", tmp_path / "repository").error
 
 
-def test_the_files_have_the_documented_format(society, tmp_path):
-    society.change(ChangeKind.ADD, 4)
+def test_the_files_have_the_documented_format(member_chain, tmp_path):
+    member_chain.change(ChangeKind.ADD, 4)
     location = tmp_path / "repository"
-    back_up(make_folder(tmp_path / "node", society.blocks, committed=31), location)
+    back_up(make_folder(tmp_path / "node", member_chain.blocks, committed=31), location)
     manifest = {"format": "bitnexus-repository/1", "cluster": "society"}
-    manifest["cluster_id"] = society.genesis.hash.hex()
+    manifest["cluster_id"] = member_chain.genesis.hash.hex()
     assert manifest == json.loads((location / "manifest.json").read_text())
     files = sorted(location.glob("segments/*/*"), reverse=True)
     assert Path("segments/99999999999/9999-block-0.zst") == files[0].relative_to(location)
     assert "segments/99999999998/7654-block-12345.zst" == segment_name(12_345)
     arrays = [msgspec.msgpack.decode(zstd.decompress(file.read_bytes())) for file in files]
-    assert bytes_of(society.blocks) == [frame for array in arrays for frame in array]
+    assert bytes_of(member_chain.blocks) == [frame for array in arrays for frame in array]

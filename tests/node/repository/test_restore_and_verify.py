@@ -43,8 +43,11 @@ def recover(node, location, *options):
 
 
 @pytest.mark.parametrize("index", [0, 10, 11, 12, 30])
-def test_until_includes_that_block_or_time(location, society, tmp_path, index):
-    expected, time = bytes_of(society.blocks[: index + 1]), society.blocks[index].timestamp_us
+def test_until_includes_that_block_or_time(location, member_chain, tmp_path, index):
+    expected, time = (
+        bytes_of(member_chain.blocks[: index + 1]),
+        member_chain.blocks[index].timestamp_us,
+    )
     assert expected == restored(location, tmp_path / "by-block", "--until", index)
     assert expected == restored(location, tmp_path / "by-time", "--until", time_text(time))
 
@@ -58,27 +61,31 @@ def test_an_invalid_until_creates_nothing(location, tmp_path, until, code):
     assert not (tmp_path / "new").exists()
 
 
-def test_until_a_time_in_a_lost_segment_fails(location, society, tmp_path):
+def test_until_a_time_in_a_lost_segment_fails(location, member_chain, tmp_path):
     (location / segment_name(11)).unlink()
-    until = time_text(society.blocks[11].timestamp_us)
+    until = time_text(member_chain.blocks[11].timestamp_us)
     assert 19 == try_restore(location, tmp_path / "new", "--until", until).code
 
 
-def test_the_recovered_cluster_continues_its_repository(lost, location, society, tmp_path):
+def test_the_recovered_cluster_continues_its_repository(lost, location, member_chain, tmp_path):
     before = {path.name for path in lost.iterdir()}
     assert 30 == recover(lost, location, "--json").document["last_index"]
     assert before | {"lock"} == {path.name for path in lost.iterdir()}
     assert 0 == recover(lost, location, "--yes").code
-    assert bytes_of(society.blocks) == chain_of(lost)[:-1]
+    assert bytes_of(member_chain.blocks) == chain_of(lost)[:-1]
     assert 1 == back_up(lost, location)["new_blocks"]
     assert "BREAK AT BLOCK 31" in run("verify", "--repository", location).stdout
 
 
-def test_a_recovery_to_an_earlier_time_needs_a_new_repository(lost, location, society, tmp_path):
-    plan = recover(lost, location, "--until", time_text(society.blocks[12].timestamp_us)).stdout
+def test_a_recovery_to_an_earlier_time_needs_a_new_repository(
+    lost, location, member_chain, tmp_path
+):
+    plan = recover(
+        lost, location, "--until", time_text(member_chain.blocks[12].timestamp_us)
+    ).stdout
     assert f"--from-backup {location} --until 12" in plan
     assert 0 == recover(lost, location, "--until", 12, "--yes").code
-    assert bytes_of(society.blocks[:13]) == chain_of(lost)[:-1]
+    assert bytes_of(member_chain.blocks[:13]) == chain_of(lost)[:-1]
     assert 9 == try_backup(lost, location).code
     assert 9 == run("verify", "--repository", location, "--backup-of", lost).code
     assert 14 == back_up(lost, tmp_path / "second")["new_blocks"]
@@ -91,9 +98,14 @@ def test_until_does_not_let_postgres_restore_the_later_blocks(lost, location, tm
     assert (2, True) == (result.code, "--ignore-postgres" in result.error)
 
 
-def test_verify_reports_the_blocks_and_checks_the_cluster(location, society):
+def test_verify_reports_the_blocks_and_checks_the_cluster(location, member_chain):
     result = run(
-        "verify", "--repository", location, "--json", "--cluster-id", society.genesis.hash.hex()
+        "verify",
+        "--repository",
+        location,
+        "--json",
+        "--cluster-id",
+        member_chain.genesis.hash.hex(),
     )
     (verdict,) = result.document["verdicts"]
     assert (0, 30, 31) == (result.code, verdict["through"], verdict["transactions"])
@@ -101,9 +113,9 @@ def test_verify_reports_the_blocks_and_checks_the_cluster(location, society):
     assert 7 == run("verify", "--repository", location / "nothing").code
 
 
-def test_a_manifest_cannot_claim_another_cluster(location, society, tmp_path):
+def test_a_manifest_cannot_claim_another_cluster(location, member_chain, tmp_path):
     claimed, manifest = MembershipChain(4).genesis.hash.hex(), location / "manifest.json"
-    manifest.write_text(manifest.read_text().replace(society.genesis.hash.hex(), claimed))
+    manifest.write_text(manifest.read_text().replace(member_chain.genesis.hash.hex(), claimed))
     assert 19 == run("verify", "--repository", location, "--cluster-id", claimed).code
     assert 19 == try_restore(location, tmp_path / "new", "--cluster-id", claimed).code
 
@@ -132,9 +144,9 @@ DAMAGE = {
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_damage_is_located_and_earlier_blocks_stay_usable(location, society, tmp_path, damage):
+def test_damage_is_located_and_earlier_blocks_stay_usable(location, member_chain, tmp_path, damage):
     file = location / segment_name(11)
-    blocks = society.blocks[11 : open_repository(str(location)).last_of(11).index + 1]
+    blocks = member_chain.blocks[11 : open_repository(str(location)).last_of(11).index + 1]
     content = DAMAGE[damage](file.read_bytes(), blocks)
     file.unlink()
     if content is not None:
@@ -145,4 +157,4 @@ def test_damage_is_located_and_earlier_blocks_stay_usable(location, society, tmp
     ):
         assert (19, True) == (result.code, "block 11: " in result.error), result
     assert not (tmp_path / "new").exists()
-    assert bytes_of(society.blocks[:11]) == restored(location, tmp_path / "new", "--until", 10)
+    assert bytes_of(member_chain.blocks[:11]) == restored(location, tmp_path / "new", "--until", 10)

@@ -39,7 +39,7 @@ def is_listing(path):
     ],
     ids=["slow-down", "too-many-requests", "internal-error", "closed-connection"],
 )
-def test_every_request_is_retried(s3, society, node_at, tmp_path, fault):
+def test_every_request_is_retried(s3, member_chain, node_at, tmp_path, fault):
     counters = {}
 
     def fail_every_other_attempt(request):
@@ -48,10 +48,10 @@ def test_every_request_is_retried(s3, society, node_at, tmp_path, fault):
 
     s3.respond = fail_every_other_attempt
     assert 31 == back_up(node_at(30), s3.location)["new_blocks"]
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
 
 
-def test_an_upload_whose_response_is_lost_is_not_repeated(s3, society, node_at, tmp_path):
+def test_an_upload_whose_response_is_lost_is_not_repeated(s3, member_chain, node_at, tmp_path):
     def lose_success(request):
         response = request.forward()
         is_stored = request.command == "PUT" and response[0] == 200
@@ -59,20 +59,20 @@ def test_an_upload_whose_response_is_lost_is_not_repeated(s3, society, node_at, 
 
     s3.respond = lose_success
     assert 30 == back_up(node_at(30), s3.location)["through"]
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
 
 
-def test_a_conflict_with_an_upload_that_then_fails_is_retried(s3, society, node_at, tmp_path):
+def test_a_conflict_with_an_upload_that_then_fails_is_retried(s3, member_chain, node_at, tmp_path):
     def conflict_once(request):
         is_first = s3.requests.count(("PUT", request.path)) == 1 and request.command == "PUT"
         return s3_error(409, "ConditionalRequestConflict") if is_first else request.forward()
 
     s3.respond = conflict_once
     assert 31 == back_up(node_at(30), s3.location)["new_blocks"]
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
 
 
-def test_an_outage_fails_the_run_and_the_next_run_continues(s3, society, node_at, tmp_path):
+def test_an_outage_fails_the_run_and_the_next_run_continues(s3, member_chain, node_at, tmp_path):
     node = node_at(30)
     s3.respond = lambda one: s3_error(503, "SlowDown") if len(s3.requests) > 8 else one.forward()
     result = try_backup(node, s3.location)
@@ -80,10 +80,10 @@ def test_an_outage_fails_the_run_and_the_next_run_continues(s3, society, node_at
     assert 30 == run("verify", "--repository", s3.location).code  # an outage is not damage
     s3.respond = lambda request: request.forward()
     assert 0 < back_up(node, s3.location)["new_blocks"] < 31
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
 
 
-def test_a_backup_lists_one_page_and_a_restore_lists_all(s3, society, node_at, tmp_path):
+def test_a_backup_lists_one_page_and_a_restore_lists_all(s3, member_chain, node_at, tmp_path):
     node = node_at(30)
     back_up(node, s3.location)
     s3.requests.clear()
@@ -93,11 +93,11 @@ def test_a_backup_lists_one_page_and_a_restore_lists_all(s3, society, node_at, t
         one.forward_unsigned(query="&max-keys=2") if is_listing(one.path) else one.forward()
     )
     s3.requests.clear()
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
     assert sum(is_listing(path) for _, path in s3.requests) >= 3
 
 
-def test_a_bucket_that_forbids_overwriting_and_deleting_works(s3, society, node_at, tmp_path):
+def test_a_bucket_that_forbids_overwriting_and_deleting_works(s3, member_chain, node_at, tmp_path):
     def write_once(request):
         is_new = request.command == "PUT" and forward(s3.upstream, "HEAD", request.path)[0] == 404
         is_allowed = is_new or request.command == "GET"
@@ -106,7 +106,7 @@ def test_a_bucket_that_forbids_overwriting_and_deleting_works(s3, society, node_
     s3.respond = write_once
     back_up(node_at(10), s3.location)
     back_up(node_at(30), s3.location)
-    assert bytes_of(society.blocks) == restored(s3.location, tmp_path / "new")
+    assert bytes_of(member_chain.blocks) == restored(s3.location, tmp_path / "new")
 
 
 def test_a_server_without_conditional_writes_is_refused(s3, node_at):
@@ -128,7 +128,7 @@ def test_a_copy_on_a_server_without_conditional_writes_is_refused(s3, node_at):
 
 @pytest.mark.parametrize("page_names", [4, 1_000])
 def test_an_unsorted_listing_gives_the_same_results(
-    s3, society, node_at, tmp_path, monkeypatch, page_names
+    s3, member_chain, node_at, tmp_path, monkeypatch, page_names
 ):
     def list_oldest_first(request):
         status, headers, body = request.forward()
@@ -142,7 +142,9 @@ def test_an_unsorted_listing_gives_the_same_results(
     assert 10 == back_up(node, s3.location)["new_blocks"]
     assert segment_name(0) == next(open_repository(s3.location).objects.names("segments"))
     assert "behind" not in run("verify", "--repository", s3.location, "--backup-of", node).stdout
-    assert bytes_of(society.blocks[:26]) == restored(s3.location, tmp_path / "new", "--until", 25)
+    assert bytes_of(member_chain.blocks[:26]) == restored(
+        s3.location, tmp_path / "new", "--until", 25
+    )
 
 
 @pytest.mark.parametrize("is_directory", [True, False])

@@ -23,12 +23,12 @@ def branch(*terms, by=1, stem_by=1):
 
     The three blocks differ if another member seals them.
     """
-    society = MembershipChain(3)
+    member_chain = MembershipChain(3)
     for _ in range(3):
-        society.record(by=stem_by)
+        member_chain.record(by=stem_by)
     for term in terms:
-        society.record(by=by, term=term)
-    return society.blocks
+        member_chain.record(by=by, term=term)
+    return member_chain.blocks
 
 
 def stored(tmp_path, blocks):

@@ -18,7 +18,7 @@ OWN_VOTE = HardState(2, b"\x01" * 32, COMMITTED)
 """The known commit index, with a vote of this member in term 2."""
 
 
-def society(stem=COMMITTED, *, changed=None):
+def member_chain(stem=COMMITTED, *, changed=None):
     """The blocks that all branches share, of which block `changed` adds a member."""
     made = MembershipChain(3)
     for index in range(1, stem + 1):
@@ -35,7 +35,7 @@ def branch(made, *terms, by=1):
 
 def alone(*, by, at):
     """Return a chain on which member `by` forced a recovery at block `at`."""
-    made = society(at - 1)
+    made = member_chain(at - 1)
     made.change(ChangeKind.RECOVER, by, by=by, term=2)
     return branch(made, *[2] * (6 - at), by=by)
 
@@ -68,8 +68,8 @@ def reply_to_all(headers, theirs):
 @pytest.mark.parametrize("first_lost", [6, 5, 3], ids=["last", "uncommitted", "committed too"])
 def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
     """The peer's term is adopted, no vote is invented, and no membership change is missed."""
-    ours = branch(society(changed=changed), 2, 2)
-    made = society(changed=changed)
+    ours = branch(member_chain(changed=changed), 2, 2)
+    made = member_chain(changed=changed)
     made.record(by=2, term=3)
     made.change(ChangeKind.ADD, 5, by=2, term=3)
     headers = salvaged(tmp_path, ours, range(first_lost, 7))
@@ -85,16 +85,16 @@ def test_committed_block_replaces_a_stale_tail(tmp_path, first_lost, changed):
 @pytest.mark.parametrize(
     ("ours", "theirs", "first_lost"),
     [
-        (branch(society(), 2, 2), branch(society(), 3, by=2), 6),
-        (branch(society(), 2, 2), branch(society(), 3, 3, by=9), 6),
-        (branch(society(), 2, 2), branch(society(3), 3, 3, 3, by=2), 6),
-        (branch(society(), 2, 2), branch(society(2), 3, 3, 3, 3, by=2), 4),
-        (branch(society(), 2, 2), branch(society(changed=4), 3, 3, by=2), 4),
-        (alone(by=1, at=4), branch(society(3), 3, 3, 3, by=2), 6),
-        (alone(by=1, at=4), branch(society(3), 3, 3, 3, by=2), 4),
-        (alone(by=1, at=4), branch(society(changed=4), 3, 3, by=2), 4),
-        (branch(society(), 2, 2), alone(by=2, at=4), 4),
-        (branch(society(), 2, 2), alone(by=2, at=5), 4),
+        (branch(member_chain(), 2, 2), branch(member_chain(), 3, by=2), 6),
+        (branch(member_chain(), 2, 2), branch(member_chain(), 3, 3, by=9), 6),
+        (branch(member_chain(), 2, 2), branch(member_chain(3), 3, 3, 3, by=2), 6),
+        (branch(member_chain(), 2, 2), branch(member_chain(2), 3, 3, 3, 3, by=2), 4),
+        (branch(member_chain(), 2, 2), branch(member_chain(changed=4), 3, 3, by=2), 4),
+        (alone(by=1, at=4), branch(member_chain(3), 3, 3, 3, by=2), 6),
+        (alone(by=1, at=4), branch(member_chain(3), 3, 3, 3, by=2), 4),
+        (alone(by=1, at=4), branch(member_chain(changed=4), 3, 3, by=2), 4),
+        (branch(member_chain(), 2, 2), alone(by=2, at=4), 4),
+        (branch(member_chain(), 2, 2), alone(by=2, at=5), 4),
     ],
     ids=[
         "not committed so far",
@@ -121,7 +121,7 @@ def test_possibly_committed_tail_is_kept(tmp_path, ours, theirs, first_lost):
 @pytest.mark.parametrize(("lost", "commit_index"), [(4, 9), (5, 4)], ids=["here", "not there"])
 def test_only_blocks_committed_remotely_but_not_locally_are_compared(tmp_path, lost, commit_index):
     """A locally committed block is fetched by hash, and an uncommitted block proves nothing."""
-    ours, theirs = branch(society(), 2), branch(society(3), 3, 3, by=2)
+    ours, theirs = branch(member_chain(), 2), branch(member_chain(3), 3, 3, by=2)
     headers = salvaged(tmp_path, ours[: lost + 1], range(lost, lost + 1))
     assert (lost == 4) == (headers.question([lost]) is None)
     headers.compare(BlocksReply(4, lost, commit_index, (theirs[lost].encode(),)))
