@@ -38,7 +38,7 @@ COMMANDS: Final[CommandTable] = {
         "node.cli.journal:journal": (
             "Export all accounts and transfers as an hledger journal, with balance assertions."
         ),
-        "node.cli.import_command:import_command": (
+        "node.cli.import_transfers:import_command": (
             "Import a list of transfers, or the bank statement of an account, oldest row first."
         ),
         "node.cli.signing:key_app": "Manage keys that sign writes.",

@@ -1,4 +1,4 @@
-"""Decides which rows `bitnexus import` records as transfers, and records them oldest first."""
+"""`bitnexus import`: decides which rows to record as transfers, and records them oldest first."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from dataclasses import replace
 from decimal import Decimal
 from functools import cached_property, partial
 from itertools import chain, groupby
-from typing import TYPE_CHECKING, BinaryIO, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 from uuid import UUID
 
 import msgspec
+import typer
 
 from bitnexus.consensus.accounts.amounts import canonical_amount, to_units
 from bitnexus.consensus.currencies import DECIMALS
@@ -22,10 +24,13 @@ from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.cli.files import open_scratch_file
 from bitnexus.node.cli.import_undo import undo_import
 from bitnexus.node.cli.lines import Pipe, open_input
+from bitnexus.node.cli.node_options import with_options
 from bitnexus.node.cli.output import counted, print_line, progress_bar, write_json
 from bitnexus.node.cli.submit import Summary
+from bitnexus.node.cli.submit_options import TransfersRequest
 from bitnexus.node.cli.submit_report import ImportReport, reading
 from bitnexus.node.cli.submit_table import TableImport
+from bitnexus.node.cli.write_options import SigningOptions
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.imports.balances import exact_sum
 from bitnexus.node.imports.entries import Fault, batches
@@ -53,11 +58,8 @@ from bitnexus.node.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
-    from pathlib import Path
 
     from bitnexus.node.account_types import Account, Transfer
-    from bitnexus.node.cli.submit_options import TransfersRequest
-    from bitnexus.node.cli.write_options import SigningOptions
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.imports.entries import ImportEntry as Entry
     from bitnexus.node.imports.lookups import Rights
@@ -73,8 +75,20 @@ _SHOWN_ACCOUNTS: Final = 10
 _DECLINED: Final = Match(None)
 
 
-def import_transfers(nodes: SigningOptions, file: Path, request: TransfersRequest) -> None:
-    """Record the rows of a table as transfers and print the results, or preview them."""
+@with_options(timeout=30.0)
+def import_command(
+    file: Annotated[
+        Path, typer.Argument(help="A CSV, TSV, CAMT.053, MT940 or OFX file, or a workbook.")
+    ],
+    *,
+    request: TransfersRequest,
+    nodes: SigningOptions,
+) -> None:
+    """Import a list of transfers, or the bank statement of an account, oldest row first.
+
+    If a row is invalid, nothing is recorded. Recorded rows are skipped, so the same command resumes
+    an interrupted import. --json prints one object per row.
+    """
     options = _options(request)
     if request.yes and not request.undo:
         raise CommandError("--yes applies only to --undo", ExitCode.USAGE)
