@@ -357,6 +357,7 @@ def test_status_json_describes_the_cluster_and_each_node(stage):
             "alarms": [],
             "checkpoint": None,
             "backup": None,
+            "incarnation": document["incarnation"],
         }
     ]
 
