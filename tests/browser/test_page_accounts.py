@@ -123,6 +123,7 @@ def test_hold_capture_and_reversal_link_to_each_other(page, books):
     page.get_by_role("link", name="View the capture").click()
     expect(page.get_by_role("row", name=ada)).to_contain_text("80.00 EUR")
     expect(page.get_by_role("row", name=shop).get_by_role("cell").last).to_have_text("\u2013")
+    expect(page.locator("dd > div", has_text=f"10.00 EUR in {ada}")).to_have_css("display", "block")
     page.get_by_role("link", name="View the reversal").click()
     expect(page.get_by_role("link", name=capture.id)).to_be_visible()
     page.get_by_role("button", name="Verify proof").click()
