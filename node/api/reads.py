@@ -277,7 +277,10 @@ async def _transaction_reply(
     if decision is not None and await api.node.books.is_visible(decision, users):
         what, route = "an opening or a change of an account", f"receipts/{text}"
         if decision.status is not None:
-            what, route = "a transfer", f"transfers/{text} or `get_transfer`"
+            what, route = (
+                "a transfer",
+                f"transfers/{text}, `bitnexus transfer ID` or `get_transfer`",
+            )
         elif decision.reason is not None:
             what = "a declined request"
         detail = f"{text} is {what}, not a plain record. Read it with /api/v1/ledger/{route}"

@@ -41,6 +41,7 @@ _DATE_LENGTH: Final = len("YYYY-MM-DD")
 _BELOW_FLOOR: Final = "The debit would leave less than the account's floor"
 _EXPLANATIONS: Final = {
     "account_exists": "It was opened with another currency, floor, number of decimals or keys",
+    "exceeds_hold": "Capture at most the held amount, with a new id or key",
     "not_divisible": "A hold with more than two postings can be captured only in full",
     "not_held": "The transfer is not a hold, or the hold has already ended",
     "not_reversible": "Only a posted transfer or a capture can be reversed. To undo a hold, void it"
@@ -213,6 +214,8 @@ def decline_error(
         message += _funds_text(decision, available, cached(facts.account or "") if cached else None)
     elif facts.account is not None:
         message += f" (account {facts.account!r})"
+        if reason == "condition_failed":
+            message += ". The account's version differs from `if_version`"
     elif isinstance(decision.operation.terms, operations.Condition):
         message += f" (the user's newest record is {last})" if last else " (the user has no record)"
     if reason in _EXPLANATIONS:

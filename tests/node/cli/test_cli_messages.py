@@ -35,13 +35,26 @@ def test_decline_does_not_name_a_floor_that_did_not_cause_it(served):
                 ledger.transfer(ada, shop, "1", "EUR", key="same")
 
 
+def test_declines_of_a_capture_and_a_version_explain_the_next_step(served):
+    _, ada, shop = served.open()
+    with served.ledger() as ledger:
+        hold = ledger.transfer(ada, shop, "8", "EUR", hold_s=600)
+        with pytest.raises(DeclinedError, match=r"exceeds hold\. .* at most the held amount"):
+            ledger.capture(hold.id, amount="9")
+        with pytest.raises(DeclinedError, match=r"version differs from `if_version`"):
+            ledger.transfer(ada, shop, "1", "EUR", if_version={ada: 1})
+
+
 def test_transaction_reports_that_an_id_is_a_transfer(served, command):
     _, ada, shop = served.open()
     with served.ledger() as ledger:
         paid = ledger.transfer(ada, shop, "1", "EUR")
         with pytest.raises(NotFoundError, match="is a transfer, not a plain record"):
             ledger.transaction(paid.id)
-    for token, text in [("shop", "is a transfer"), ("eve", "no committed transaction in the")]:
+    for token, text in [
+        ("shop", "`bitnexus transfer ID`"),
+        ("eve", "no committed transaction in the"),
+    ]:
         assert text in command(f"transaction {paid.id}", ExitCode.NOT_FOUND, token=token).stderr
 
 
