@@ -12,6 +12,7 @@ With a policy, the head needs the signatures of a quorum (`node.proofs.quorum`).
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -115,8 +116,18 @@ class Anchor:
         return block
 
 
+def proof_bytes(raw: object) -> bytes:
+    """Return a proof's JSON without a byte order mark. Raises TypeError if it is not text."""
+    if isinstance(raw, str):
+        raw = raw.encode(errors="surrogatepass")
+    if isinstance(raw, bytes | bytearray | memoryview):
+        return bytes(raw).removeprefix(BOM_UTF8)
+    raise TypeError(f"the proof must be JSON text as bytes or str, not {type(raw).__name__}")
+
+
 def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
     """Decode a proof's JSON. Raises ProofError."""
+    raw = proof_bytes(raw)
     if len(raw) > MAX_PROOF_BYTES:
         raise ProofError("$", f"the proof is larger than {MAX_PROOF_BYTES} bytes")
     try:
@@ -138,10 +149,13 @@ def check_anchor(
     if not isinstance(policy, Policy | None):
         raise TypeError(f"`policy` must be a Policy, not {policy!r:.80}")
     named = from_hex("cluster_id", proof.cluster_id, HASH_BYTES)
-    if any(
-        one is not None and to_hash(one) != named
-        for one in (cluster_id, policy and policy.cluster_id)
-    ):
+    try:
+        trusted = {
+            to_hash(one) for one in (cluster_id, policy and policy.cluster_id) if one is not None
+        }
+    except ValueError as error:
+        raise ValueError(f"cluster_id: {error}") from None
+    if trusted - {named}:
         raise ProofError("cluster_id", f"the proof belongs to another cluster, {named.hex()}")
     signed = read_note("head", proof.head)
     if signed.head.origin != origin_of(named):

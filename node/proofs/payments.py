@@ -97,8 +97,8 @@ def _require_credit(proved: ProvedDecision, account: str, amount: Decimal, curre
     assert proved.operation is not None
     net = next((one for one in proved.net_amounts if one.account == account), None)
     if net is None and proved.operation["type"] == "capture":
-        detail = "the proof of a capture shows the amount of only one account, which is not"
-        raise PaymentError("account", f"{detail} {account!r}. Get the proof for that account")
+        detail = f"this proof of a capture does not show {account!r}. Get the proof for the payee"
+        raise PaymentError("account", f"{detail} with --account, or with `account` in Python")
     if net is None:
         raise PaymentError("account", f"the transfer does not affect {account!r}")
     if (net.amount, net.currency) != (amount, currency):

@@ -26,6 +26,7 @@ from bitnexus.node.proofs.anchor import (
     ProofError,
     check_anchor,
     decode_proof,
+    proof_bytes,
     read_note,
 )
 from bitnexus.node.proofs.decisions import ProvedBalance, check_disclosure
@@ -107,7 +108,7 @@ def verify_statement(
     A binary file is read one page at a time. `cluster_id` and `policy` work as in `verify_proof`.
     """
     raw = raw.encode(errors="surrogatepass") if isinstance(raw, str) else raw
-    stream = BytesIO(raw) if isinstance(raw, bytes) else raw
+    stream = raw if hasattr(raw, "readline") else BytesIO(proof_bytes(raw))
     verifier = StatementVerifier(cluster_id, policy)
     while line := stream.readline(MAX_PROOF_BYTES + 1):
         if line.strip(b"\r\n"):

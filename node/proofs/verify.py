@@ -18,6 +18,7 @@ from bitnexus.node.proofs.anchor import (
     check_leaf,
     decode_proof,
     from_hex,
+    proof_bytes,
     read_note,
     read_path,
     signers_of,
@@ -176,7 +177,7 @@ def format_for(
 
 def format_of(raw: bytes | str) -> str | None:
     """Return the format that a proof or its first line states, or None if it states none."""
-    start = raw[:MAX_PROOF_BYTES]
+    start = proof_bytes(raw)[:MAX_PROOF_BYTES]
     for text in (start, *start.splitlines()[:1]):
         try:
             return msgspec.json.decode(text, type=_Labelled).format

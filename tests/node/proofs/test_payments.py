@@ -2,11 +2,20 @@
 
 import json
 from decimal import Decimal
+from functools import partial
 
 import msgspec
 import pytest
 
-from bitnexus import NetAmount, PaymentError, ProofError, verify_decision, verify_payment
+from bitnexus import (
+    NetAmount,
+    PaymentError,
+    ProofError,
+    verify_decision,
+    verify_payment,
+    verify_proof,
+    verify_statement,
+)
 from bitnexus.node.cli.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.proofs import bank
@@ -36,7 +45,7 @@ CASES = {
     "capture of less than the hold": (CAPTURE, "shop 50 EUR", "changed by 20 EUR"),
     "reference of the hold": (CAPTURE, "shop 20 EUR order-3", "does not contain its hold"),
     "reference of the capture": (SHOP.decision("named", "shop"), "shop 1 EUR order-4", None),
-    "capture for the payer": (SHOP.decision("capture", "eve"), "shop 20 EUR", "only one account"),
+    "capture for the payer": (SHOP.decision("capture", "eve"), "shop 20 EUR", "with --account"),
     "reversal": (REVERSAL, "shop 5 EUR order-5", "is a reversal"),
     "reversal without its operation": (
         edited(REVERSAL, "decision.operation", None),
@@ -122,6 +131,25 @@ def test_payment_needs_the_trusted_cluster(tmp_path, monkeypatch):
 def test_invalid_payment_options_are_usage_errors(tmp_path, options):
     result = run("proof", "verify", saved(tmp_path, PAID), *options.split(), *CLUSTER)
     assert (ExitCode.USAGE, "") == (result.code, result.stdout)
+
+
+@pytest.mark.parametrize(
+    ("verify", "proof"),
+    [
+        (partial(verify_payment, account="shop", amount="19.90", currency="EUR"), PAID),
+        (verify_decision, PAID),
+        (verify_proof, msgspec.to_builtins(RECORD)),
+        (verify_statement, SHOP.statement("shop")[0]),
+    ],
+)
+def test_verifiers_ignore_a_byte_order_mark_and_name_invalid_arguments(verify, proof):
+    text = "\ufeff" + json.dumps(proof)
+    for raw in (text, text.encode()):
+        assert verify(raw, cluster_id=SHOP.cluster_id).document == text.encode()
+    with pytest.raises(TypeError, match="JSON text as bytes or str, not dict"):
+        verify(proof, cluster_id=SHOP.cluster_id)
+    with pytest.raises(ValueError, match="cluster_id: must be 64 hex digits"):
+        verify(text, cluster_id="abc")
 
 
 def test_postings_that_cancel_each_other_are_shown_net(tmp_path):
