@@ -98,6 +98,8 @@ class Front:
         self.is_full = False
         self.arriving = self.decoding = 0
         self.applied_blocks = None
+        self.cluster_id = self.members.leader.replica.raft.appends.cluster_id
+        self.incarnations = (self.cluster_id,)
 
     def _offer(self, submission: Submission) -> None:
         if not self.members.events:

@@ -21,11 +21,14 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.recent import Lookup
 
 EXPIRIES_PER_BLOCK: Final = 200
-MIN_SLICE_US: Final = 3_000
+MIN_SLICE_US: Final = 2_000
 MAX_SLICE_US: Final = 8_000
 """The work of one block's expiries. A slice is longer than the minimum if it had to wait."""
-TIME_PER_WORK: Final = 3
-"""Expiries use at most a third of the leader's time."""
+TIME_PER_WORK: Final = 6
+"""Expiries use at most a sixth of the leader's time.
+
+With a third, three nodes on two cores commit so slowly that every slice reaches the maximum.
+"""
 
 
 class ExpirySchedule:

@@ -262,7 +262,7 @@ def test_a_request_never_waits_for_a_backlog_of_expiries(bank):
     ((_, held),) = bank.balances("bank")
     assert 50_000 < held < 100_000
     assert max(len(block.transactions) for block in blocks_since(bank, before)) < 60
-    bank.run_for(SECOND_US)
+    bank.run_for(2 * SECOND_US)
     assert bank.balances("bank") == {(-1_000, 0)}
 
 
