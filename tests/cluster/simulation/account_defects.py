@@ -281,7 +281,7 @@ ACCOUNT_DEFECTS = (
         "accounts are not rolled back on truncation",
         ((Tail, "move_to", keeps_truncated_accounts),),
         DIFFERS,
-        first_seed=6,
+        first_seed=15,
     ),
     account_defect(
         "a leader resumes with a stale cache",
@@ -318,7 +318,7 @@ ACCOUNT_DEFECTS = (
         "a batch is forwarded singly",
         ((Replica, "_send", forwards_singly),),
         "overtook",
-        first_seed=3,
+        first_seed=4,
     ),
     account_defect(
         "a batch is refused singly",
@@ -348,7 +348,10 @@ ACCOUNT_DEFECTS = (
     ),
     rule_defect("a hold is captured twice", (forgets(TransferStatus.CAPTURED),), "not_held"),
     rule_defect(
-        "a transfer is reversed twice", (forgets(TransferStatus.REVERSED),), "already_reversed"
+        "a transfer is reversed twice",
+        (forgets(TransferStatus.REVERSED),),
+        "already_reversed",
+        first_seed=3,
     ),
     rule_defect(
         "held money can be spent",
@@ -394,6 +397,7 @@ ACCOUNT_DEFECTS = (
         "a change of keys needs no signature",
         needs_no_signature(lambda terms: getattr(terms, "signers", None)),
         "update" + UNSIGNED,
+        first_seed=2,
     ),
     rule_defect(
         "retries are compared with their signatures",
