@@ -5,6 +5,7 @@ nothing arrives.
 """
 
 import asyncio
+import gc
 import os
 import socket
 import struct
@@ -296,6 +297,7 @@ async def test_bytes_for_a_closed_connection_are_no_error():
 @pytest.mark.asyncio
 async def test_closing_proxy_drops_a_client_that_is_connecting(turns):
     """No socket leaks, at any stage of accepting the client."""
+    gc.collect()  # otherwise the garbage of earlier tests can close descriptors during this test
     before = descriptors_of(os.getpid())
     async with proxied_echo() as made:
         host, port = made.proxy.address.split(":")
