@@ -20,7 +20,7 @@ _NUMBERS = itertools.count()
 
 @pytest.fixture
 def bank():
-    return f"bank-{next(_NUMBERS)}"
+    return f"checking-{next(_NUMBERS)}"
 
 
 @pytest.fixture
