@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import typer.main
 
-import bitnexus
+import bitnexus.testing
 from bitnexus.cluster.cli.app import app
+from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.problem_kinds import ProblemKind
@@ -27,6 +28,7 @@ from bitnexus.node.rights import Right
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+    from types import ModuleType
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 LIST: Final = ROOT / "docs" / "public-api.txt"
@@ -39,7 +41,7 @@ _SOURCE_PATTERNS: Final = {"alarm": r'"([A-Z]{5,}): ', "environment": r'"(BITNEX
 
 def current_entries() -> set[str]:
     """Return every entry that this checkout offers."""
-    return {*_python(), *_commands(), *_http(), *_names()}
+    return {*_python(bitnexus), *_python(bitnexus.testing), *_commands(), *_http(), *_names()}
 
 
 def all_commands() -> Iterator[tuple[tuple[str, ...], Any]]:
@@ -82,10 +84,11 @@ def main() -> None:
     LIST.write_text("".join(f"{entry}\n" for entry in sorted(entries.values())), encoding="utf-8")
 
 
-def _python() -> Iterator[str]:
-    exported = getattr(bitnexus, "__all__")  # noqa: B009 - hidden from type checkers
-    for name in exported:
-        value = getattr(bitnexus, name)
+def _python(module: ModuleType) -> Iterator[str]:
+    exported = module.__all__
+    for short_name in exported:
+        value = getattr(module, short_name)
+        name = f"{module.__name__}.{short_name}".removeprefix("bitnexus.")
         if not inspect.isclass(value):
             yield f"python {name}{_signature(value) if callable(value) else ''}"
             continue
@@ -94,7 +97,6 @@ def _python() -> Iterator[str]:
             if base.__name__ in exported or base.__module__ == "builtins":
                 yield f"python {name} is {base.__name__}"
         yield from (f"python {name}.{member}" for member in _members(value))
-    yield from (f"setting {key}" for key in bitnexus.NodeConfig.__struct_fields__)
 
 
 def _members(kind: type) -> Iterator[str]:
@@ -131,6 +133,8 @@ def _signature(function: Callable[..., object]) -> str:
 
 
 def _default(parameter: inspect.Parameter) -> object:
+    if (parameter.name, parameter.default) == ("max_chain_format", MAX_CHAIN_FORMAT):
+        return ...  # the default is the newest format, which changes between releases
     is_kept = parameter.default is parameter.empty or type(parameter.default) in _LITERALS
     return parameter.default if is_kept else ...
 
@@ -221,6 +225,7 @@ def _with_values(entry: str, part: object) -> Iterator[str]:
 
 
 def _names() -> Iterator[str]:
+    yield from (f"setting {key}" for key in bitnexus.NodeConfig.__struct_fields__)
     yield from (f"exit-code {code.value} {code.name}" for code in ExitCode)
     yield from (f"problem {kind.value}" for kind in ProblemKind)
     yield from (f"right {right.value}" for right in Right)

@@ -1,16 +1,10 @@
 """Every released entry of the public API still works."""
 
-import re
-
 import pytest
 
-from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from tools.public_api import LIST, broken_entries, current_entries
 
-# The default of `max_chain_format` is the newest format of each release.
-RELEASED = re.sub(
-    r"max_chain_format=\d+", f"max_chain_format={MAX_CHAIN_FORMAT}", LIST.read_text("utf-8")
-).splitlines()
+RELEASED = LIST.read_text("utf-8").splitlines()
 
 
 def test_no_released_entry_is_broken():
