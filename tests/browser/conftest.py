@@ -3,7 +3,7 @@
 Tests here are synchronous, because Playwright runs its own event loop while a browser is open.
 Record with `bitnexus.Ledger`, and inject faults with `with cluster.nemesis.kill("node2")`. A test
 that does lasting damage uses `ledger_cluster`, which is not shared. The tests are skipped if
-`chromium` is not on PATH.
+neither `chromium-headless-shell` nor `chromium` is on PATH.
 """
 
 import os
@@ -35,7 +35,8 @@ expect.set_options(timeout=TIMEOUT_MS)
 
 @pytest.fixture(scope="session")
 def chromium():
-    path = shutil.which("chromium")
+    """Prefer the headless shell, which needs half the CPU time of the full browser."""
+    path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if path is None:
         pytest.skip("there is no `chromium` on PATH: Debian has a package of that name")
     return path
