@@ -173,7 +173,7 @@ def test_a_batch_past_a_limit_is_left_to_the_general_path():
 def test_both_ways_build_the_same_response(seed):
     random = Random(seed)
     transactions = [
-        raw for _ in range(3) for raw in decided(make_requests(random), make_books(random))[0]
+        raw for _ in range(4) for raw in decided(make_requests(random), make_books(random))[0]
     ]
     outcomes = [
         Decided(
