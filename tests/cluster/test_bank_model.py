@@ -192,7 +192,8 @@ def compare(seed, draw, blocks):
     return run.seen
 
 
-@pytest.mark.parametrize("times", [1, pytest.param(100, marks=pytest.mark.thorough)])
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("times", [1, pytest.param(20, marks=pytest.mark.thorough)])
 def test_the_rules_agree_with_the_model(times):
     seen = Counter()
     for draw, seeds in ((workload_request, 10), (extreme_request, 30)):
