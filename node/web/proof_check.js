@@ -62,7 +62,7 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
             onInput=${(event) => setClusterId(event.target.value)} />
           <button class="main" disabled=${isBusy}>${isBusy ? "Verifying…" : "Verify proof"}</button>
           <p class="soft">${known ? `Saved in this browser on ${moment(known.since)}.` : html`
-            No cluster id yet? <button type="button" class="link" onClick=${() => setClusterId(cluster?.cluster_id ?? "")}>Use the id reported by this node</button>
+            No cluster id yet? <button type="button" class="link" disabled=${!cluster} onClick=${() => setClusterId(cluster.cluster_id)}>Use the id reported by this node</button>
             ${" "}and confirm it later. This browser will remember it.`}</p>
           <label><input type="checkbox" checked=${needsMajority} onChange=${(event) => setNeedsMajority(event.target.checked)} />
             ${" "}Require a majority of the voters</label>

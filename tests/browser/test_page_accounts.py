@@ -444,6 +444,18 @@ def test_statement_marks_the_values_of_a_withheld_operation(page, books):
     expect(page.locator(".unproved")).to_have_text(["Tea", bank, shop])
 
 
+def test_the_reported_id_is_unavailable_until_the_node_has_reported_it(page, books):
+    _, ada, shop = books.run(books.open())
+    paid = books.run(books.node.transfer(ada, shop, "7", "EUR"))
+    page.route("**/api/v1/cluster*", lambda route: route.abort())
+    visit(page, books, f"transfer/{paid.id}")
+    button = page.get_by_role("button", name="Use the id reported by this node")
+    assert button.is_disabled()
+    page.unroute_all()
+    verify(page)
+    expect(page.get_by_text("The proof is valid")).to_be_visible()
+
+
 def test_itemized_transfers_match_their_proofs(page, books):
     node, (_, ada, shop) = books.node, books.run(books.open())
     paid = books.run(node.transfer([ada], shop, currency="EUR", up_to="7"))
