@@ -83,7 +83,7 @@ async def test_sql_double_entry_posts_balanced_transfers(tmp_path):
 async def test_the_payment_mix_keeps_the_sql_books_balanced(tmp_path):
     async with DoubleEntry.running(tmp_path) as store:
         await measure(store, Workload.PAYMENTS, PLAN)
-        # On a busy machine, the measurement can end before any follow-up. 16 calls have all kinds.
+        # A busy machine may reach no follow-up in time, so also run one whole cycle of the mix.
         async with await psycopg.AsyncConnection.connect(
             store.dsn, autocommit=True, options="-c search_path=payments"
         ) as connection:
