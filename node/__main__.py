@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import atexit
+import gc
 import sys
 from pathlib import Path
+
+gc.set_threshold(50_000)  # the imports create many objects, but almost no garbage
+atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
 
 # Block rich, which structlog imports for coloured tracebacks. This saves a tenth of the startup.
 sys.modules["rich"] = None  # type: ignore[assignment] # None makes the import fail
