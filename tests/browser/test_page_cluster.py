@@ -77,7 +77,7 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
             expect(page.get_by_text("The proof is valid")).to_be_visible()
             expect(page.get_by_text("made the proof from its own blocks")).to_be_visible()
             page.goto(cluster.url("node1") + "/#user/kept")
-            expect(page.get_by_text("still here")).to_be_visible()
+            expect(page.get_by_role("row", name="still here")).to_be_visible()
             note = page.get_by_role("complementary", name="Data may be out of date")
             expect(note).to_contain_text("as of block")
             expect(note.get_by_role("link", name="node2")).to_have_attribute(

@@ -22,6 +22,7 @@ def test_the_page_finds_a_user_and_shows_markup_as_text(page, cluster):
     expect(page.get_by_role("cell", name="<u>gift</u>")).to_be_visible()
     page.get_by_role("row", name=MARKUP).get_by_role("button").click()
     page.get_by_role("link", name="View details and proof").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Transaction")
     expect(page.get_by_text(MARKUP, exact=True)).to_be_visible()
     assert 0 == page.locator("main :is(img, i, u)").count()
 
