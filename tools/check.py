@@ -87,8 +87,8 @@ BACKGROUND_SUITES: Final = (
         *background_suite("tests/consensus", REPLICAS, *(f"--ignore={one}" for one in SEARCHES)),
     ),
     background_suite("tests/browser", f"--ignore={ACCOUNT_PAGES}"),
-    background_suite(ACCOUNT_PAGES),
     background_suite(*OFFLINE),
+    background_suite(ACCOUNT_PAGES),
     background_suite("tests/cluster/bench"),
     background_suite(*SEARCHES),
 )

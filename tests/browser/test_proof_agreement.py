@@ -57,7 +57,7 @@ def in_node(folder, method, cases, web=WEB):
     return json.loads(done.stdout)
 
 
-@pytest.fixture(params=["chromium", "node"])
+@pytest.fixture(params=["chromium", pytest.param("node", marks=pytest.mark.thorough)])
 def check(request, tmp_path):
     """Call a function of proof.js with each of many lists of arguments."""
     if request.param == "node":

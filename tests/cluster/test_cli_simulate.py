@@ -66,6 +66,7 @@ def shrunk_replay_command(defect, campaign):
     return command
 
 
+@pytest.mark.thorough
 def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
     """The command fails only while the defect is planted."""
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")

@@ -80,6 +80,7 @@ def check_chains(folders, callers):
         )
 
 
+@pytest.mark.thorough
 async def test_killed_nodes_lose_nothing_and_record_nothing_twice(tmp_path):
     """The leader is killed first, and then another node."""
     options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(http_port=0))

@@ -138,6 +138,7 @@ def test_renewal_under_load_fails_no_request(base):
     assert {200} == set(outcomes)
 
 
+@pytest.mark.thorough
 def test_member_is_replaced_by_a_new_folder(base):
     """The new member has the lost member's addresses, and may have its name."""
     site = Site(base / "shop")

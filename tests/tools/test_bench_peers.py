@@ -66,6 +66,7 @@ async def test_three_postgres_nodes_are_measured(tmp_path):
 
 @pytest.mark.postgres
 @pytest.mark.asyncio
+@pytest.mark.thorough
 async def test_sql_double_entry_posts_balanced_transfers(tmp_path):
     async with DoubleEntry.running(tmp_path) as store:
         values, _ = await measure(store, Workload.TRANSFER_BATCHED, PLAN)
@@ -80,6 +81,7 @@ async def test_sql_double_entry_posts_balanced_transfers(tmp_path):
 
 @pytest.mark.postgres
 @pytest.mark.asyncio
+@pytest.mark.thorough
 async def test_the_payment_mix_keeps_the_sql_books_balanced(tmp_path):
     async with DoubleEntry.running(tmp_path) as store:
         await measure(store, Workload.PAYMENTS, PLAN)
@@ -135,6 +137,7 @@ async def test_exited_node_is_reported_with_its_stderr(tmp_path):
 
 @pytest.mark.postgres
 @pytest.mark.asyncio
+@pytest.mark.thorough
 async def test_postgres_waits_for_a_standby_and_keeps_whole_transactions(tmp_path):
     """An insert blocks while no standby is running, so an acknowledgement implies replication."""
     async with postgres.WithStandbys.running(tmp_path) as store:

@@ -18,10 +18,8 @@ by_name = {load.name: load for load in LOADS if load.clients}
 
 @pytest.mark.cluster
 @pytest.mark.asyncio
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=[pytest.mark.thorough] * (name != "refused")) for name in by_name],
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", by_name)
 async def test_submits_are_recorded_under_each_load(name):
     load = replace(by_name[name], clients=8)
     outcome = await measure_alone(load, seconds=0.5)

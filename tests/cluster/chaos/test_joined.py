@@ -107,6 +107,7 @@ async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path)
 
 @pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.thorough
 async def test_interrupted_run_restores_the_membership(cluster, tmp_path):
     """On Ctrl-C, the harness first removes the node that it added."""
     before = await members(cluster.urls)

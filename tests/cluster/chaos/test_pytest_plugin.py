@@ -59,6 +59,7 @@ def run_pytest(folder, *arguments, code=None):
 
 
 @pytest.mark.cluster
+@pytest.mark.thorough
 def test_the_example_passes_and_leaves_its_history(tmp_path):
     """Both example tests pass, and each leaves a valid history and a report."""
     keep = tmp_path / "keep"

@@ -17,13 +17,17 @@ REASONS = list(DeclineReason)
 FORMAT_2_REASONS = REASONS.index(DeclineReason.EXCEEDS_TRANSFER)
 
 
-@pytest.mark.parametrize("profile", PROFILES)
-def test_a_fresh_seed_passes(profile):
-    workload = ("payments", "mixed")[(FRESH // 2 + PROFILES.index(profile)) % 2]
+@pytest.mark.parametrize(
+    "turn", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in (1, 2, 3))]
+)
+def test_a_fresh_seed_passes(turn):
+    profile = PROFILES[(FRESH // 4 + turn) % len(PROFILES)]
+    workload = ("payments", "mixed")[(FRESH // 2 + turn) % 2]
     scenario = Scenario(FRESH, (3, 5)[FRESH % 2], 8.0, profile, workload=workload)
     assert simulate(scenario).violation is None, f"{scenario}"
 
 
+@pytest.mark.thorough
 def test_the_workload_reaches_every_decision_and_damaged_results():
     actions = "open", "update", "transfer", "capture", "void", "expire", "reverse", "condition"
     wanted = {

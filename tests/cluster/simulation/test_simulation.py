@@ -135,7 +135,7 @@ def test_regression_seed_passes(scenario):
 
 
 @pytest.mark.parametrize(
-    "seed", [*FRESH[:2], *(pytest.param(seed, marks=THOROUGH) for seed in FRESH[2:])]
+    "seed", [FRESH[0], *(pytest.param(seed, marks=THOROUGH) for seed in FRESH[1:])]
 )
 def test_a_fresh_seed_is_clean(seed):
     for profile in ("chaos", "disk", "network", "membership"):
