@@ -1,13 +1,20 @@
-"""Shared fixtures: a real PostgreSQL, a chain to copy into it, and longer client timeouts."""
+"""Shared fixtures: a real PostgreSQL and a chain for it, the fork server, and longer timeouts."""
 
 import pytest
 
 from bitnexus.node.client.http import Response
 from bitnexus.node.client.retrying import HttpNodes
+from tests.node.fork_server import forking_index_processes
 from tests.node.scripted_node import SCRIPTED_URLS
 from tests.postgres_fixture import chain, database, postgres
 
 __all__ = ["chain", "database", "postgres"]
+
+
+@pytest.fixture(autouse=True, scope="session")
+def fork_server():
+    with forking_index_processes():
+        yield
 
 
 @pytest.fixture(autouse=True)
