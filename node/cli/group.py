@@ -218,13 +218,16 @@ class TableGroup(OneLineGroup):
 
 
 class _LazyCommands(Mapping[str, Any]):
-    """The commands of a table by name. Each lookup imports and builds one command."""
+    """The commands of a table by name. A command is imported and built when it is first used."""
 
     def __init__(self, table: CommandTable, classes: Mapping[str, type[TyperCommand]]) -> None:
         self._targets = {_name_of(target): target for panel in table.values() for target in panel}
         self._classes = classes
+        self._built: dict[str, Any] = {}
 
     def __getitem__(self, name: str) -> Any:  # noqa: ANN401 - typer's class is private
+        if name in self._built:
+            return self._built[name]
         module, _, attribute = self._targets[name].partition(":")
         command = getattr(import_module(f"bitnexus.{module}"), attribute)
         parent = typer.Typer()
@@ -232,7 +235,7 @@ class _LazyCommands(Mapping[str, Any]):
             parent.add_typer(command, name=name)
         else:
             parent.command(name, cls=self._classes.get(name))(command)
-        return get_group(parent).commands[name]
+        return self._built.setdefault(name, get_group(parent).commands[name])
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._targets)

@@ -178,7 +178,7 @@ class Service:
         """
         if api is None:
             feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
-            api = ApiContext(node, load_explorer(), _openapi_document(), feed, more_metrics)
+            api = ApiContext(node, _explorer(), _openapi_document(), feed, more_metrics)
         self.api = api
         self.connections: set[ServedConnection] = set()
         self.admitted: ConnectionLimit[ServedConnection] = ConnectionLimit(max_connections)
@@ -392,6 +392,9 @@ def _body_rejection(route: Route, fields: HeaderFields) -> Reply | None:
     except ProblemError as error:
         return error_reply(error)
     return None
+
+
+_explorer = cache(load_explorer)
 
 
 @cache
