@@ -41,14 +41,17 @@ MIN_FREE_BYTES: Final = 4 << 30
 THOROUGH: Final = "--thorough"
 """The option of `tests/conftest.py` that runs all cases of the long searches."""
 
-SEARCHES: Final = tuple(
-    f"tests/consensus/test_raft_{name}.py"
-    for name in ("disks", "idle", "random", "saving", "topologies", "walks")
+SEARCHES: Final = (
+    "tests/consensus/accounts/test_format_2.py",
+    *(
+        f"tests/consensus/test_raft_{name}.py"
+        for name in ("disks", "idle", "random", "saving", "topologies", "walks")
+    ),
 )
-"""Randomized Raft tests. They add no coverage and run three times slower under it."""
+"""Randomized tests of `consensus/` that add no coverage and run three times slower under it."""
 REPLICAS: Final = "tests/node/member/test_replica_accounts.py"
 """Tests of `consensus/` that need whole replicas, such as the state at the log's tip."""
-OFFLINE: Final = ("tests/node/offline", "tests/node/cli")
+OFFLINE: Final = ("tests/node/cli", "tests/node/offline")
 """Tests of commands that use files and fake nodes."""
 SIMULATED: Final = ("tests/cluster/simulation", "tests/cluster/test_cli_simulate.py")
 STORED: Final = (
@@ -87,13 +90,18 @@ BACKGROUND_SUITES: Final = (
         *background_suite("tests/consensus", REPLICAS, *(f"--ignore={one}" for one in SEARCHES)),
     ),
     background_suite("tests/browser", f"--ignore={ACCOUNT_PAGES}"),
-    background_suite(*OFFLINE),
     background_suite(ACCOUNT_PAGES),
+    *map(background_suite, OFFLINE),
     background_suite("tests/cluster/bench"),
     background_suite(*SEARCHES),
 )
 """Ordered longest first, so that no long suite runs alone at the end."""
-NODES: Final = suite("tests/node", *(f"--ignore={directory}" for directory in (*OFFLINE, REPLICAS)))
+BACKUPS: Final = "tests/node/repository"
+"""These run in the first free process, because the other tests of node/ take the longest."""
+NODES: Final = (
+    suite("tests/node", *(f"--ignore={one}" for one in (*OFFLINE, REPLICAS, BACKUPS))),
+    suite(BACKUPS),
+)
 REST: Final = suite(
     "tests", *(f"--ignore={directory}" for directory in ("tests/node", *TIMING_INDEPENDENT, *LATE))
 )
@@ -206,7 +214,7 @@ def check_tests(arguments: list[str]) -> bool:
     if arguments not in ([], [THOROUGH]):
         return run("pytest", *arguments)
     waiting = deque((*gate, *arguments) for gate in BACKGROUND_SUITES)
-    nodes = deque([(*NODES, *arguments)])
+    nodes = deque((*gate, *arguments) for gate in NODES)
 
     def run_nodes() -> list[GateResult]:
         return drain_queue(nodes, 0) + drain_queue(waiting, LOW_PRIORITY)
@@ -217,7 +225,7 @@ def check_tests(arguments: list[str]) -> bool:
         try:
             rest = (*REST, *arguments)
             statuses = {rest: run_timed(*rest)}
-            ended = drain_queue(waiting, LOW_PRIORITY)
+            ended = run_nodes()
             ended += [one for other in others for one in other.result()]
         finally:
             waiting.clear()  # start no further suite after Ctrl-C

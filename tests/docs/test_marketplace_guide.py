@@ -33,6 +33,7 @@ def test_the_guide_quotes_the_example():
 
 
 @pytest.mark.cluster
+@pytest.mark.thorough
 def test_the_example_s_own_tests(tmp_path):
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)
     tests = tmp_path / "test_marketplace.py"

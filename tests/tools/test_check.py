@@ -19,7 +19,7 @@ from tools import check
 
 STATIC = ["ruff check .", "ruff format --check .", "mypy"]
 ALL_TESTS = sorted(
-    " ".join(command) for command in (check.REST, check.NODES, *check.BACKGROUND_SUITES)
+    " ".join(command) for command in (check.REST, *check.NODES, *check.BACKGROUND_SUITES)
 )
 
 

@@ -103,6 +103,7 @@ def test_light_client_supports_help_and_star_import(tmp_path, monkeypatch):
 
 
 @pytest.mark.cluster
+@pytest.mark.thorough
 def test_ledger_works_alone_and_is_repaired_after_the_client_is_uninstalled(programs, tmp_path):
     assert 1 == smoke_test(programs, tmp_path)
     build_and_install(programs, ROOT / CLIENT, tmp_path / "wheel")

@@ -107,7 +107,12 @@ def verdict_of(folder, defect, story):
     ("defect", "story", "rule"),
     [
         ("stale-reads", partition, "a read is not stale"),
-        ("early-acknowledgement", power_cut, "acknowledged means present"),
+        pytest.param(
+            "early-acknowledgement",
+            power_cut,
+            "acknowledged means present",
+            marks=pytest.mark.thorough,
+        ),
         ("no-dedup", retry, "ids are unique"),
         ("no-floors", overdraft, "no debit breaks a floor"),
         ("sync-off", power_cut, "acknowledged means present"),
