@@ -1,21 +1,41 @@
 """Data directories of real clusters, and nodes that run on them in the test's process."""
 
+import atexit
 import socket
-from contextlib import ExitStack
+from collections import deque
 
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.identity import create_identity
 from bitnexus.node.runtime.node import Node
 
+MAX_RESERVED = 64
+_reserved = deque()
+
 
 def free_ports(count):
-    """Ports that were free a moment ago."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
+    """Reserve ports for servers that start later, or that restart.
+
+    Each port stays bound to a socket that does not listen. Linux then assigns it to no other
+    socket, but a server with `SO_REUSEADDR` can bind it. The oldest reservations are released.
+    """
+    return [_reserve() for _ in range(count)]
+
+
+def _reserve():
+    if len(_reserved) == MAX_RESERVED:
+        _reserved.popleft().close()
+    held = socket.socket()
+    _reserved.append(held)
+    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    held.bind(("127.0.0.1", 0))
+    return held.getsockname()[1]
+
+
+@atexit.register
+def _release():
+    while _reserved:
+        _reserved.pop().close()
 
 
 def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9):

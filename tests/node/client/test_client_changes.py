@@ -1,7 +1,6 @@
 """Cluster changes by the client follow redirects to the leader and are retried only if safe."""
 
 import asyncio
-import socket
 
 import pytest
 from nacl.signing import SigningKey
@@ -23,6 +22,7 @@ from bitnexus.node.client.ledger import (
 from bitnexus.node.client.retrying import Request
 from tests.node.api_fixture import stage
 from tests.node.client.test_client_retries import problem
+from tests.node.nowhere import NOWHERE
 from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
 from tests.node.test_public_keys import DER, PRIVATE, RAW
 
@@ -127,8 +127,7 @@ async def test_the_call_follows_to_the_leader():
 @pytest.mark.asyncio
 async def test_a_leader_that_cannot_be_reached_is_asked_for_elsewhere():
     """Nothing was sent to the leader, so the call can safely start again."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        nowhere = f"http://127.0.0.1:{taken.getsockname()[1]}"
+    nowhere = f"http://{NOWHERE}"
     async with (
         ScriptedNode(sent_to(nowhere)) as first,
         ScriptedNode(REMOVED) as second,

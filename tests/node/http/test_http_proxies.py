@@ -5,7 +5,6 @@ import json
 import os
 import re
 import shutil
-import socket
 import ssl
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -17,6 +16,7 @@ from bitnexus.node.http.server import HttpServer
 from tests.node.access_stage import CERTIFICATE, bearer, credentials_in
 from tests.node.event_consumer import seal
 from tests.node.fake_ledger import FakeNode
+from tests.node.real_nodes import free_ports
 
 pytestmark = pytest.mark.asyncio
 
@@ -51,12 +51,6 @@ OTHERS = {
     }}""",
 }
 """Common configurations that do not follow the documentation."""
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 def snippet(language, nodes, port):
@@ -121,7 +115,7 @@ def command_of(proxy, folder, text):
 @pytest.mark.parametrize("proxy", ["nginx", "haproxy"])
 async def test_documented_snippets_work(proxy, tmp_path):
     """A submit, an 8 MiB batch and an event stream pass over TLS under a public name."""
-    port = free_port()
+    (port,) = free_ports(1)
     tls = ssl.create_default_context(cafile=CERTIFICATE)
     async with three_nodes(tmp_path) as servers:
         text = snippet(proxy, [f"127.0.0.1:{server.port}" for server in servers], port)
@@ -163,7 +157,7 @@ async def _follow(http, servers, headers):
 @pytest.mark.parametrize("kind", OTHERS)
 async def test_common_nginx_configurations_work(kind, tmp_path):
     """They use HTTP/1.0 without keep-alive, various host names, or a needless upgrade header."""
-    port = free_port()
+    (port,) = free_ports(1)
     async with three_nodes(tmp_path) as servers:
         location = OTHERS[kind].format(node=f"127.0.0.1:{servers[0].port}")
         text = f"server {{ listen 127.0.0.1:{port}; {location} }}"
