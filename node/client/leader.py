@@ -14,6 +14,7 @@ from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.errors import ClusterMismatchError
 from bitnexus.node.client.http import RequestError
 from bitnexus.node.client.lazy_imports import asyncio
+from bitnexus.node.json_types import resolved
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -75,6 +76,7 @@ class LeaderFinder:
 
     async def _status(self, node: int) -> _Status | None:
         try:
-            return msgspec.json.decode((await self._read_status(node)).content, type=_Status)
+            response = await self._read_status(node)
+            return msgspec.json.decode(response.content, type=resolved(_Status))
         except (RequestError, ClusterMismatchError, *DECODE_ERRORS):
             return None

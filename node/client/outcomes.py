@@ -41,7 +41,7 @@ from bitnexus.node.client.retrying import (
 from bitnexus.node.input.operations import conditional_record
 from bitnexus.node.input.signing import attach_signatures
 from bitnexus.node.input.uuid7 import choose_id, id_bytes
-from bitnexus.node.json_types import Hash, Index, Position
+from bitnexus.node.json_types import Hash, Index, Position, resolved
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -120,9 +120,10 @@ def has_outcomes(response: Response) -> bool:
     """Return whether a response has an outcome per transaction. Raises RejectedError."""
     if response.status_code in RETRIED:
         try:
-            return msgspec.json.decode(response.content, type=_MaybeOutcomes).receipts is not None
+            body = msgspec.json.decode(response.content, type=resolved(_MaybeOutcomes))
         except DECODE_ERRORS:
             return False
+        return body.receipts is not None
     if response.status_code in _OK:
         return True
     problem = problem_of(response)
