@@ -5,6 +5,7 @@ The tests are skipped if `pgbouncer` is not installed.
 
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 from contextlib import contextmanager
@@ -44,6 +45,12 @@ pytestmark = [
 ]
 
 
+def is_listening(path):
+    """Try to connect, because a socket's file exists before its server listens."""
+    with socket.socket(socket.AF_UNIX) as client:
+        return client.connect_ex(path) == 0
+
+
 @contextmanager
 def pooled(database, mode):
     """Start a pooler on its own socket in front of the database, and yield its DSN."""
@@ -64,7 +71,7 @@ def pooled(database, mode):
         )
         try:
             dsn = make_conninfo(host=folder, port=6432, dbname="postgres", user="anybody")
-            while not (Path(folder) / ".s.PGSQL.6432").exists():
+            while not is_listening(f"{folder}/.s.PGSQL.6432"):
                 assert process.poll() is None, "pgbouncer has ended"
             yield dsn
         finally:
