@@ -29,8 +29,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 SEEDS: Final = 1_000
-PRODUCT: Final = (".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!cluster/bench/results")
-"""Git pathspecs for the steps that use no test or document."""
+PRODUCT: Final = (
+    *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!cluster/bench/results"),
+    *(f":!tools/{name}" for name in ("bench", "c_library.py", "check.py", "packages.py")),
+)
+"""Git pathspecs for the steps that use no test, document or tool of another step."""
 PROGRAMS: Final = (
     "cc chromium-headless-shell curl docker-compose eslint etcd fish hadolint haproxy hledger ip "
     "jq kubernetes-validate nft nginx node npm pgbouncer promtool strace systemd-analyze weed wrk "
