@@ -47,7 +47,11 @@ class Waiters:
         return len(self._futures)
 
     async def wait(self) -> None:
-        """Wait for the next call of `release`."""
+        """Wait for the next call of `release`.
+
+        Await this directly. On Python 3.11, `asyncio.wait_for` starts it one event-loop iteration
+        later, and misses a release in between.
+        """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures[future] = None
         try:

@@ -172,7 +172,8 @@ class Cosigner:
             while found.asked_s:
                 wait_s = GRACE_S if quorum.is_met(found.signatures.keys()) else REPLY_S
                 ends_s = min(max(found.asked_s.values()) + wait_s, began_s + timeout_s)
-                await asyncio.wait_for(found.replies.wait(), ends_s - time.monotonic())
+                async with asyncio.timeout(ends_s - time.monotonic()):
+                    await found.replies.wait()
         if not quorum.is_met(found.signatures.keys()):
             missing = [
                 f"{member.name} ({found.causes[key]})"
