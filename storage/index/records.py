@@ -50,7 +50,8 @@ if TYPE_CHECKING:
 
 FEW: Final = 500
 """Up to this many transactions, the Python path is faster than the C library."""
-_KNOWN_USERS: Final = 50_000
+_KNOWN_USERS: Final = 4_096
+"""The number of cached keys. A larger cache fills with references that are never used again."""
 _HALF_BYTES: Final = 8
 """The size of half a key. Each half is stored in its own column."""
 
