@@ -33,9 +33,10 @@ from bitnexus.cluster.bench.processes import (
 )
 from bitnexus.cluster.bench.secure_loads import secured
 from bitnexus.cluster.bench.soak_verdict import find_growth
-from bitnexus.cluster.bench.stage import Stage, options_for, running, wait_until
+from bitnexus.cluster.bench.stage import Stage, options_for, running, runs_module, wait_until
 from bitnexus.cluster.bench.timings import Timings
 from bitnexus.cluster.local.supervisor import EMBEDDED
+from bitnexus.node import index
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import NODE_FILE
@@ -158,6 +159,9 @@ class _Soak:
         if not _descriptors(self._relay_pid):
             raise BenchError("the relay has exited")
         memory = {f"{kind} MiB": own_memory_mib(pids) for kind, pids in kinds.items()}
+        # Backup processes are short-lived, and a chance overlap of several would set the peak.
+        indexes = [pid for pid in kinds["child"] if runs_module(pid, index.__name__)]
+        memory["child MiB"] = own_memory_mib(indexes)
         return memory | {
             f"{kind} fds": sum(map(_descriptors, pids)) for kind, pids in kinds.items()
         }

@@ -115,7 +115,7 @@ class Stage:
         A date index defers its work during a burst, and saves only when it has caught up. No metric
         reports the save, so this method polls the CPU time.
         """
-        pids = list(filter(_is_date_index, self.all_processes()))
+        pids = [pid for pid in self.all_processes() if runs_module(pid, date_process.__name__)]
         before_s = used_s = cpu_s(pids)
         idle_s = 0.0
         while pids and idle_s < _DATES_IDLE_S:
@@ -270,9 +270,10 @@ def exchange_for(url: str, requests: Iterable[bytes], seconds: float = math.inf)
     return latencies_s
 
 
-def _is_date_index(pid: int) -> bool:
+def runs_module(pid: int, name: str) -> bool:
+    """Return True if the process's command line contains the name of a module or package."""
     try:
-        return date_process.__name__.encode() in Path(f"/proc/{pid}/cmdline").read_bytes()
+        return name.encode() in Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:  # the process has exited
         return False
 

@@ -5,7 +5,7 @@ import pytest
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.plan import Plan, Recorder
 from bitnexus.cluster.bench.secure_loads import measure_secure_loads
-from bitnexus.cluster.bench.stage import _is_date_index, options_for, running
+from bitnexus.cluster.bench.stage import options_for, running, runs_module
 
 
 @pytest.mark.cluster
@@ -18,7 +18,7 @@ async def test_tasks_workers_and_batches_are_measured_and_plain_http_returns(tmp
         plan = Plan(seconds=0.2, rounds=1, workloads=frozenset(workloads))
         await measure_secure_loads(stage, plan, recorder)
         assert await stage.is_ready("node1")
-        assert 1 == sum(map(_is_date_index, stage.all_processes()))
+        assert 1 == sum(runs_module(pid, "date_process") for pid in stage.all_processes())
     rates = {one.workload: one.value for one in recorder.figures if one.measure is Measure.PER_S}
     assert workloads == rates.keys()
     assert min(rates.values()) > 0

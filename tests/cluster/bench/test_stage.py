@@ -48,7 +48,7 @@ async def test_nodes_are_idle_once_all_have_indexed_every_applied_block(late, be
 async def test_draining_outlasts_the_pauses_of_a_date_index(monkeypatch):
     readings = iter([1.0] * 20 + [1.5] * 20 + [3.0] * 40)
     monkeypatch.setattr("bitnexus.cluster.bench.stage.cpu_s", lambda _pids: next(readings))
-    monkeypatch.setattr("bitnexus.cluster.bench.stage._is_date_index", bool)
+    monkeypatch.setattr("bitnexus.cluster.bench.stage.runs_module", lambda pid, _: bool(pid))
     monkeypatch.setattr("asyncio.sleep", AsyncMock())
     monkeypatch.setattr(Stage, "all_processes", lambda _self: [1])
 
