@@ -65,8 +65,8 @@ def broken_entries(released: Iterable[str], current: set[str]) -> list[str]:
     ]
 
 
-def main() -> None:
-    """Add the current entries to the list. Exit with an error if a listed entry is broken."""
+def updated_list() -> str:
+    """Return the list with the current entries. Exit with an error if a listed entry is broken."""
     released = LIST.read_text(encoding="utf-8").splitlines() if LIST.exists() else []
     current = current_entries()
     if broken := broken_entries(released, current):
@@ -80,7 +80,7 @@ def main() -> None:
         is_tool = bool(released) and entry.startswith(NOT_PUBLIC)
         if _key(entry) in entries or not (is_internal or is_tool):
             entries[_key(entry)] = entry
-    LIST.write_text("".join(f"{entry}\n" for entry in sorted(entries.values())), encoding="utf-8")
+    return "".join(f"{entry}\n" for entry in sorted(entries.values()))
 
 
 def _python(module: ModuleType) -> Iterator[str]:
@@ -251,4 +251,4 @@ def alarm_codes() -> set[str]:
 
 
 if __name__ == "__main__":
-    main()
+    LIST.write_text(updated_list(), encoding="utf-8")

@@ -6,13 +6,14 @@ import shlex
 import pytest
 
 from tools import check, release
-from tools.release import PRODUCT, Step, git, missing_prerequisites
+from tools.release import PRODUCT, Step, git, missing_edits, missing_prerequisites
 
 
 @pytest.fixture(autouse=True)
 def checkout(tmp_path, monkeypatch):
     monkeypatch.setattr(release, "ROOT", tmp_path)
     monkeypatch.setattr(release, "missing_prerequisites", list)
+    monkeypatch.setattr(release, "missing_edits", list)
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
     git("init", "-q")
     git("config", "user.name", "test")
@@ -44,10 +45,39 @@ def test_a_run_resumes_at_the_failed_step_and_keeps_the_failure(checkout, capsys
     assert (False, "abc") == run(stages)
     (checkout / "fixed").touch()
     assert (True, "bd") == run(stages)
-    capsys.readouterr()
     assert (True, "") == run(stages)
-    (log,) = re.findall(r"(\S+) \(contains a failed run", capsys.readouterr().out)
+    commit("README.md", "text")
+    capsys.readouterr()
+    assert (True, "abcd") == run(stages)
+    (log,) = re.findall(r"(\S+) contains a failed run", capsys.readouterr().out)
     assert "cat: " in (checkout / log).read_text()
+
+
+@pytest.mark.parametrize("script", ["kill -INT $$", "exit 130"])
+def test_an_interrupted_step_neither_passes_nor_fails(script, capsys):
+    assert (False, "a") == run([[step("a", script)], [step("b")]])
+    assert "failed" not in capsys.readouterr().out.lower()
+
+
+def test_the_summary_lists_skipped_tests(capsys):
+    run([[step("a", "echo skipped 2: cannot mount")]])
+    assert "\n  skipped 2: cannot mount\n" in capsys.readouterr().out
+
+
+def test_unfinished_edits_are_listed_before_any_step(checkout, monkeypatch):
+    monkeypatch.setattr(release, "missing_edits", missing_edits)
+    monkeypatch.setattr(release, "VERSION", "9.0.1")
+    monkeypatch.setattr(release.public_api, "updated_list", lambda: "setting new")
+    for directory in ("docs", "tools/client"):
+        (checkout / directory).mkdir(parents=True)
+    commit("pyproject.toml", 'version = "9.0.1"')
+    commit("tools/client/pyproject.toml", 'version = "9.0.0"')
+    commit("CHANGELOG.md", "## [9.0.1]")
+    commit("docs/compatibility.md", "| Format | 9.0.0 | 9.0.1 |")
+    with pytest.raises(SystemExit, match="API list") as refusal:
+        run([[step("a")]])
+    named = re.findall(r"release 9.0.1 in (\S+)", str(refusal.value))
+    assert ["tools/client/pyproject.toml", "CHANGELOG.md"] == named
 
 
 def test_results_of_different_code_never_add_up():
