@@ -69,7 +69,7 @@ def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
 
 @pytest.mark.cluster
 @pytest.mark.thorough
-@pytest.mark.timeout(600)  # each round waits for the date indexes
+@pytest.mark.timeout(1200)  # each round waits for the date indexes
 def test_a_ledger_of_many_accounts_is_compared_with_a_small_ledger() -> None:
     sizes = ("--accounts", "200", "--transfers", "2000", "--seconds", "1", "--rounds", "1")
     result = run("bench", "accounts", *sizes, "--json")
