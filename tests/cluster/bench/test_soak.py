@@ -1,5 +1,7 @@
 """The soak test's verdict on planted series, and short runs with real processes."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
 from bitnexus.cluster.bench import soak
@@ -32,6 +34,15 @@ def cache_mib(minute, generation=13):
 def test_growth_is_distinguished_from_a_filling_cache_and_from_spikes(column, series, grows):
     findings = find_growth([{column: series(minute)} for minute in range(60)])
     assert [one.partition(" did not")[0] for one in findings] == [column] * grows
+
+
+@pytest.mark.asyncio
+async def test_every_alarm_is_a_finding_except_the_disk_forecast():
+    alarms, copy = ["DISKFILLS: in 19 h", "NOSPACE: full"], Mock(index=1)
+    view = Mock(node="node1", alarms=alarms, applied_index=1, backup=copy, checkpoint=copy)
+    run = soak._Soak(None, [Mock(cluster=AsyncMock(return_value=view))], soak._Receiver(), 0)
+    await run._lags()
+    assert {"node1 raised NOSPACE: full"} == run._alarms
 
 
 @pytest.mark.thorough
