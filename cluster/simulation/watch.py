@@ -573,6 +573,8 @@ class Contacts:
         if isinstance(message, PreVoteRequest | VoteRequest):
             self._check_removed(machine, source, term)
         match message:
+            case Append() if machine.running.has_postponed_appends:
+                pass  # Raft may not have processed it yet
             case Append() | Heartbeat():
                 if raft.leader == source and raft.term == message.term:
                     self._heard[machine.number] = (source, raft.term, machine.clock.mono_us())

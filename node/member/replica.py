@@ -167,6 +167,16 @@ class Replica:
         return self._recent.transactions >= RECENT_TRANSACTIONS
 
     @property
+    def has_postponed_appends(self) -> bool:
+        """True if appends are waiting for Raft to process them."""
+        return bool(self._appends)
+
+    @property
+    def is_over_limit(self) -> bool:
+        """True if this former leader holds more requests than a follower's queue would accept."""
+        return not self._has_room(0, 0)
+
+    @property
     def only_follows(self) -> bool:
         """True if this is a follower with no waiting clients; see `Raft.take_urgent`."""
         raft = self.raft

@@ -25,7 +25,18 @@ FRESH = [secrets.randbits(32) for _ in range(8)]
 LONG_NODE_S = 100.0
 """Scenarios with more virtual seconds, summed over all nodes, run only with --thorough."""
 
+PAUSED_LEADER = Scenario(seed=46854655, nodes=3, seconds=9.0, workload="mixed")
+UNNEEDED = (
+    "crash at a commit,crash in recovery,crash of a fresh leader,delay,partition,one-way partition,"
+    "cut link,swizzle,crash of one,crash of all,disk stall,membership change,wiped disk"
+)
+
 KEPT = [
+    ("a former leader with six times its queue's limit", PAUSED_LEADER),
+    (
+        "a postponed append from a leader that has disconnected",
+        replace(PAUSED_LEADER, without=tuple(map(SimulatedFault, UNNEEDED.split(",")))),
+    ),
     ("a longer log of an older term", Scenario(seed=9, nodes=3, seconds=30.0)),
     ("one member's vote, twice", Scenario(seed=45, nodes=5, seconds=30.0)),
     ("a read at a cut-off leader", Scenario(seed=3, nodes=3, seconds=30.0, profile="network")),
