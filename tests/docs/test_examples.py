@@ -14,6 +14,7 @@ import pytest
 from tests.node.books_stage import served_books
 from tests.node.port_stage import port_stage
 from tests.programs import report_missing, require_program
+from tests.stream_server import stream_server
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 NULL_FLOOR = """
@@ -35,7 +36,7 @@ async def broken_node(stack, response):
         writer.write(response)
         writer.close()
 
-    server = await stack.enter_async_context(await asyncio.start_server(respond, "127.0.0.1", 0))
+    server = await stack.enter_async_context(stream_server(respond))
     return f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 

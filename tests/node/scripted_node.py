@@ -8,6 +8,8 @@ import json
 from dataclasses import dataclass, field
 from typing import Any
 
+from tests.stream_server import stream_server
+
 
 @dataclass(frozen=True)
 class Answer:
@@ -56,26 +58,22 @@ class ScriptedNode:
 
     def __init__(self, *script):
         self._script = list(script)
-        self._writers = []
         self.seen = []
         self.url = ""
 
     async def __aenter__(self):
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self._serving = stream_server(self._serve)
+        self._server = await self._serving.__aenter__()
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
         SCRIPTED_URLS.add(self.url)
         return self
 
     async def __aexit__(self, kind, error, trace):
         SCRIPTED_URLS.discard(self.url)
-        self._server.close()
-        for writer in self._writers:
-            writer.close()
-        await self._server.wait_closed()
+        await self._serving.__aexit__(kind, error, trace)
         assert kind is not None or not self._script, "steps are left over"
 
     async def _serve(self, reader, writer):
-        self._writers.append(writer)
         while head := await _read_head(reader):
             request_line, *lines = head.decode("ascii").split("\r\n")
             headers = dict(line.lower().split(": ", 1) for line in lines if line)

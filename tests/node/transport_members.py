@@ -15,6 +15,7 @@ from bitnexus.node.identity import Identity
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.resolver import look_up
 from bitnexus.node.peers.transport import Transport
+from tests.stream_server import stream_server
 
 CLUSTER = bytes(range(32))
 DEADLINE_S = 10.0
@@ -213,13 +214,14 @@ class Relay:
         self.address = ""
 
     async def __aenter__(self):
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        self._serving = stream_server(self._accept)
+        self._server = await self._serving.__aenter__()
         host, port = self._server.sockets[0].getsockname()
         self.address = f"{host}:{port}"
         return self
 
-    async def __aexit__(self, *_):
-        self._server.close()
+    async def __aexit__(self, *error):
+        await self._serving.__aexit__(*error)
         self._flowing.set()
         for connection in self.connections:
             connection.cut()
@@ -231,6 +233,9 @@ class Relay:
 
     async def _accept(self, reader, writer):
         far_reader, far_writer = await asyncio.open_connection(self._host, int(self._port))
+        if not self._server.is_serving():
+            far_writer.close()
+            return
         connection = Connection(writer, far_writer)
         self.connections.append(connection)
         for source, sink in ((reader, far_writer), (far_reader, writer)):

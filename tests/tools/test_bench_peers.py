@@ -15,6 +15,7 @@ from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.payments import Application
 from bitnexus.cluster.bench.plan import QUICK
 from bitnexus.cluster.bench.stage import wait_until
+from tests.stream_server import stream_server
 from tools.bench import etcd, payments
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.store import CONTENT, HOST, measure
@@ -132,10 +133,9 @@ async def test_attempts_that_hang_do_not_keep_later_ones_waiting(tmp_path):
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
         writer.close()
 
-    server = await asyncio.start_server(serve, HOST, 0, backlog=attempts)
     members = etcd.Etcd(tmp_path)
-    url = f"http://{HOST}:{server.sockets[0].getsockname()[1]}"
-    async with server, asyncio.timeout(20):
+    async with stream_server(serve, backlog=attempts) as server, asyncio.timeout(20):
+        url = f"http://{HOST}:{server.sockets[0].getsockname()[1]}"
         responses = await asyncio.gather(
             *(members.call(url, "kv/put", {}) for _ in range(attempts))
         )

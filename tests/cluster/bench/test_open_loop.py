@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING
@@ -23,8 +22,10 @@ from bitnexus.cluster.bench.generator import (
     poisson,
 )
 from bitnexus.cluster.bench.overload import SINGLE, make_point
+from tests.stream_server import stream_server
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Sequence
 
 
@@ -172,13 +173,10 @@ async def test_server_that_accepts_too_few_connections_is_reported() -> None:
         if len(taken) > 2:
             writer.transport.abort()
 
-    server = await asyncio.start_server(take_two, "127.0.0.1", 0)
-    url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    async with server:
+    async with stream_server(take_two) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         with pytest.raises(BenchError, match="closed some of 50 connections"):
             await offer(LoadSpec(url=url, seconds=0.1, connections=50))
-        for writer in taken:
-            writer.close()
 
 
 PARTLY = msgspec.json.encode(

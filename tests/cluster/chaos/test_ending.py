@@ -35,6 +35,7 @@ from bitnexus.cluster.errors import ClusterError
 from bitnexus.node.config import CHAIN_DIRECTORY
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store
+from tests.stream_server import stream_server
 
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))
 LONG_S = 20.0
@@ -161,7 +162,7 @@ async def test_silent_event_stream_is_recorded(tmp_path, monkeypatch, head, outc
     run = Run(RunOptions(scenario=Scenario(name="x", story="x", postgres=False), out=tmp_path))
     run.site.is_shared = True  # do not wait for equal heights
     path = tmp_path / "history.jsonl"
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+    async with stream_server(serve) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         run.site.nodes["node1"] = SimpleNamespace(client_url=url)
         with HistoryWriter(path, HEADER) as writer:

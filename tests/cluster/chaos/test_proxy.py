@@ -18,6 +18,7 @@ import uvloop
 
 from bitnexus.cluster.chaos.proxy import Condition, Links, Proxy, _Flow
 from bitnexus.cluster.chaos.sockets import descriptors_of, memory_of, owner_of
+from tests.stream_server import stream_server
 
 QUIET_S = 0.15
 TIMEOUT_S = 5.0
@@ -63,18 +64,17 @@ async def proxied_echo():
         finally:
             writer.close()
 
-    server = await asyncio.start_server(serve, HOST, 0)
-    port = server.sockets[0].getsockname()[1]
     links = Links(Random(1))
     pair = (links.link("a", "b"), links.link("b", "a"))
-    proxy = Proxy(f"{HOST}:0", f"{HOST}:{port}", lambda _: pair)
-    made = ProxiedEcho(proxy, links)
-    await proxy.start()
-    try:
-        yield made
-    finally:
-        await proxy.close()
-        server.close()
+    async with stream_server(serve) as server:
+        port = server.sockets[0].getsockname()[1]
+        proxy = Proxy(f"{HOST}:0", f"{HOST}:{port}", lambda _: pair)
+        made = ProxiedEcho(proxy, links)
+        await proxy.start()
+        try:
+            yield made
+        finally:
+            await proxy.close()
 
 
 async def ask(reader, writer, data):

@@ -26,6 +26,7 @@ from tests.node.api_fixture import stage
 from tests.node.event_consumer import seal
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import cluster_folders
+from tests.stream_server import stream_server
 
 __all__ = ["stage"]
 
@@ -189,8 +190,7 @@ async def test_a_server_that_skips_or_repeats_is_left(stage, text):
             await writer.drain()
             writer.close()
 
-        liar = await asyncio.start_server(lie, "127.0.0.1", 0)
-        async with liar:
+        async with stream_server(lie) as liar:
             port = liar.sockets[0].getsockname()[1]
             urls = [f"http://127.0.0.1:{port}", stage.server.url]
             async with LedgerClient(urls) as other, aclosing(other.events(1)) as events:

@@ -28,6 +28,7 @@ from tests.node.client.test_client_retries import (
 from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import port_stage
 from tests.node.scripted_node import Answer, ScriptedNode
+from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio
 
@@ -119,7 +120,7 @@ async def test_an_answer_that_never_ends_is_given_up():
         writer.close()
         gone.set()
 
-    async with await asyncio.start_server(drip, "127.0.0.1", 0) as server:
+    async with stream_server(drip) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with LedgerClient([url]) as client, asyncio.timeout(10):
             client._pin.checked.add(url)  # the endless response is for the transaction

@@ -8,6 +8,7 @@ import pytest
 
 from bitnexus.node.client.http import ConnectError, HttpClient, ReadError, origin_of
 from tests.node.nowhere import NOWHERE
+from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio
 
@@ -25,8 +26,7 @@ async def serving(*answers, is_closing=False):
                 if is_closing:
                     break
 
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    async with server:
+    async with stream_server(serve) as server:
         yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", heads
 
 
@@ -74,7 +74,7 @@ async def test_a_url_with_the_wrong_scheme_is_reported():
         with pytest.raises(ReadError, match="uses TLS: use an https:// URL"):
             await get(client, url)
     client = HttpClient(token=None, tls=ssl.create_default_context(), keep_s=60)
-    async with await asyncio.start_server(say_no, "127.0.0.1", 0) as server:
+    async with stream_server(say_no) as server:
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(ConnectError, match="may not use TLS: try an http:// URL"):
             await get(client, f"https://127.0.0.1:{port}")
@@ -127,7 +127,7 @@ async def test_a_call_that_is_cancelled_leaves_no_connection_open(turns):
         end.set()
         writer.close()
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+    async with stream_server(serve) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with http() as client:
             await get(client, url)
@@ -153,7 +153,7 @@ async def test_a_connection_that_outlives_its_client_is_closed():
         told.set()
         writer.close()
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+    async with stream_server(serve) as server:
         client = HttpClient(token=None, tls=None, keep_s=60)
         connect = client._connect
 

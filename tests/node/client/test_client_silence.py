@@ -14,6 +14,7 @@ from tests.node.client.test_client_retries import FULL, committed, problem, reco
 from tests.node.fake_ledger import FakeNode
 from tests.node.port_stage import port_stage
 from tests.node.scripted_node import Answer, ScriptedNode, Silence
+from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio
 
@@ -35,21 +36,17 @@ class Frozen:
 
     async def __aenter__(self):
         self.connections = 0
-        self.server = await asyncio.start_server(self.accept, "127.0.0.1", 0)
+        self._serving = stream_server(self.accept)
+        self.server = await self._serving.__aenter__()
         self.address = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
         self.url = f"http://{self.address}"
         return self
 
-    async def accept(self, _reader, writer):
+    async def accept(self, _reader, _writer):
         self.connections += 1
-        self.writers = [*getattr(self, "writers", []), writer]
 
-    async def __aexit__(self, *_):
-        for _turn in range(5):  # asyncio needs several iterations to set up an accepted socket
-            await asyncio.sleep(0)
-        self.server.close()
-        for writer in getattr(self, "writers", []):
-            writer.close()
+    async def __aexit__(self, *error):
+        await self._serving.__aexit__(*error)
 
 
 @asynccontextmanager
@@ -127,18 +124,16 @@ async def test_a_node_that_waits_for_the_leader_is_not_given_up():
         writer.write(b"HTTP/1.1 404 X\r\ncontent-length: 2\r\n\r\n{}")
         writer.close()
 
-    server = await asyncio.start_server(late, "127.0.0.1", 0)
-    slow = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-
     def be_silent(_seen):
         answer.set()
         return Silence()
 
-    async with ScriptedNode(be_silent) as second, LedgerClient([slow, second.url]) as client:
-        client._nodes.silence_s = 0.01
-        with pytest.raises(Exception, match="without problem details"):
-            await client.block(7)
-    server.close()
+    async with stream_server(late) as server, ScriptedNode(be_silent) as second:
+        slow = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with LedgerClient([slow, second.url]) as client:
+            client._nodes.silence_s = 0.01
+            with pytest.raises(Exception, match="without problem details"):
+                await client.block(7)
 
 
 async def test_a_frozen_node_is_not_asked_between_the_attempts_of_an_election():

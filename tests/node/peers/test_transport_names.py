@@ -21,6 +21,7 @@ from tests.node.transport_members import (
     unknown_member,
     until,
 )
+from tests.stream_server import stream_server
 
 
 @pytest.fixture
@@ -166,8 +167,7 @@ async def test_endpoints_are_tried_in_order(members, names):
         await writer.wait_closed()
 
     second.meet(first)
-    server = await asyncio.start_server(hang_up, "127.0.0.1", 0)
-    async with server:
+    async with stream_server(hang_up) as server:
         host, port = server.sockets[0].getsockname()
         names.answers["peer.test"] = (
             "no number:1",  # libzmq refuses this one

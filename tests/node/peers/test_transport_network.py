@@ -23,6 +23,7 @@ from tests.node.transport_members import (
     soon,
     until,
 )
+from tests.stream_server import stream_server
 
 PROJECT = Path(__file__).parents[3]
 CHILD = """
@@ -138,8 +139,7 @@ async def test_a_foreign_server_at_a_peers_address_is_survived(members):
         await writer.wait_closed()
 
     second = Member()
-    server = await asyncio.start_server(answer, "127.0.0.1", 0)
-    async with server:
+    async with stream_server(answer) as server:
         host, port = server.sockets[0].getsockname()
         first.transport.set_peers({second.id: f"{host}:{port}"})
         await soon(answered.wait())

@@ -14,6 +14,7 @@ from bitnexus.node.relay.relay import Relay
 from bitnexus.node.runtime.node import Node
 from tests.node.books_stage import served_books
 from tests.node.real_nodes import cluster_folders
+from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio
 
@@ -93,7 +94,7 @@ async def test_lag_counts_from_the_oldest_undelivered_webhook(tmp_path):
 
 async def test_relay_outlasts_an_unreachable_cluster(tmp_path):
     warnings = asyncio.Queue()
-    async with await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", 0) as server:
+    async with stream_server(lambda _, out: out.close()) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with (
             LedgerClient(url, timeout_s=0.1) as ledger,

@@ -19,6 +19,7 @@ from bitnexus.node.relay.webhooks import (
     parse_url,
 )
 from tests.node.access_stage import CERTIFICATE
+from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio
 
@@ -36,7 +37,7 @@ async def listening(handle, scheme="http", user=""):
     if scheme == "https":
         tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         tls.load_cert_chain(CERTIFICATE)
-    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls) as server:
+    async with stream_server(serve, ssl=tls) as server:
         yield parse_url(f"{scheme}://{user}127.0.0.1:{server.sockets[0].getsockname()[1]}")
 
 

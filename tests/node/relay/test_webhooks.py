@@ -1,6 +1,5 @@
 """Signatures, retries, and the conversion of events to webhooks."""
 
-import asyncio
 import base64
 import json
 import time
@@ -20,6 +19,7 @@ from bitnexus.node.relay.webhooks import (
     parse_url,
     signed_headers,
 )
+from tests.stream_server import stream_server
 
 OLD, NEW = (f"whsec_{base64.b64encode(key).decode()}" for key in (b"o" * 24, b"n" * 64))
 WEBHOOK = Webhook("msg_1", '{"memo":"Grüße"}'.encode())
@@ -46,7 +46,7 @@ async def scripted_sender(*responses):
     async def sleep(delay_s):
         delays.append(delay_s)
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+    async with stream_server(serve) as server:
         url = parse_url(f"http://u:hidden@127.0.0.1:{server.sockets[0].getsockname()[1]}/?hidden")
         async with aclosing(WebhookSender(url, parse_secrets(NEW), warnings.append)) as sender:
             sender.sleep = sleep

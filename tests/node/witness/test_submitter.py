@@ -19,6 +19,7 @@ from bitnexus.node.witness.protocol import parse_fork
 from bitnexus.node.witness.submitter import WitnessSubmitter
 from bitnexus.node.witness.witness import Witness
 from tests.node.witness_stage import new_witness
+from tests.stream_server import stream_server
 
 ORIGIN = "log.example/a"
 KEY = SigningKey(b"m" * 32)
@@ -255,7 +256,7 @@ async def test_client_reads_only_a_complete_response_of_limited_size(tmp_path, m
 
     if response is None:
         monkeypatch.setattr("bitnexus.node.witness.client.TIMEOUT_S", 0.05)
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+    async with stream_server(serve) as server:
         port = server.sockets[0].getsockname()[1]
         (client,) = clients(tmp_path, f"{VKEY} http://127.0.0.1:{port}/prefix/")
         if message is None:
