@@ -258,6 +258,7 @@ def run_suites(arguments: list[str]) -> bool:
             ended += [one for other in others for one in other.result()]
         finally:
             waiting.clear()  # start no further suite after Ctrl-C
+            nodes.clear()
     for command, status, output, seconds in ended:
         print(output, end="")
         print_verdict(command, status, seconds)
