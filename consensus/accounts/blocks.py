@@ -156,8 +156,7 @@ class BlockChanges:
             elif isinstance(result, StatusChange) and result.transfer != operation.id:
                 self.status_changes[result.transfer] = result
             elif isinstance(result, StatusChange):
-                # The encoder over-allocates. Its buffer would fragment the heap while it is cached.
-                self.holds[operation.id] = bytes(memoryview(raw))
+                self.holds[operation.id] = raw
             elif isinstance(result, PeriodLock):
                 self.lock = result
         if is_accepted and isinstance(operation.terms, RecordTerms):
