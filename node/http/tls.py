@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ssl
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from bitnexus.node.config import ConfigError
 
@@ -11,6 +11,23 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _OTHER_KEY: Final = "KEY_VALUES_MISMATCH"
+_RECORD_BYTES: Final = 1 << 14
+"""The most plaintext in a TLS record (RFC 8446 §5.1), and therefore in one read."""
+
+
+class _CopyingSSLObject(ssl.SSLObject):
+    """Returns a copy of each read, so that requests do not fragment the heap.
+
+    The event loop asks for 256 KiB, which `SSLObject` allocates and then shrinks in place. If a
+    cached object reuses the shrunken chunk, the gap after it is just too small for the next read.
+    """
+
+    def read(self, size: int = 1024, buffer: bytearray | None = None) -> bytes:  # type: ignore[override] # the event loops pass positional arguments
+        if buffer is not None:
+            return super().read(size, buffer)
+        record = bytearray(min(size, _RECORD_BYTES))
+        count = cast("int", super().read(len(record), record))
+        return bytes(memoryview(record)[:count])
 
 
 def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
@@ -19,6 +36,7 @@ def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:
         if file is not None:
             _check_readable(name, file)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.sslobject_class = _CopyingSSLObject
     try:
         context.load_cert_chain(certificate, key, password=_refuse_to_ask)
     except ssl.SSLError as error:
