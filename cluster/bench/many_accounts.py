@@ -1,7 +1,8 @@
 """`bitnexus bench accounts`: compares a ledger of many accounts and transfers with a small ledger.
 
 The clusters run at the same time and take turns, because the machine's speed drifts. The small
-ledger is reported as a peer, so the result shows the ratios.
+ledger is reported as a peer, so the result shows the ratios. Each turn ends when the date indexes
+are idle, because their deferred work would slow the next cluster.
 """
 
 from __future__ import annotations
@@ -126,6 +127,8 @@ async def _create(
 
 
 async def _compare(stages: dict[str, Stage], plan: Plan, recorder: Recorder) -> None:
+    for stage in stages.values():
+        await stage.drain_date_indexes()
     # The trial balances come first, because the other workloads add transfers.
     for workload in recorder.wanted(plan, _TRIAL_BALANCES):
         for subject, stage in stages.items():
@@ -138,6 +141,7 @@ async def _compare(stages: dict[str, Stage], plan: Plan, recorder: Recorder) -> 
     recorder.report("filling the caches")
     for subject in stages.keys() - {SMALL}:
         await _rate(stages[subject], _WARM_UP_ROUNDS * plan.seconds)
+        await stages[subject].drain_date_indexes()
     for workloads in [_WARM] * plan.rounds + [_COLD]:
         for subject, stage in stages.items():
             turn = Recorder(recorder.report)
@@ -151,10 +155,12 @@ async def _compare(stages: dict[str, Stage], plan: Plan, recorder: Recorder) -> 
             recorder.add_as(subject, turn.figures)
     for workload in recorder.wanted(plan, _RECOVERIES):
         rate = await _rate(stages[SMALL], plan.seconds) / 2
+        await stages[SMALL].drain_date_indexes()
         for subject, stage in stages.items():
             values = await _recover(stage, rate, plan, kills=workload is Workload.RECOVERY_KILLED)
             note = f"until half of the small ledger's rate, at most {_MAX_RECOVERY_S} s"
             recorder.add(subject, workload, values, note)
+            await stage.drain_date_indexes()
 
 
 async def _trial_balance(stage: Stage, query: str) -> float:
