@@ -432,8 +432,8 @@ def _ports(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[CheckResult]:
             listen(what, host, port).close()
         except ListenError as error:
             text = (
-                f"{error}: stop the process that uses the port (possibly this node, if it is hung),"
-                " or choose another port"
+                f"{error}: wait if this node is still starting. Otherwise, stop the process that "
+                "uses the port (possibly this node, if it is hung), or choose another port"
             )
             yield CheckResult("ports", Severity.TROUBLE, text)
         else:

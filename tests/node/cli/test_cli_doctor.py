@@ -94,6 +94,7 @@ def test_doctor_reports_whether_a_stopped_node_can_start(folder):
     with listen("other", "127.0.0.1", port):
         found = findings(folder, ExitCode.FAILED)
     assert f"port {port} is in use by another process" in found["ports"]["text"]
+    assert "wait if this node is still starting" in found["ports"]["text"]
     assert "possibly this node, if it is hung" in found["ports"]["text"]
 
 
