@@ -168,6 +168,7 @@ def test_running_member_is_replaced_through_its_own_url(base):
         for name in NAMES:
             stack.enter_context(running((site.folder / name).rename(base / name)))
         site.run(*SUBMIT, "--timeout", TIMEOUT_S)
+        site.run("node", "wait", "--data-dir", base / "node1")  # the others can commit without it
         while "were not compared" in (found := run("doctor", base / "node1", env=site.env).stdout):
             pass
         assert "backup_repository is not set on node1, node3 but" in found
