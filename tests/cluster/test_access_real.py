@@ -84,6 +84,7 @@ def test_a_cluster_admits_only_its_listed_clients(tmp_path, monkeypatch):
         site.run("status", code=ExitCode.NOT_ALLOWED, BITNEXUS_TOKEN="wrong")
         for url in site.urls:  # two of them forward the call
             site.run("transfer-leadership", "--node", url)
+            site.run(*submit)  # the new leader has no successor until a follower has responded
         status = site.run("status", "--json", "--node", site.urls[0]).document
         assert set(NAMES) == {one["name"] for one in status["nodes"] if one["reachable"]}
         running["node1"].close()
