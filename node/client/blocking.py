@@ -50,13 +50,21 @@ class _LoopThread:
 
     def __init__(self) -> None:
         self._on_closed: Callable[[], object] = lambda: None
+        self._pid = os.getpid()
         try:
             self.loop = start_thread(new_loop_factory(), self._run)
         except RuntimeError as error:
             raise UsageError(f"the interpreter is shutting down: {error}") from error
 
+    def check_process(self, work: Coroutine[Any, Any, object]) -> None:
+        """Close `work` and raise UsageError if this object was inherited through a fork."""
+        if self._pid != os.getpid():
+            work.close()
+            raise UsageError("an iterator, a group or a batch cannot continue in a forked process")
+
     def call(self, work: Coroutine[Any, Any, Value]) -> Value:
         """Run `work` in the loop and return its result. An interruption cancels it."""
+        self.check_process(work)
         if asyncio._get_running_loop() is self.loop:  # noqa: SLF001 - exported by asyncio
             work.close()
             raise UsageError(
@@ -90,6 +98,8 @@ class _LoopThread:
         self._call_soon(lambda: asyncio.run_coroutine_threadsafe(_closed(resource), self.loop))
 
     def stop(self) -> None:
+        if self._pid != os.getpid():  # a forked process inherits the exit handler, but no thread
+            return
         with wakeup(_STOP_S) as closed:
             self._on_closed = closed.set
             self._call_soon(self.loop.stop)
@@ -164,22 +174,26 @@ class _Process:
         return self.thread
 
 
-_process = _Process()
+_processes: Final[dict[int, _Process]] = {}
+"""The shared state by process id, because uWSGI forks without running Python's fork hooks."""
 _inherited: Final[list[object]] = []
 """Objects inherited through fork. Closing them would break the parent's connections."""
 
 
-def _reset_after_fork() -> None:
-    """Reset the shared state after a fork, because the loop thread does not exist in the child."""
-    global _process  # noqa: PLW0603 - one for each process
-    if _process.thread is not None:
-        atexit.unregister(_process.thread.stop)
-    _inherited.append(_process)
-    _process = _Process()
+def _this_process() -> _Process:
+    """Return the state of the calling process. `setdefault` is atomic, so threads get the same."""
+    pid = os.getpid()
+    return _processes.get(pid) or _processes.setdefault(pid, _Process())
+
+
+def _forget_ancestors() -> None:
+    """Forget the ids of earlier processes, because a worker can get the id of one that exited."""
+    _inherited.extend(_processes.values())
+    _processes.clear()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
+    os.register_at_fork(after_in_child=_forget_ancestors)
 
 
 def _blocking(
@@ -284,11 +298,12 @@ class Ledger:
         """Return this process's client and its thread; raises UsageError once closed."""
         if self._is_closed:
             raise UsageError("the ledger is closed: create a new Ledger")
+        process = _this_process()
         # Only the first call takes the lock, because Ctrl-C can leave it locked in Python 3.14.
-        if self._thread is not None and self._thread is _process.thread:
+        if self._thread is not None and self._thread is process.thread:
             return self._thread, self._client
-        with _process.lock:
-            thread = _process.loop_thread()
+        with process.lock:
+            thread = process.loop_thread()
             if self._thread is not thread:
                 if self._thread is not None:
                     _inherited.append(parent := self._client)
@@ -305,9 +320,7 @@ class Ledger:
 
     def _run(self, thread: _LoopThread, work: Coroutine[Any, Any, Value]) -> Value:
         """Run a call, and start it in this thread if it is the only call in flight."""
-        if thread is not _process.thread:
-            work.close()
-            raise UsageError("an iterator, a group or a batch cannot continue in a forked process")
+        thread.check_process(work)
         # An application's running loop would adopt the call's async generators and close them.
         if self._calls is None or asyncio._get_running_loop() is not None:  # noqa: SLF001 - exported by asyncio
             return thread.call(work)

@@ -154,6 +154,7 @@ class NodePicker:
         self.waits = Waits()
         """The active timeouts. No attempt starts after they are closed."""
         self._home: asyncio.AbstractEventLoop | None = None
+        self._home_pid = 0
         self._direct_loop: asyncio.AbstractEventLoop | None = None
         self.current = 0
         """The index of the node to try next."""
@@ -175,7 +176,14 @@ class NodePicker:
         if self.waits.is_closed:
             raise UsageError("the client is closed: create a new one")
         loop = self._direct_loop or asyncio.get_running_loop()
-        self._home = self._home or loop
+        if self._home is None:
+            self._home_pid = os.getpid()
+            self._home = loop
+        if self._home_pid != os.getpid():
+            raise UsageError(
+                "this LedgerClient was used before the process forked: create one in each process, "
+                "or use bitnexus.Ledger, which opens new connections after a fork"
+            )
         if self._home is not loop:
             raise UsageError(
                 "this LedgerClient was used on another event loop: create one inside each "

@@ -60,8 +60,7 @@ def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> V
 def new_loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     """Return the constructor of an event loop that works on this platform."""
     if not _is_gevent_active():
-        # The default loop on Windows cannot watch sockets, and uvloop's clock stops while it idles.
-        return asyncio.SelectorEventLoop
+        return _threaded_loop_type()
 
     class GeventLoop(asyncio.SelectorEventLoop):
         """Runs blocking calls in greenlets, because joining an executor would hang the exit."""
@@ -85,6 +84,27 @@ def new_loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
             return await self.run_in_executor(None, lambda: resolve(*args, **kwargs))
 
     return GeventLoop
+
+
+def _threaded_loop_type() -> Callable[[], asyncio.AbstractEventLoop]:
+    from concurrent.futures import ThreadPoolExecutor
+
+    # The default loop on Windows cannot watch sockets, and uvloop's clock stops while it idles.
+    class ThreadedLoop(asyncio.SelectorEventLoop):
+        """Runs each blocking call, such as a name lookup, in a thread that ends with the call.
+
+        A process that was forked without Python's hooks would wait forever at exit for the idle
+        threads of its parent's executor.
+        """
+
+        def run_in_executor(self, executor: object, func: Any, *args: Any) -> Any:  # type: ignore[override] # noqa: ANN401, ARG002 - as in asyncio
+            own = ThreadPoolExecutor(1)
+            try:
+                return super().run_in_executor(own, func, *args)
+            finally:
+                own.shutdown(wait=False)
+
+    return ThreadedLoop
 
 
 @contextmanager

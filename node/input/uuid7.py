@@ -49,12 +49,15 @@ class Uuid7Source:
         self._entropy = entropy
         self._pool: Iterator[tuple[int, int]] = iter(())
         """Random pairs of 16 and 64 bits, one pair per id."""
+        self._pool_pid = 0
+        """The process that filled the pool. A forked process must not repeat its parent's ids."""
         self._last_ms = -1
         self._counter = 0
 
     def next_bytes(self) -> bytes:
         """Return the next id as its 16 bytes."""
-        high, low = next(self._pool, None) or self._refill()
+        pair = next(self._pool, None) if self._pool_pid == os.getpid() else None
+        high, low = pair or self._refill()
         now_ms = self._wall_ns() // _NANOS_PER_MILLI
         if now_ms > self._last_ms:
             self._last_ms = now_ms
@@ -89,12 +92,9 @@ class Uuid7Source:
         self._last_ms, self._counter = end - 1 >> _COUNTER_BITS, end - 1 & _COUNTER_MASK
         return ids
 
-    def forget_entropy(self) -> None:
-        """Discard the entropy pool, so that a forked child does not generate its parent's ids."""
-        self._pool = iter(())
-
     def _refill(self) -> tuple[int, int]:
         self._pool = iter_unpack(">HQ", self._entropy(_POOL_BYTES))
+        self._pool_pid = os.getpid()
         return next(self._pool)
 
 
@@ -104,9 +104,6 @@ def _head_of(number: int) -> int:
 
 
 _SOURCE: Final = Uuid7Source()
-if hasattr(os, "register_at_fork"):  # Windows has no fork
-    os.register_at_fork(after_in_child=_SOURCE.forget_entropy)
-
 
 new_transaction_id: Final = _SOURCE.next_bytes
 """Returns a new UUIDv7 as 16 bytes. It sorts after all earlier ids of this process."""

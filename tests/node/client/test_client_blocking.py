@@ -174,9 +174,9 @@ def test_an_unreferenced_ledger_is_closed(url):
     pay(ledger)
     client = ledger._client
     del ledger
-    client_blocking._process.thread.call(asyncio.sleep(0))
+    client_blocking._this_process().thread.call(asyncio.sleep(0))
     with pytest.raises(UsageError, match="closed"):
-        client_blocking._process.thread.call(client.cluster())
+        client_blocking._this_process().thread.call(client.cluster())
 
 
 def test_every_error_of_a_call_is_a_client_error_that_says_what_to_do():

@@ -215,7 +215,7 @@ def test_ctrl_c_ends_a_call_and_its_connection(ledger, node, moved):
 
 
 def test_a_later_call_takes_no_lock_that_ctrl_c_could_leave_locked(ledger, monkeypatch):
-    monkeypatch.setattr(blocking._process, "lock", None)
+    monkeypatch.setattr(blocking._this_process(), "lock", None)
     assert 1 == pay(ledger).index
 
 
@@ -276,10 +276,10 @@ pay = lambda: ledger.record_transaction(user_id="ada", kind="payment", payload=1
 pay()
 """
 FORK = """
-import warnings
+import ctypes, warnings
 warnings.simplefilter("ignore", DeprecationWarning)
 group = ledger.atomic()
-if not os.fork():
+if not {fork}():
     try:
         with group:
             group.void("hold")
@@ -292,11 +292,37 @@ pay()
 """
 
 
-def test_a_forked_process_neither_uses_nor_closes_the_connection_of_its_parent(node):
-    run(PRELUDE + FORK, node.url)
+@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])  # uWSGI runs no hooks
+def test_a_forked_process_neither_uses_nor_closes_the_connection_of_its_parent(node, fork):
+    run(PRELUDE + FORK.format(fork=fork), node.url)
     parent, child, *later = node.ports
     assert parent != child
     assert [child, parent] == later
+
+
+ASYNC_FORK = """
+import asyncio, ctypes, os, sys
+from bitnexus import LedgerClient, UsageError
+client, loop = LedgerClient(sys.argv[1]), asyncio.new_event_loop()
+def pay():
+    loop.run_until_complete(client.record_transaction(user_id="ada", kind="payment", payload=1))
+pay()
+if not ctypes.PyDLL(None).fork():
+    try:
+        pay()
+    except UsageError as error:
+        os._exit("before the process forked" not in str(error))
+    os._exit(2)
+assert os.wait()[1] == 0
+loop.run_until_complete(client.aclose())
+loop.close()
+"""
+
+
+@pytest.mark.parametrize("node", ["http"], indirect=True)
+def test_an_async_client_refuses_the_connections_of_its_parent_process(node):
+    run(ASYNC_FORK, node.url)
+    assert len(node.seen) == 1
 
 
 GEVENT = """

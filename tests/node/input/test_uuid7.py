@@ -1,5 +1,6 @@
 """Ids that sort in creation order (RFC 9562 §5.7)."""
 
+import ctypes
 import os
 import uuid
 from itertools import pairwise
@@ -91,11 +92,12 @@ def test_new_transaction_ids_differ():
     assert new_transaction_id() != new_transaction_id()
 
 
-def test_a_forked_process_has_entropy_of_its_own():
+@pytest.mark.parametrize("fork", [os.fork, ctypes.PyDLL(None).fork], ids=["hooks", "no hooks"])
+def test_a_forked_process_has_entropy_of_its_own(fork):
     """Otherwise it would repeat its parent's ids, and a new transaction would look like a retry."""
     uuid7()
     reader, writer = os.pipe()
-    child = os.fork()
+    child = fork()
     if not child:
         os.write(writer, uuid7().bytes)
         os._exit(0)
