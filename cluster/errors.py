@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode
 
 
 class ClusterError(CommandError):

@@ -14,8 +14,8 @@ atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
 # Block rich, which structlog imports for coloured tracebacks. This saves a tenth of the startup.
 sys.modules["rich"] = None  # type: ignore[assignment] # None makes the import fail
 
-from bitnexus.node.cli.errors import CommandError, ExitCode, print_error  # noqa: E402 - after blocking rich
-from bitnexus.node.cli.run import run_node  # noqa: E402 - after blocking rich
+from bitnexus.node.process.errors import CommandError, ExitCode, print_error  # noqa: E402 - after blocking rich
+from bitnexus.node.process.run import run_node  # noqa: E402 - after blocking rich
 
 
 def main() -> int:

@@ -17,9 +17,9 @@ import msgspec
 
 from bitnexus.consensus.errors import PicklableError
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT, MAX_TRANSACTION_BYTES
-from bitnexus.node.client_keys import parse_client_key
-from bitnexus.node.files.text import TextFileError, read_text
-from bitnexus.node.public_keys import to_public_key
+from bitnexus.node.protocol.client_keys import parse_client_key
+from bitnexus.node.protocol.public_keys import to_public_key
+from bitnexus.node.system.files.text import TextFileError, read_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

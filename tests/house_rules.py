@@ -25,18 +25,15 @@ LAYERS: Final = ("consensus", "storage", "node", "cluster", "tools")
 """Each layer may import only itself and the layers before it."""
 
 NODE_ORDER: Final = (
-    "printable allocator amounts rights errors outcomes json_types account_types operation_results "
-    "tree_types aio limits files public_keys client_keys config "
-    "identity file_modes access log input member index peers bootstrap proofs startup_repair "
-    "repository witness books runtime api http zmq_port client relay testing offline imports "
-    "reports reconcile cli __main__"
+    "system protocol config keys proofs client member index peers recovery books runtime api "
+    "testing process __main__"
 ).split()
 """The directories and modules of node/. Each may import only itself and those before it."""
 
 PACKAGE: Final = "bitnexus"
 """The package that contains all layers except `tools`, which is not installed."""
 
-TYPE_CIRCLE: Final = ("bitnexus.node.zmq_port.connection", "bitnexus.node.zmq_port.server")
+TYPE_CIRCLE: Final = ("bitnexus.node.api.zmq_port.connection", "bitnexus.node.api.zmq_port.server")
 """The first module may import the second for the type checker.
 
 A connection uses nearly all of its port and the reverse, so a Protocol would duplicate a class.

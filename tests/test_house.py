@@ -128,9 +128,9 @@ def test_the_directories_of_node_import_in_one_direction():
 @pytest.mark.parametrize(
     ("path", "text", "expected"),
     [
-        ("node/http/a.py", "from bitnexus.node.api import shapes", None),
-        ("node/api/a.py", "from bitnexus.node.http import server", "may not import node/http"),
-        ("node/config.py", "def f():\n from bitnexus.node import cli", "may not import node/cli"),
+        ("node/api/a.py", "from bitnexus.node.books import queries", None),
+        ("node/books/a.py", "from bitnexus.node.api import routes", "may not import node/api"),
+        ("node/config.py", "def f():\n from bitnexus.node import keys", "may not import node/keys"),
         ("node/new/a.py", "", "add new to NODE_ORDER"),
     ],
 )
@@ -289,8 +289,8 @@ def test_a_planted_circle_is_seen(guard: str) -> None:
 
 
 def test_the_allowed_circle_is_for_the_type_checker_alone() -> None:
-    server = Source("node/zmq_port/server.py", "from . import connection")
-    typed = Source("node/zmq_port/connection.py", "if TYPE_CHECKING:\n    from . import server")
+    server = Source("node/api/zmq_port/server.py", "from . import connection")
+    typed = Source("node/api/zmq_port/connection.py", "if TYPE_CHECKING:\n    from . import server")
     assert [] == house_rules.import_circles([server, typed])
     assert [] != house_rules.import_circles([server, Source(typed.path, "from . import server")])
 

@@ -44,7 +44,7 @@ def test_old_imports_lead_to_the_same_objects(tmp_path: Path) -> None:
         assert ":4: DeprecationWarning: node.server is bitnexus.node.runtime.node now" in said
 
 
-@pytest.mark.parametrize("program", ["node", "cluster", "cluster.bench.guard"])
+@pytest.mark.parametrize("program", ["node", "cluster"])
 def test_old_programs_run_in_a_checkout(program: str) -> None:
     status, said = run(ROOT, "-m", program, "--help")
     assert status == 0, said

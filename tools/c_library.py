@@ -40,9 +40,9 @@ FALLBACK_TESTS: Final = (
     "--ignore=tests/consensus/test_hashing.py",  # requires the library if there is a compiler
     "tests/node/api/test_api_rights.py",
     "tests/node/member/test_replica_accounts.py",
-    "tests/node/offline/test_audit.py",
-    "tests/node/offline/test_bulk_restore.py",
-    "tests/node/offline/test_payment_chains.py",
+    "tests/cluster/offline/test_audit.py",
+    "tests/cluster/offline/test_bulk_restore.py",
+    "tests/cluster/offline/test_payment_chains.py",
     "tests/node/runtime/test_bulk_copy.py",
     "tests/node/test_stored_data.py",
     "tests/storage/test_index.py",

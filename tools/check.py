@@ -56,18 +56,19 @@ SEARCHES: Final = (
 """Randomized tests of `consensus/` that add no coverage and run three times slower under it."""
 REPLICAS: Final = "tests/node/member/test_replica_accounts.py"
 """Tests of `consensus/` that need whole replicas, such as the state at the log's tip."""
-OFFLINE: Final = ("tests/node/cli", "tests/node/offline")
+OFFLINE: Final = ("tests/cluster/cli", "tests/cluster/offline")
 """Tests of commands that use files and fake nodes."""
-SIMULATED: Final = ("tests/cluster/simulation", "tests/cluster/test_cli_simulate.py")
+SIMULATED: Final = "tests/cluster/simulation"
 STORED: Final = (
     "tests/storage",
     "tests/tools",
     "tests/control/test_raftos_simulated.py",
     "tests/test_house.py",
 )
-TIMING_INDEPENDENT: Final = ("tests/consensus", *SIMULATED, *STORED, *OFFLINE)
+TIMING_INDEPENDENT: Final = ("tests/consensus", SIMULATED, *STORED, *OFFLINE)
 """Suites that do not depend on timing, so that their results are the same on a slow machine."""
-LATE: Final = ("tests/browser", "tests/cluster/bench")
+BENCHMARKS: Final = ("tests/cluster/bench", "tests/tools/bench")
+LATE: Final = ("tests/browser", *BENCHMARKS)
 """Real-cluster suites that start once a core is free. Each needs its own process, because the
 browser tests keep one cluster running until the process ends."""
 ACCOUNT_PAGES: Final = "tests/browser/test_page_accounts.py"
@@ -86,8 +87,8 @@ def background_suite(*paths: str) -> tuple[str, ...]:
 
 
 BACKGROUND_SUITES: Final = (
-    background_suite(*SIMULATED),
-    background_suite(*STORED),
+    background_suite(SIMULATED),
+    background_suite(*STORED, f"--ignore={BENCHMARKS[1]}"),
     (
         "coverage",
         "run",
@@ -97,18 +98,21 @@ BACKGROUND_SUITES: Final = (
     background_suite("tests/browser", f"--ignore={ACCOUNT_PAGES}"),
     background_suite(ACCOUNT_PAGES),
     *map(background_suite, OFFLINE),
-    background_suite("tests/cluster/bench"),
+    background_suite(*BENCHMARKS),
     background_suite(*SEARCHES),
 )
 """Ordered longest first, so that no long suite runs alone at the end."""
-BACKUPS: Final = "tests/node/repository"
+BACKUPS: Final = "tests/node/recovery/repository"
 """These run in the first free process, because the other tests of node/ take the longest."""
+CLIENTS: Final = ("tests/cluster/bookkeeping", "tests/cluster/relay")
+"""Tests of programs in cluster/ that run against a node in the test's process."""
 NODES: Final = (
-    suite("tests/node", *(f"--ignore={one}" for one in (*OFFLINE, REPLICAS, BACKUPS))),
+    suite("tests/node", *(f"--ignore={one}" for one in (REPLICAS, BACKUPS))),
     suite(BACKUPS),
+    suite(*CLIENTS),
 )
 REST: Final = suite(
-    "tests", *(f"--ignore={directory}" for directory in ("tests/node", *TIMING_INDEPENDENT, *LATE))
+    "tests", *(f"--ignore={one}" for one in ("tests/node", *CLIENTS, *TIMING_INDEPENDENT, *LATE))
 )
 
 STATIC_GATES: Final = (

@@ -20,11 +20,11 @@ from bitnexus.cluster.cli.app import app
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.openapi import make_document
-from bitnexus.node.api.problem_kinds import ProblemKind
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.input.operations import Details
-from bitnexus.node.rights import Right
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.input.operations import Details
+from bitnexus.node.protocol.problem_kinds import ProblemKind
+from bitnexus.node.protocol.rights import Right
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

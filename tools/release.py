@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 SEEDS: Final = 1_000
 PRODUCT: Final = (
-    *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!cluster/bench/results"),
+    *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!tools/bench/results"),
     *(f":!tools/{name}" for name in ("bench", "c_library.py", "check.py", "packages.py")),
 )
 """Git pathspecs for the steps that use no test, document or tool of another step."""
@@ -81,7 +81,7 @@ def plan() -> list[list[Step]]:
             Step("seeds", f"nice -n 19 {simulate}", PRODUCT),
         ],
         # The soak runs alone, because it compares latencies over time.
-        [Step("soak", "python -m bitnexus.cluster.bench.soak", PRODUCT)],
+        [Step("soak", "python -m tools.bench.soak", PRODUCT)],
     ]
 
 

@@ -13,7 +13,7 @@ from typing import Final
 import uvloop
 
 from bitnexus.cluster.bench.processes import end_with_standard_input, print_json
-from bitnexus.node.http.listener import Acceptor, listen
+from bitnexus.node.api.http.listener import Acceptor, listen
 
 _HEAD_END: Final = b"\r\n\r\n"
 _LENGTH: Final = b"\r\ncontent-length:"

@@ -20,8 +20,8 @@ from bitnexus.cluster.bench.processes import own_memory_mib
 from bitnexus.cluster.bench.stage import options_for, running, wait_applied
 from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import Backoff
+from bitnexus.cluster.offline.audit import audit_store
 from bitnexus.node.config import CHAIN_DIRECTORY
-from bitnexus.node.offline.audit import audit_store
 from bitnexus.node.runtime.checkpointer import BATCH_ROWS, Checkpointer
 from bitnexus.node.runtime.status import AppliedBlocks
 from bitnexus.storage.chain.store import ChainStore

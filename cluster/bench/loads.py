@@ -40,12 +40,12 @@ from bitnexus.cluster.bench.stage import (
 from bitnexus.cluster.bench.timings import Timings, keep_calling
 from bitnexus.cluster.bench.wrk import MISSING
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES, encode_transaction
-from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.client.zmq_link import PortAddress, PortLink
-from bitnexus.node.input.uuid7 import new_transaction_ids
-from bitnexus.node.outcomes import Wait
-from bitnexus.node.zmq_port.messages import ReceiptResult, Submit
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
+from bitnexus.node.protocol.outcomes import Wait
+from bitnexus.node.protocol.port_messages import ReceiptResult, Submit
+from bitnexus.node.protocol.shapes import NewTransaction
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.plan import Plan, Recorder, Trial

@@ -34,7 +34,7 @@ from bitnexus.cluster.bench.processes import cpu_s, own_memory_mib
 from bitnexus.cluster.bench.run import result_of
 from bitnexus.cluster.bench.stage import ACCOUNTS, BATCH, exchange_for, get, options_for, running
 from bitnexus.cluster.bench.timings import Timings
-from bitnexus.node.account_types import TrialBalance
+from bitnexus.node.protocol.account_types import TrialBalance
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -31,7 +31,7 @@ from bitnexus.cluster.bench.processes import output_of
 from bitnexus.cluster.bench.timings import Timings, keep_calling, repeat
 from bitnexus.node.client.blocking import Ledger
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.input.account_requests import NewTransfer
+from bitnexus.node.protocol.input.account_requests import NewTransfer
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence

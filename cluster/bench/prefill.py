@@ -24,11 +24,15 @@ from bitnexus.consensus.accounts.table import AccountTable
 from bitnexus.consensus.block import FORMAT_VERSION, Sealer, tip_after
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import CHAIN_DIRECTORY, IDENTITY_FILE
-from bitnexus.node.identity import load_identity
 from bitnexus.node.index.batches import BatchReader, apply_through
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.input.operations import open_operation, simple_postings, transfer_operation
-from bitnexus.node.input.uuid7 import new_transaction_ids
+from bitnexus.node.keys.identity import load_identity
+from bitnexus.node.protocol.input.operations import (
+    open_operation,
+    simple_postings,
+    transfer_operation,
+)
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 from bitnexus.storage.chain.store import ChainStore
 
 if TYPE_CHECKING:

@@ -37,16 +37,16 @@ from bitnexus.cluster.bench.stage import (
     wait_applied,
 )
 from bitnexus.cluster.bench.timings import Timings
+from bitnexus.cluster.cli.init import NewNode, init_node, introduce
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Backoff, Program, SupervisedProcess
 from bitnexus.cluster.local.supervisor import node_command
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.bootstrap import MEMBER_FILE
-from bitnexus.node.cli.init import NewNode, init_node, introduce
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from bitnexus.node.index.batches import apply_through
 from bitnexus.node.index.stored import open_index
-from bitnexus.node.input.uuid7 import Uuid7Source, uuid_text
+from bitnexus.node.protocol.input.uuid7 import Uuid7Source, uuid_text
+from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.chain.store import ChainStore
 
 if TYPE_CHECKING:

@@ -18,11 +18,11 @@ from bitnexus.cluster.bench.plan import LEDGER
 from bitnexus.cluster.bench.processes import cpu_s
 from bitnexus.cluster.bench.stage import BATCH
 from bitnexus.cluster.new.authority import Authority
-from bitnexus.node.access import add_client
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.index.date_handle import MIN_CHAIN_BYTES
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.protocol.rights import Right
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping

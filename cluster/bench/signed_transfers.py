@@ -17,7 +17,7 @@ from bitnexus.cluster.bench import bank
 from bitnexus.cluster.bench.connection import make_post
 from bitnexus.cluster.bench.stage import BATCH, get
 from bitnexus.consensus.accounts.signatures import signed_bytes
-from bitnexus.node.input.operations import simple_postings, transfer_operation
+from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -32,7 +32,19 @@ from bitnexus.cluster.chaos.history import (
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.api.problems import TYPE_PREFIX, ProblemKind
-from bitnexus.node.api.shapes import (
+from bitnexus.node.client.event_stream import EventReader, StreamError
+from bitnexus.node.client.retrying import RETRIED, failure_of
+from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
+from bitnexus.node.protocol.outcomes import Wait
+from bitnexus.node.protocol.port_messages import (
+    AcceptedResult,
+    LookUp,
+    NotFoundResult,
+    ProblemResult,
+    ReceiptResult,
+    Submit,
+)
+from bitnexus.node.protocol.shapes import (
     BlockPage,
     HistoryItem,
     HistoryPage,
@@ -40,18 +52,6 @@ from bitnexus.node.api.shapes import (
     Problem,
     Receipt,
     ReceiptLookup,
-)
-from bitnexus.node.client.event_stream import EventReader, StreamError
-from bitnexus.node.client.retrying import RETRIED, failure_of
-from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
-from bitnexus.node.outcomes import Wait
-from bitnexus.node.zmq_port.messages import (
-    AcceptedResult,
-    LookUp,
-    NotFoundResult,
-    ProblemResult,
-    ReceiptResult,
-    Submit,
 )
 
 if TYPE_CHECKING:

@@ -30,9 +30,9 @@ from bitnexus.cluster.errors import ClusterError
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.block import RESERVED_KINDS
 from bitnexus.node.api.serializers import block_detail, block_item
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
 from bitnexus.node.config import CHAIN_DIRECTORY
+from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError, StoreMissingError
 from bitnexus.storage.postgres.checkpoint import CheckpointClusterError, CheckpointStore
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.fault_context import FaultContext
     from bitnexus.cluster.chaos.journal import Journal
     from bitnexus.consensus.block import Block
-    from bitnexus.node.api.shapes import BlockDetail, BlockSummary
+    from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
 
 PROVER: Final = 900_000
 """The client number under which proofs are requested at the end of a run."""

@@ -17,17 +17,17 @@ from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.shapes import BlockSummary, Receipt
 from bitnexus.node.proofs.shapes import Proof as ProofDocument
 from bitnexus.node.proofs.verify import ProofError, verify_proof
+from bitnexus.node.protocol.shapes import BlockSummary, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.cluster.chaos.history import Head
     from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.api.shapes import HistoryPage, ReceiptLookup, RecordedTransaction
     from bitnexus.node.client.event_stream import StreamEvent
+    from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup, RecordedTransaction
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, Self
 
 import msgspec
 
-from bitnexus.node.files.text import TextFileError, utf8_lines
+from bitnexus.node.system.files.text import TextFileError, utf8_lines
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.site import Site, SiteNode, SiteOptions
+from bitnexus.cluster.cli.calls import call
+from bitnexus.cluster.cli.init import read_origin
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.process import send_signal
+from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.members import GenesisError, genesis_of
-from bitnexus.node.cli.calls import call
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.init import read_origin
 from bitnexus.node.config import (
     LOCK_FILE,
     NODE_FILE,
@@ -35,13 +35,13 @@ from bitnexus.node.config import (
     load_config,
     url_of,
 )
-from bitnexus.node.offline.audit import rebuild_block
+from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.api.shapes import MemberState
+    from bitnexus.node.protocol.shapes import MemberState
 
 BY_URL: Final = frozenset({FaultKind.TRANSFER})
 """The faults that need only HTTP access."""

@@ -16,10 +16,9 @@ import msgspec
 from bitnexus.cluster.chaos.fault_context import Effect, SkippedError, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
 from bitnexus.cluster.chaos.site import LOOPBACK
+from bitnexus.cluster.cli.init import NewNode, init_node, introduce
 from bitnexus.cluster.local.process import SupervisedProcess
 from bitnexus.consensus.membership.members import dump_genesis
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.init import NewNode, init_node, introduce
 from bitnexus.node.client.ledger import (
     LedgerClient,
     LedgerClientError,
@@ -35,8 +34,9 @@ from bitnexus.node.config import (
     NODE_FILE,
     dump_toml,
 )
-from bitnexus.node.files.staged import write_atomically
-from bitnexus.node.identity import unused_file, unused_text
+from bitnexus.node.keys.identity import unused_file, unused_text
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.fault_context import FaultContext
     from bitnexus.cluster.chaos.scenario import Injection
+    from bitnexus.cluster.cli.init import Introduction
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.cli.init import Introduction
 
 ADMINISTRATOR: Final = 900_000
 """The client number under which administrative requests are recorded."""

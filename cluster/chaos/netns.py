@@ -24,8 +24,8 @@ from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.site import Site
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
-from bitnexus.node.cli.errors import CommandError, ExitCode
 from bitnexus.node.config import join_address, split_address
+from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -16,7 +16,7 @@ import msgspec
 from bitnexus.cluster.chaos.caller import plain_http, send_once
 from bitnexus.cluster.chaos.history import Machine, Members, Observation
 from bitnexus.cluster.chaos.sockets import descriptors_of, memory_of, waited_of
-from bitnexus.node.api.shapes import Cluster
+from bitnexus.node.protocol.shapes import Cluster
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.journal import Journal

@@ -10,7 +10,7 @@ from bitnexus.cluster.chaos.teller import ACCOUNTS, CUSTOMERS, BankRequest, Tell
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
 from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import MAX_GROUP_OPERATIONS
-from bitnexus.node.input.identifiers import id_to_uuid
+from bitnexus.node.protocol.input.identifiers import id_to_uuid
 
 if TYPE_CHECKING:
     from random import Random

@@ -24,8 +24,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+from bitnexus.node.api.http.listener import Acceptor
 from bitnexus.node.config import join_address, split_address
-from bitnexus.node.http.listener import Acceptor
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -11,7 +11,6 @@ from bitnexus.cluster.chaos.evidence import page_fields, place_of
 from bitnexus.cluster.chaos.history import Consistency, Outcome, Read, ReceiptRead, Write, digest
 from bitnexus.cluster.chaos.workloads import transfer_of
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED
-from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.client.blocking import Ledger
 from bitnexus.node.client.http_calls import as_uuid
 from bitnexus.node.client.ledger import (
@@ -24,17 +23,18 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
 )
 from bitnexus.node.client.outcomes import canonical_bytes, with_id
-from bitnexus.node.input.operations import UNCHANGED, Unchanged
+from bitnexus.node.protocol.input.operations import UNCHANGED, Unchanged
+from bitnexus.node.protocol.shapes import NewTransaction
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from uuid import UUID
 
     from bitnexus.cluster.chaos.history import AnyLine
-    from bitnexus.node.api.shapes import HistoryPage, ReceiptLookup
     from bitnexus.node.client.http_calls import Consistency as Wanted
     from bitnexus.node.client.http_calls import Order
-    from bitnexus.node.input.identifiers import IdLike
+    from bitnexus.node.protocol.input.identifiers import IdLike
+    from bitnexus.node.protocol.shapes import HistoryPage, ReceiptLookup
 
 ANY_NODE: Final = "any"
 """The placeholder node name in history lines, because the client may fail over to any node."""

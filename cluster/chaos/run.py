@@ -40,7 +40,7 @@ from bitnexus.cluster.chaos.site import Site, SiteOptions, launch_command
 from bitnexus.cluster.chaos.workloads import ClientGroup
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.consensus.membership.members import genesis_block
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -40,7 +40,7 @@ from bitnexus.cluster.chaos.kinds import (
     POSTGRES_FAULTS,
     FaultKind,
 )
-from bitnexus.node.files.text import TextFileError, read_text
+from bitnexus.node.system.files.text import TextFileError, read_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping

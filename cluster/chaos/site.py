@@ -30,9 +30,9 @@ from bitnexus.cluster.local.process import (
     send_signal,
 )
 from bitnexus.cluster.local.supervisor import LOG_FILE, PERMANENT_CODES
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, split_address, url_of
-from bitnexus.node.files.staged import write_atomically
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -17,7 +17,7 @@ from nacl.signing import SigningKey
 from bitnexus.consensus.accounts.operations import Signature
 from bitnexus.consensus.accounts.signatures import signed_bytes, with_signatures
 from bitnexus.consensus.transaction import encode_transaction
-from bitnexus.node.input import operations
+from bitnexus.node.protocol.input import operations
 
 if TYPE_CHECKING:
     from random import Random

@@ -22,7 +22,7 @@ from bitnexus.cluster.chaos.history import (
     Status,
     Write,
 )
-from bitnexus.node.cli.output import print_fields, print_line, print_table
+from bitnexus.cluster.cli.output import print_fields, print_line, print_table
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.conditions import Load

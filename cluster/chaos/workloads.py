@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.scenario import Scenario
     from bitnexus.cluster.chaos.site import Site
     from bitnexus.cluster.chaos.teller import BankRequest
-    from bitnexus.node.api.shapes import HistoryItem
+    from bitnexus.node.protocol.shapes import HistoryItem
 
 _ID_BYTES: Final = 16
 _READ_ROWS: Final = 100

@@ -6,8 +6,8 @@ from typing import Annotated, Final
 
 import typer
 
+from bitnexus.cluster.cli.group import CommandTable, IndexCommand, NamesCommand, TableGroup
 from bitnexus.node import VERSION
-from bitnexus.node.cli.group import CommandTable, IndexCommand, NamesCommand, TableGroup
 
 COMMANDS: Final[CommandTable] = {
     "Start": {
@@ -21,94 +21,98 @@ COMMANDS: Final[CommandTable] = {
         ),
     },
     "Accounts": {
-        "node.cli.accounts:account_app": "Open, show, change and close accounts.",
-        "node.cli.transfers:transfer": (
+        "cluster.cli.accounts:account_app": "Open, show, change and close accounts.",
+        "cluster.cli.transfers:transfer": (
             "Move money between accounts, or show a transfer by its ID or by --reference."
         ),
-        "node.cli.transfers:capture": "Post all or part of the money that a hold has reserved.",
-        "node.cli.transfers:void": "Release all or part of the money that a hold has reserved.",
-        "node.cli.transfers:increase": "Reserve more money for a hold, or move its deadline later.",
-        "node.cli.transfers:reverse": "Return all or part of a posted transfer.",
-        "node.cli.periods:lock_period": (
+        "cluster.cli.transfers:capture": "Post all or part of the money that a hold has reserved.",
+        "cluster.cli.transfers:void": "Release all or part of the money that a hold has reserved.",
+        "cluster.cli.transfers:increase": (
+            "Reserve more money for a hold, or move its deadline later."
+        ),
+        "cluster.cli.transfers:reverse": "Return all or part of a posted transfer.",
+        "cluster.cli.periods:lock_period": (
             "Decline every later transfer whose booking date is DAY or earlier."
         ),
-        "node.cli.operations:operations_command": (
+        "cluster.cli.operations:operations_command": (
             "Record a JSON file of operations as an atomic group or an ordered batch."
         ),
-        "node.cli.accounts:balance": "Show an account's balance, now or in the past.",
-        "node.cli.statement:statement": (
+        "cluster.cli.accounts:balance": "Show an account's balance, now or in the past.",
+        "cluster.cli.statement:statement": (
             "Write the statement of an account or of a user's records, as a table, CSV or .xlsx."
         ),
-        "node.cli.trial_balance:trial_balance": (
+        "cluster.cli.trial_balance:trial_balance": (
             "Show all balances, grouped by the :-separated parts of the names, and their sums."
         ),
-        "node.cli.journal:journal": (
+        "cluster.cli.journal:journal": (
             "Export all accounts and transfers as an hledger journal, with balance assertions."
         ),
-        "node.cli.import_transfers:import_command": (
+        "cluster.cli.import_transfers:import_command": (
             "Import a list of transfers, or the bank statement of an account, oldest row first."
         ),
-        "node.cli.reconcile:reconcile_command": (
+        "cluster.cli.reconcile:reconcile_command": (
             "Compare a bank statement with an account, and list the differences. Records nothing."
         ),
-        "node.cli.relay:relay_command": (
+        "cluster.cli.relay:relay_command": (
             "Post transfers and account changes to a URL as signed webhooks, until SIGTERM or "
             "Ctrl-C."
         ),
-        "node.cli.signing:key_app": "Manage keys that sign writes.",
-        "node.cli.signing:prepared_app": "Sign and submit a write that --prepare saved.",
+        "cluster.cli.signing:key_app": "Manage keys that sign writes.",
+        "cluster.cli.signing:prepared_app": "Sign and submit a write that --prepare saved.",
     },
     "Proofs and audits": {
-        "node.cli.proof:proof_app": (
+        "cluster.cli.proof:proof_app": (
             "Get the proof of a transfer or a record, or verify a proof offline."
         ),
-        "node.cli.proof:head_app": (
+        "cluster.cli.proof:head_app": (
             "Save the signed head of the chain, and verify later that history was not rewritten."
         ),
-        "node.cli.verify:verify_command": (
+        "cluster.cli.verify:verify_command": (
             "Verify a chain block by block: every hash, Merkle root and signature."
         ),
-        "node.cli.export:export_command": (
+        "cluster.cli.export:export_command": (
             "Export the committed chain as JSON Lines, one line per block or transaction."
         ),
-        "node.cli.ledger:block": (
+        "cluster.cli.ledger:block": (
             "Show a committed block: its header, hash, signature, records, transfers and accounts."
         ),
-        "node.cli.witness:witness_app": (
+        "cluster.cli.witness:witness_app": (
             "Run an outside witness, which cosigns only heads that extend the previous head."
         ),
     },
     "Operations": {
-        "node.cli.status:status_command": (
+        "cluster.cli.status:status_command": (
             "Show the role, replication progress and alarms of every node."
         ),
-        "node.cli.doctor:doctor_command": (
+        "cluster.cli.doctor:doctor_command": (
             "Diagnose a node, its host and its cluster. Exits with 0 if it finds no problem."
         ),
-        "node.cli.backup:backup_command": (
+        "cluster.cli.backup:backup_command": (
             "Back up and verify the committed blocks of a running or stopped node."
         ),
-        "node.cli.member:member_app": "List and change the members of a cluster.",
-        "node.cli.member:transfer_leadership": (
+        "cluster.cli.member:member_app": "List and change the members of a cluster.",
+        "cluster.cli.member:transfer_leadership": (
             "Transfer leadership to another voter, for example before maintenance."
         ),
-        "node.cli.checkpoint:checkpoint_app": "Manage the copy of the chain in PostgreSQL.",
-        "node.cli.token:token_app": "Manage API tokens.",
-        "node.cli.token:client_key_app": "Manage keys for the ZeroMQ client port.",
+        "cluster.cli.checkpoint:checkpoint_app": "Manage the copy of the chain in PostgreSQL.",
+        "cluster.cli.token:token_app": "Manage API tokens.",
+        "cluster.cli.token:client_key_app": "Manage keys for the ZeroMQ client port.",
     },
     "Plain records": {
-        "node.cli.ledger:submit": "Submit a plain record, such as a login, or a file of records.",
-        "node.cli.ledger:transaction": (
+        "cluster.cli.ledger:submit": (
+            "Submit a plain record, such as a login, or a file of records."
+        ),
+        "cluster.cli.ledger:transaction": (
             "Show one committed transaction, by its id or by --user and --key."
         ),
-        "node.cli.ledger:transactions": "Show the plain records of a user, newest first.",
-        "node.cli.statement:totals": (
+        "cluster.cli.ledger:transactions": "Show the plain records of a user, newest first.",
+        "cluster.cli.statement:totals": (
             "Show the exact totals of a user's amounts by kind and currency."
         ),
-        "node.cli.statement:users": (
+        "cluster.cli.statement:users": (
             "List the user ids, one per line. --json prints one object per line."
         ),
-        "node.cli.ledger:receipt": (
+        "cluster.cli.ledger:receipt": (
             "Show whether a transaction is committed, and its position in the chain."
         ),
     },
@@ -156,22 +160,22 @@ CLUSTER_COMMANDS: Final[CommandTable] = {
 }
 NODE_COMMANDS: Final[CommandTable] = {
     "Commands": {
-        "node.cli.node_setup:init_command": (
+        "cluster.cli.node_setup:init_command": (
             "Create a node's data directory, with a secret key, node.toml and member.json."
         ),
-        "node.cli.node_setup:genesis_command": (
+        "cluster.cli.node_setup:genesis_command": (
             "Create the genesis file of a new cluster. Copy it into each node's data directory."
         ),
-        "node.cli.node_run:run_command": (
+        "cluster.cli.node_run:run_command": (
             "Run a node until SIGTERM or Ctrl-C. Logs key=value lines to stderr."
         ),
-        "node.cli.wait:wait_command": (
+        "cluster.cli.wait:wait_command": (
             "Wait until a node on this machine is ready, for as long as it makes progress."
         ),
-        "node.cli.node_setup:rejoin_command": (
+        "cluster.cli.node_setup:rejoin_command": (
             "Refresh a node's member list if the members' addresses changed while it was offline."
         ),
-        "node.cli.recover:recover_command": (
+        "cluster.cli.recover:recover_command": (
             "Force a single-node cluster from a stopped node after permanent quorum loss."
         ),
     },

@@ -34,11 +34,11 @@ from bitnexus.cluster.bench.report import (
 from bitnexus.cluster.bench.run import measure
 from bitnexus.cluster.bench.scale import measure_growth
 from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.cluster.cli.group import OneLineGroup
+from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.cli.output import write_json
 from bitnexus.cluster.local.process import raise_file_limit
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.group import OneLineGroup
-from bitnexus.node.cli.node_options import JsonOption
-from bitnexus.node.cli.output import write_json
+from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -48,13 +48,13 @@ from bitnexus.cluster.chaos.scenario import (
 )
 from bitnexus.cluster.chaos.timeline import gather
 from bitnexus.cluster.chaos.words import print_verdict
+from bitnexus.cluster.cli.group import OneLineGroup
+from bitnexus.cluster.cli.node_options import JsonOption, with_options
+from bitnexus.cluster.cli.output import print_result, print_table, write_json
 from bitnexus.cluster.cli.up import catch_signals
 from bitnexus.cluster.local.process import raise_file_limit
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.group import OneLineGroup
-from bitnexus.node.cli.node_options import JsonOption, with_options
-from bitnexus.node.cli.output import print_result, print_table, write_json
-from bitnexus.node.files.staged import names_in
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.system.files.staged import names_in
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -7,12 +7,12 @@ from typing import Annotated
 
 import typer
 
-from bitnexus.node.cli.calls import call
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.member import current_status
-from bitnexus.node.cli.node_options import ClientOptions, with_options
-from bitnexus.node.cli.output import print_result
-from bitnexus.node.identity import create_key, load_identity
+from bitnexus.cluster.cli.calls import call
+from bitnexus.cluster.cli.member import current_status
+from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.cli.output import print_result
+from bitnexus.node.keys.identity import create_key, load_identity
+from bitnexus.node.process.errors import CommandError, ExitCode
 
 
 @with_options(timeout=30.0)

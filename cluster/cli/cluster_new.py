@@ -9,6 +9,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from bitnexus.cluster.cli.init import NewNode, cluster_id, refuse_taken
+from bitnexus.cluster.cli.node_options import JsonOption, ReadReplicaOption, with_options
+from bitnexus.cluster.cli.output import print_line, print_result, warn, write_json
+from bitnexus.cluster.cli.repository import LOCATION, FromBackupOption, checked_location
+from bitnexus.cluster.cli.restore import open_source
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.cluster.new.directories import (
     CA_FILE,
@@ -35,14 +40,9 @@ from bitnexus.cluster.new.joining import (
     place_node,
 )
 from bitnexus.cluster.new.machines import check_name, checked_host, plan_machines
-from bitnexus.node.bootstrap import MEMBER_FILE
-from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.cli.init import NewNode, cluster_id, refuse_taken
-from bitnexus.node.cli.node_options import JsonOption, ReadReplicaOption, with_options
-from bitnexus.node.cli.output import print_line, print_result, warn, write_json
-from bitnexus.node.cli.repository import LOCATION, FromBackupOption, checked_location
-from bitnexus.node.cli.restore import open_source
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
 if TYPE_CHECKING:

@@ -22,11 +22,7 @@ from bitnexus.cluster.cli.cluster_new import (
     parse_hosts,
     parse_ports,
 )
-from bitnexus.cluster.new.directories import copy_host, make_cluster
-from bitnexus.cluster.new.machines import plan_machines
-from bitnexus.consensus.membership.members import genesis_of
-from bitnexus.node.cli.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.cli.node_options import (
+from bitnexus.cluster.cli.node_options import (
     DeferAuditOption,
     IgnorePostgresOption,
     InsistOption,
@@ -34,30 +30,34 @@ from bitnexus.node.cli.node_options import (
     ReplaceProductionOption,
     with_options,
 )
-from bitnexus.node.cli.output import print_line, warn, write_json
-from bitnexus.node.cli.recover import (
+from bitnexus.cluster.cli.output import print_line, warn, write_json
+from bitnexus.cluster.cli.recover import (
     RecoveryRequest,
     load_recovery_key,
     print_plan,
     recovery_document,
     run_recovery,
 )
-from bitnexus.node.cli.repository import LOCATION, UntilOption
-from bitnexus.node.cli.restore import (
+from bitnexus.cluster.cli.repository import LOCATION, UntilOption
+from bitnexus.cluster.cli.restore import (
     BackupSource,
     open_source,
     refuse_other_cluster,
     restore_errors,
 )
+from bitnexus.cluster.new.directories import copy_host, make_cluster
+from bitnexus.cluster.new.machines import plan_machines
+from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.node.config import is_loopback
-from bitnexus.node.repository.errors import RepositoryUnavailableError
-from bitnexus.node.repository.repository import open_repository
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
+from bitnexus.node.recovery.repository.repository import open_repository
 
 if TYPE_CHECKING:
+    from bitnexus.cluster.cli.recover import RecoveryResult
     from bitnexus.cluster.new.machines import Machine
+    from bitnexus.cluster.offline.repository_source import RepositorySource
     from bitnexus.consensus.membership.members import Genesis
-    from bitnexus.node.cli.recover import RecoveryResult
-    from bitnexus.node.offline.repository_source import RepositorySource
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, get_args, get_
 
 import typer
 
+from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.cli.output import write_json
 from bitnexus.node import VERSION
-from bitnexus.node.cli.node_options import JsonOption
-from bitnexus.node.cli.output import write_json
-from bitnexus.node.files.staged import write_atomically
+from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,13 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from bitnexus.cluster.chaos.scenario import find_scenario
-from bitnexus.cluster.simulation.campaign import DECIMALS, Summary, run_campaign, shrink
-from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
-from bitnexus.cluster.simulation.plans import from_file
-from bitnexus.cluster.simulation.world import Result, simulate
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.node_options import JsonOption, with_options
-from bitnexus.node.cli.output import (
+from bitnexus.cluster.cli.node_options import JsonOption, with_options
+from bitnexus.cluster.cli.output import (
     counted,
     print_fields,
     print_line,
@@ -28,6 +23,11 @@ from bitnexus.node.cli.output import (
     progress_bar,
     write_json,
 )
+from bitnexus.cluster.simulation.campaign import DECIMALS, Summary, run_campaign, shrink
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
+from bitnexus.cluster.simulation.plans import from_file
+from bitnexus.cluster.simulation.world import Result, simulate
+from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -20,13 +20,13 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
+from bitnexus.cluster.cli.node_options import DEFAULT_NODES, JsonOption, with_options
+from bitnexus.cluster.cli.output import counted
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import NO_MEMBER, ClusterOptions, LocalCluster
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.node_options import DEFAULT_NODES, JsonOption, with_options
-from bitnexus.node.cli.output import counted
+from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.storage.postgres.connection import (
     ConnectionStringError,
     parameters_of,

@@ -21,17 +21,17 @@ from uuid import UUID
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo_cases import record_cases
 from bitnexus.cluster.local.demo_statement import STATEMENT_FILE, bank_statement
-from bitnexus.node.account_types import DeclinedError
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.errors import LedgerClientError
-from bitnexus.node.input.account_requests import NewPosting, NewTransfer
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.account_types import DeclinedError
+from bitnexus.node.protocol.errors import LedgerClientError
+from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
     from pathlib import Path
 
-    from bitnexus.node.account_types import Transfer
+    from bitnexus.node.protocol.account_types import Transfer
 
 MARKER_FILE: Final = "demo.txt"
 TRICKLE_S: Final = 4.0

@@ -9,7 +9,7 @@ import datetime as dt
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.account_types import DeclinedError
+from bitnexus.node.protocol.account_types import DeclinedError
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient

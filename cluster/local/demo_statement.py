@@ -11,7 +11,7 @@ from collections import defaultdict
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.reports.tables import csv_line
+from bitnexus.cluster.bookkeeping.reports.tables import csv_line
 
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient

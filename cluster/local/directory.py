@@ -30,7 +30,6 @@ from bitnexus.consensus.membership.members import (
     dump_genesis,
     load_genesis,
 )
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import (
     GENESIS_FILE,
     IDENTITY_FILE,
@@ -42,9 +41,10 @@ from bitnexus.node.config import (
     load_config,
     split_address,
 )
-from bitnexus.node.files.folder_lock import DataFolderInUseError, DirectoryLock
-from bitnexus.node.files.staged import names_in, write_atomically
-from bitnexus.node.identity import IdentityError, create_identity
+from bitnexus.node.keys.identity import IdentityError, create_identity
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
+from bitnexus.node.system.files.staged import names_in, write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence

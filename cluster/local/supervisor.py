@@ -31,9 +31,9 @@ from bitnexus.cluster.local.process import (
     last_lines,
     rotate_log,
 )
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import ConfigError, is_loopback, load_config, url_of
 from bitnexus.node.peers.probe import probe
+from bitnexus.node.process.errors import ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

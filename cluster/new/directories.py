@@ -25,15 +25,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.cluster.cli.files import reading, write_new
+from bitnexus.cluster.cli.init import cluster_id
+from bitnexus.cluster.cli.restore import restore_chain, restore_errors
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts, is_issued_by
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, load_genesis
-from bitnexus.node.access import add_client
-from bitnexus.node.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.files import reading, write_new
-from bitnexus.node.cli.init import cluster_id
-from bitnexus.node.cli.restore import restore_chain, restore_errors
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,
@@ -47,16 +44,19 @@ from bitnexus.node.config import (
     read_toml,
     split_address,
 )
-from bitnexus.node.files.staged import staged_directory, write_atomically
-from bitnexus.node.identity import IdentityError, create_identity, create_key, unused_file
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.keys.identity import IdentityError, create_identity, create_key, unused_file
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.recovery.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
+from bitnexus.node.system.files.staged import staged_directory, write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    from bitnexus.cluster.cli.init import Introduction
+    from bitnexus.cluster.cli.restore import Source
     from bitnexus.cluster.new.machines import Machine
-    from bitnexus.node.cli.init import Introduction
-    from bitnexus.node.cli.restore import Source
 
 ADMINISTRATOR: Final = "administrator"
 ACCESS_FILE: Final = "access.toml"

@@ -13,6 +13,10 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.cli.files import naming, read_genesis
+from bitnexus.cluster.cli.init import cluster_id, introduce, refuse_other_chain
+from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE
+from bitnexus.cluster.cli.restore import refuse_other_cluster
 from bitnexus.cluster.new.directories import (
     CA_FILE,
     TOKEN_FILE,
@@ -21,24 +25,20 @@ from bitnexus.cluster.new.directories import (
     postgres_of,
 )
 from bitnexus.cluster.new.machines import default_ports, plan_machines
-from bitnexus.node.cli.errors import CommandError, ExitCode
-from bitnexus.node.cli.files import naming, read_genesis
-from bitnexus.node.cli.init import cluster_id, introduce, refuse_other_chain
-from bitnexus.node.cli.node_options import TOKEN_VARIABLE
-from bitnexus.node.cli.restore import refuse_other_cluster
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
-from bitnexus.node.outcomes import MemberState
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.runtime.shared_settings import without_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
+    from bitnexus.cluster.cli.init import Introduction
+    from bitnexus.cluster.cli.restore import Source
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.api.shapes import Cluster
-    from bitnexus.node.cli.init import Introduction
-    from bitnexus.node.cli.restore import Source
+    from bitnexus.node.protocol.shapes import Cluster
 
 SILENCE_WAIT_S: Final = 5.0
 """The time within which the cluster reports a member that has just failed as silent."""

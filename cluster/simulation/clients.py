@@ -19,7 +19,7 @@ from bitnexus.consensus.accounts.operations import decode_operation, required_fo
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.consensus.decisions import EFFECTIVE, OPERATION_MARK, decode_stored
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.outcomes import Decided, NodeReceipt, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.checker.check import Operation
     from bitnexus.cluster.simulation.machine import Cluster, Machine
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.storage.index.recent import Place
 
 USERS: Final = ("ada", "bob", "eve")

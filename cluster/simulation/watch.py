@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.raft import Raft
     from bitnexus.consensus.ready import Save
     from bitnexus.node.member.effects import Effects
-    from bitnexus.node.outcomes import NodeReceipt
+    from bitnexus.node.protocol.outcomes import NodeReceipt
 
 Seen = tuple[object, ...]
 

@@ -48,10 +48,10 @@ from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, period
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from bitnexus.node.access import Users
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.reply import Reply
+    from bitnexus.node.keys.access import Users
     from bitnexus.node.proofs.shapes import StatementPage
     from bitnexus.node.runtime.node import Node
 

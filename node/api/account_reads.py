@@ -20,15 +20,6 @@ from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.operations import MAX_REFERENCE_BYTES
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import MAX_USER_ID_BYTES
-from bitnexus.node.account_types import (
-    Account,
-    AccountPage,
-    EntryPage,
-    PeriodLockPage,
-    TransferPage,
-    encode_exact,
-)
-from bitnexus.node.api.account_shapes import BalancePoint, BalanceSample
 from bitnexus.node.api.date_notice import ADVICE, UNCHECKED, date_notice
 from bitnexus.node.api.history_query import (
     FROM,
@@ -61,9 +52,18 @@ from bitnexus.node.books.booking_dates import EntryKey
 from bitnexus.node.books.hold_reads import IncomingKey
 from bitnexus.node.books.statements import statement_page
 from bitnexus.node.books.transfer_reads import SearchKey
-from bitnexus.node.input.account_patterns import AccountPattern
-from bitnexus.node.input.times import FORM, parse_zone
-from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.protocol.account_shapes import BalancePoint, BalanceSample
+from bitnexus.node.protocol.account_types import (
+    Account,
+    AccountPage,
+    EntryPage,
+    PeriodLockPage,
+    TransferPage,
+    encode_exact,
+)
+from bitnexus.node.protocol.input.account_patterns import AccountPattern
+from bitnexus.node.protocol.input.times import FORM, parse_zone
+from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -297,7 +297,8 @@ async def read_statement(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of a statement, at the block of the first page.
 
     The node serves only JSON, so that no file is built on its event loop. The explorer writes CSV
-    in the page, with the columns of `node.reports.tables`. Only the command line writes .xlsx.
+    in the page, with the columns of `cluster.bookkeeping.reports.tables`.
+    Only the command line writes .xlsx.
     """
     query = request.query
     try:

@@ -33,9 +33,9 @@ from bitnexus.consensus.accounts.results import Decision
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.authorization import derived_id_error, is_in_scope
 from bitnexus.node.api.problems import ProblemError, ProblemKind, error_problem, fault_error
-from bitnexus.node.input.references import is_uuid8
-from bitnexus.node.outcomes import ChainFormatError
-from bitnexus.node.rights import Right
+from bitnexus.node.protocol.input.references import is_uuid8
+from bitnexus.node.protocol.outcomes import ChainFormatError
+from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.write_budget import WriteBudget
 
 if TYPE_CHECKING:
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.operations import Operation, Terms
     from bitnexus.consensus.accounts.parties import Parties
-    from bitnexus.node.access import ApiClient, Users
     from bitnexus.node.api.fast_decoder import Requested
-    from bitnexus.node.api.shapes import Problem
+    from bitnexus.node.keys.access import ApiClient, Users
+    from bitnexus.node.protocol.shapes import Problem
     from bitnexus.node.runtime.node import Node
 
 _REJECTION_BYTES: Final = 2048

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.account_reads import AT_INDEX, LIMIT, PAGE_SHARE, match_cursor, pass_barrier
 from bitnexus.node.api.history_query import parse_time_range, read_moment
 from bitnexus.node.api.problems import ProblemKind, fault_error
@@ -17,6 +16,7 @@ from bitnexus.node.api.reply import Reply
 from bitnexus.node.books.account_tree import TreeQuery
 from bitnexus.node.books.group_sums import Period
 from bitnexus.node.books.statements import moment_before
+from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.storage.dates.index import LAST_DAY
 
 if TYPE_CHECKING:

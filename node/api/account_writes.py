@@ -12,14 +12,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.account_rights import Authorizer
-from bitnexus.node.api.account_shapes import FailedTransfer
 from bitnexus.node.api.fast_decoder import decode_fast
 from bitnexus.node.api.fast_responses import posted_bodies
 from bitnexus.node.api.idempotency_key import check_reuse, read_key
 from bitnexus.node.api.operation_decoder import read_batch, read_operation, read_operations
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.api.problems import error_reply, problem_reply, refusal_problem
 from bitnexus.node.api.reads import read_id, slot
 from bitnexus.node.api.reply import Reply
@@ -27,20 +24,23 @@ from bitnexus.node.api.submit import refuse_slowly_while_full, refused_batch
 from bitnexus.node.api.write_path import WriteCall, read_after
 from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
 from bitnexus.node.books.conflicts import ConflictExplainer
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import Decided, Refusal, RefusalReason
+from bitnexus.node.protocol.account_shapes import FailedTransfer
+from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import Decided, Refusal, RefusalReason
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from bitnexus.node.access import ApiClient, Users
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.fast_decoder import Requested
     from bitnexus.node.api.operation_decoder import RequestedList
     from bitnexus.node.api.write_path import Results
     from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.input.operations import FollowUpKind
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.keys.access import ApiClient, Users
+    from bitnexus.node.protocol.input.operations import FollowUpKind
+    from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200

@@ -13,13 +13,13 @@ from msgspec import Meta
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import transaction_ids
-from bitnexus.node.access import ANYBODY, ApiClient, Users
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
-from bitnexus.node.input.references import id_of_reference, is_uuid8
-from bitnexus.node.json_types import Shape
-from bitnexus.node.outcomes import ReceiptStatus, TransactionState
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import ANYBODY, ApiClient, Users
+from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
+from bitnexus.node.protocol.json_types import Shape
+from bitnexus.node.protocol.outcomes import ReceiptStatus, TransactionState
+from bitnexus.node.protocol.rights import Right
 from bitnexus.storage.index.recent import user_of
 
 if TYPE_CHECKING:

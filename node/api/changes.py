@@ -24,7 +24,12 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reply import json_reply
 from bitnexus.node.api.serializers import change_shape
-from bitnexus.node.api.shapes import (
+from bitnexus.node.api.submit import TIMEOUT
+from bitnexus.node.api.transaction_decoder import explain, locate
+from bitnexus.node.config import is_loopback, join_address, split_address
+from bitnexus.node.peers.http_place import is_unspecified, share_http
+from bitnexus.node.protocol.outcomes import NoLeaderError, UnknownChangeError
+from bitnexus.node.protocol.shapes import (
     ChainFormat,
     ConfirmedClock,
     Handover,
@@ -33,11 +38,6 @@ from bitnexus.node.api.shapes import (
     NewMember,
     NewRecoveryKey,
 )
-from bitnexus.node.api.submit import TIMEOUT
-from bitnexus.node.api.transaction_decoder import explain, locate
-from bitnexus.node.config import is_loopback, join_address, split_address
-from bitnexus.node.outcomes import NoLeaderError, UnknownChangeError
-from bitnexus.node.peers.http_place import is_unspecified, share_http
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Reply
-    from bitnexus.node.outcomes import ClusterStatus
+    from bitnexus.node.protocol.outcomes import ClusterStatus
     from bitnexus.node.runtime.administration import CommittedChange
 
     Shape = TypeVar("Shape", bound=msgspec.Struct)

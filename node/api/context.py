@@ -15,8 +15,8 @@ from bitnexus.node.api.decode_limiter import BodyDecodeLimiter
 from bitnexus.node.api.reply import Reply, StreamReply
 from bitnexus.node.api.request import ApiRequest
 from bitnexus.node.books.account_tree import AccountTree
-from bitnexus.node.limits.fair_scheduling import FairScheduler, FairSemaphore
-from bitnexus.node.limits.step_limiter import StepLimiter
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler, FairSemaphore
+from bitnexus.node.system.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
     from bitnexus.node.api.events import EventFeed

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.input.times import Moment
+    from bitnexus.node.protocol.input.times import Moment
 
 ADVICE: Final = "To select by booking date, pass by=date, or --by date on the command line"
 _MAY_DIFFER: Final = "The figures by booking date may differ"

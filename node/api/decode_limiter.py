@@ -9,8 +9,8 @@ from __future__ import annotations
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.limits.fair_scheduling import FairSemaphore
+from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
+from bitnexus.node.system.limits.fair_scheduling import FairSemaphore
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

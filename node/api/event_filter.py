@@ -16,24 +16,24 @@ from msgspec.structs import asdict
 from bitnexus.consensus.accounts.operations import FollowUp, LockPeriod
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
-from bitnexus.node.account_types import Account, GroupPlace, encode_exact
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import TextParam
 from bitnexus.node.api.reply import encode_json
 from bitnexus.node.api.serializers import decision_item, history_item, time_text
-from bitnexus.node.api.shapes import FilteredBlock
 from bitnexus.node.books.account_views import Recorded, group_place, kind_shown, signers_of
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import HistoryRow
+from bitnexus.node.protocol.account_types import Account, GroupPlace, encode_exact
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import HistoryRow
+from bitnexus.node.protocol.shapes import FilteredBlock
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.access import Users
     from bitnexus.node.api.request import ApiRequest
     from bitnexus.node.books.account_reads import AccountReader
+    from bitnexus.node.keys.access import Users
 
 FILTER_PARAMETERS: Final = (
     TextParam(

@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.decisions import has_decisions
-from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.event_filter import (
     EVENT_END,
     FILTER_PARAMETERS,
@@ -53,9 +52,10 @@ from bitnexus.node.api.serializers import (
     decision_item,
 )
 from bitnexus.node.books.read_budget import RETURNED_BYTES
-from bitnexus.node.limits.connection_limits import ConnectionLimit
-from bitnexus.node.limits.step_limiter import StepLimiter
-from bitnexus.node.outcomes import LedgerError, NoLeaderError
+from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.outcomes import LedgerError, NoLeaderError
+from bitnexus.node.system.limits.connection_limits import ConnectionLimit
+from bitnexus.node.system.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -72,9 +72,9 @@ if TYPE_CHECKING:
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
     from bitnexus.node.api.request import ApiRequest
-    from bitnexus.node.api.shapes import Problem
-    from bitnexus.node.limits.fair_scheduling import FairScheduler
+    from bitnexus.node.protocol.shapes import Problem
     from bitnexus.node.runtime.node import Node
+    from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 
     _TakeTurn = Callable[[], Awaitable[None]]
     _View: TypeAlias = "EventEncoding | TransactionFilter"

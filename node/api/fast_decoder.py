@@ -18,11 +18,11 @@ from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.payload import DECODE_ERRORS, ENCODER
 from bitnexus.node.api.transaction_decoder import count_quotes
-from bitnexus.node.input.exact_numbers import are_exact
-from bitnexus.node.input.identifiers import IdSource, id_to_bytes
-from bitnexus.node.input.operations import id_of_key
-from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text
-from bitnexus.node.json_types import Signatures
+from bitnexus.node.protocol.input.exact_numbers import are_exact
+from bitnexus.node.protocol.input.identifiers import IdSource, id_to_bytes
+from bitnexus.node.protocol.input.operations import id_of_key
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
+from bitnexus.node.protocol.json_types import Signatures
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.consensus.accounts.fast_path import GAP, describe_transfers
-from bitnexus.node.account_types import Transfer
-from bitnexus.node.input.times import time_text
-from bitnexus.node.outcomes import Decided
+from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.input.times import time_text
+from bitnexus.node.protocol.outcomes import Decided
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.node.access import Users
+    from bitnexus.node.keys.access import Users
 
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
 _JSON_ENCODER: Final = msgspec.json.Encoder()

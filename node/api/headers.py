@@ -8,7 +8,12 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error, make_problem
+from bitnexus.node.protocol.problem_kinds import (
+    ProblemError,
+    ProblemKind,
+    fault_error,
+    make_problem,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -21,7 +21,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.problems import ProblemKind, problem_reply, retryable_problem
 from bitnexus.node.api.reply import Reply, json_reply
-from bitnexus.node.api.shapes import Health
+from bitnexus.node.protocol.shapes import Health
 from bitnexus.node.runtime.histogram import BOUNDS_S
 
 if TYPE_CHECKING:

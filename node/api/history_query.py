@@ -19,8 +19,8 @@ import msgspec
 from bitnexus.consensus.block import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import TextParam
-from bitnexus.node.input.times import FORM, Moment, parse_moment
-from bitnexus.node.outcomes import Selection
+from bitnexus.node.protocol.input.times import FORM, Moment, parse_moment
+from bitnexus.node.protocol.outcomes import Selection
 from bitnexus.storage.index.recent import MAX_POSITION, Place
 
 if TYPE_CHECKING:

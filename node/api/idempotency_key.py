@@ -15,17 +15,17 @@ import msgspec
 from bitnexus.consensus.block import TRANSACTION_ID_BYTES
 from bitnexus.node.api.problems import ProblemKind, fault_error
 from bitnexus.node.api.transaction_decoder import read_submission
-from bitnexus.node.input.operations import id_of_key
-from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.input.uuid7 import new_transaction_ids
-from bitnexus.node.outcomes import Refusal, RefusalReason
+from bitnexus.node.protocol.input.operations import id_of_key
+from bitnexus.node.protocol.input.references import id_of_reference
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.storage.index.recent import outlines_of, user_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.node.api.transaction_decoder import SubmitBody
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.protocol.outcomes import Outcome
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"
 MAX_KEY_CHARACTERS: Final = 255

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.node.api.account_shapes import ListedResult, TransferResult
 from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import error_response
-from bitnexus.node.api.shapes import BatchEntry, FilteredBlock, Problem
+from bitnexus.node.protocol.account_shapes import ListedResult, TransferResult
+from bitnexus.node.protocol.shapes import BatchEntry, FilteredBlock, Problem
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -20,7 +20,6 @@ from msgspec.structs import asdict, astuple, replace
 from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS, MAX_GROUP_OPERATIONS
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.node.api.fast_decoder import MAX_FAST_BYTES, Requested, decode_fast, has_duplicate_key
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.api.transaction_decoder import (
     MAX_TEXT_BYTES,
     check_ordered_batch,
@@ -28,10 +27,15 @@ from bitnexus.node.api.transaction_decoder import (
     explain,
     locate,
 )
-from bitnexus.node.input.account_requests import FOLLOW_UP_SHAPES, AccountChange, NewTransfer, Write
-from bitnexus.node.input.exact_numbers import are_exact
-from bitnexus.node.input.identifiers import IdSource
-from bitnexus.node.input.operation_lists import (
+from bitnexus.node.protocol.input.account_requests import (
+    FOLLOW_UP_SHAPES,
+    AccountChange,
+    NewTransfer,
+    Write,
+)
+from bitnexus.node.protocol.input.exact_numbers import are_exact
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.operation_lists import (
     MAX_GROUPS,
     MEMBER_SHAPES,
     Draft,
@@ -39,8 +43,9 @@ from bitnexus.node.input.operation_lists import (
     draft_of,
     finish,
 )
-from bitnexus.node.input.operations import operation_id_bytes
-from bitnexus.node.input.signing import attach_signatures
+from bitnexus.node.protocol.input.operations import operation_id_bytes
+from bitnexus.node.protocol.input.signing import attach_signatures
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

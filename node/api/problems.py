@@ -2,37 +2,34 @@
 
 from __future__ import annotations
 
-import random
 from typing import TYPE_CHECKING, Final, TypeAlias, assert_never, get_args
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS, ChangeError, ChangeRefusal
-from bitnexus.node.account_types import DeclinedError
-from bitnexus.node.api.problem_kinds import (
+from bitnexus.node.api.reply import PROBLEM_JSON, Reply, encode_json
+from bitnexus.node.proofs.errors import NoMajorityError, NotWitnessedError
+from bitnexus.node.protocol.account_types import DeclinedError
+from bitnexus.node.protocol.outcomes import (
+    BehindError,
+    ChainFormatError,
+    LedgerError,
+    NoLeaderError,
+    UnknownChangeError,
+)
+from bitnexus.node.protocol.problem_kinds import (
     TYPE_PREFIX,
     ProblemError,
     ProblemKind,
     fault_error,
     make_problem,
 )
-from bitnexus.node.api.reply import PROBLEM_JSON, Reply, encode_json
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import (
-    BehindError,
-    ChainFormatError,
-    LedgerError,
-    NoLeaderError,
-    Refusal,
-    RefusalReason,
-    UnknownChangeError,
-)
-from bitnexus.node.proofs.errors import NoMajorityError, NotWitnessedError
+from bitnexus.node.protocol.refusals import RETRY_AFTER_S, back_off_s, refusal_problem
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.shapes import Problem
+    from bitnexus.node.protocol.shapes import Problem
 
 __all__ = [
     "HANDLED_ERRORS",
@@ -52,44 +49,13 @@ __all__ = [
     "retryable_problem",
 ]
 
-_KIND_OF_REASON: Final = {
-    RefusalReason.CONFLICT: ProblemKind.CONFLICT,
-    RefusalReason.QUEUE_FULL: ProblemKind.QUEUE_FULL,
-    RefusalReason.NO_SPACE: ProblemKind.NO_SPACE,
-    RefusalReason.UNKNOWN: ProblemKind.UNKNOWN,
-    RefusalReason.UNAVAILABLE: ProblemKind.UNAVAILABLE,
-}
 _KIND_OF_CHANGE: Final = {
     ChangeRefusal.UNKNOWN_MEMBER: ProblemKind.UNKNOWN_MEMBER,
     ChangeRefusal.INVALID: ProblemKind.INVALID_CHANGE,
 }
 """The problem type for each rejection reason. Unlisted reasons map to CHANGE_REFUSED."""
-assert set(_KIND_OF_REASON) == set(RefusalReason)
 
-_MAX_BACK_OFF_S: Final = 3
 _FULL: Final = "the queue is full or too slow, so this request was not accepted; retry later"
-_RETRY_AFTER_S: Final = 1
-"""The default value of the Retry-After header."""
-
-
-def refusal_problem(refusal: Refusal) -> Problem:
-    """Build the problem details for a transaction that failed or has an unknown outcome."""
-    kind = _KIND_OF_REASON[refusal.reason]
-    retry_after_s = refusal.retry_after_s
-    if retry_after_s is None and kind is not ProblemKind.CONFLICT:
-        is_full = kind is ProblemKind.QUEUE_FULL
-        retry_after_s = back_off_s() if is_full else _RETRY_AFTER_S
-    return make_problem(
-        kind,
-        f"unknown: {refusal.detail}" if kind is ProblemKind.UNKNOWN else refusal.detail,
-        retry_after_s=retry_after_s,
-        transaction_id=uuid_text(refusal.id),
-    )
-
-
-def back_off_s() -> int:
-    """Return a random Retry-After value, so that rejected clients do not all retry at once."""
-    return random.randint(1, _MAX_BACK_OFF_S)  # noqa: S311 - jitter, not a secret
 
 
 def full_problem() -> Problem:
@@ -100,7 +66,7 @@ def full_problem() -> Problem:
 def change_problem(error: ChangeError) -> Problem:
     """Build the problem details for a rejected cluster change."""
     kind = _KIND_OF_CHANGE.get(error.reason, ProblemKind.CHANGE_REFUSED)
-    retry_after_s = _RETRY_AFTER_S if error.reason in TRANSIENT_REFUSALS else None
+    retry_after_s = RETRY_AFTER_S if error.reason in TRANSIENT_REFUSALS else None
     return make_problem(kind, error.detail, retry_after_s=retry_after_s, reason=error.reason.value)
 
 
@@ -170,4 +136,4 @@ HANDLED_ERRORS: Final[tuple[type[Handled], ...]] = get_args(Handled)
 
 def retryable_problem(kind: ProblemKind, detail: str) -> Problem:
     """Build the problem details for a temporary failure, with the default Retry-After."""
-    return make_problem(kind, detail, retry_after_s=_RETRY_AFTER_S)
+    return make_problem(kind, detail, retry_after_s=RETRY_AFTER_S)

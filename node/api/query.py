@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote_to_bytes
 
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -10,7 +10,7 @@ from bitnexus.node.api.problems import ProblemError, ProblemKind, back_off_s, ma
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from bitnexus.node.limits.fair_scheduling import FairScheduler
+    from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 
 GRACE_S: Final = 0.2
 """How long a request may exceed `timeout_ms`, so that a wait that times out reports its cause."""

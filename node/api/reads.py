@@ -47,32 +47,32 @@ from bitnexus.node.api.serializers import (
     members_shape,
     verifiable_block,
 )
-from bitnexus.node.api.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.api.submit import DEFAULT_TIMEOUT_MS, TIMEOUT
-from bitnexus.node.api.totals import Totals
 from bitnexus.node.api.witnessed import WITNESS_PARAMETERS, choose_head
 from bitnexus.node.books.account_views import raise_decline, signers_of
 from bitnexus.node.books.read_budget import RETURNED_BYTES, ReadBudget, charge
-from bitnexus.node.input.identifiers import id_to_uuid
-from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.input.user_names import spelling_fault
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.limits.fair_scheduling import NoSlotError
-from bitnexus.node.outcomes import HistoryRow, Selection
-from bitnexus.node.rights import Right
+from bitnexus.node.protocol.input.identifiers import id_to_uuid
+from bitnexus.node.protocol.input.references import id_of_reference
+from bitnexus.node.protocol.input.user_names import spelling_fault
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import HistoryRow, Selection
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
+from bitnexus.node.protocol.totals import Totals
+from bitnexus.node.system.limits.fair_scheduling import NoSlotError
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.access import ApiClient, Users
     from bitnexus.node.api.context import ApiContext, ApiRequest
-    from bitnexus.node.limits.fair_scheduling import FairSemaphore
-    from bitnexus.node.outcomes import NodeReceipt, ReceiptStatus
+    from bitnexus.node.keys.access import ApiClient, Users
     from bitnexus.node.proofs.shapes import AnyProof
+    from bitnexus.node.proofs.witness.submitter import WitnessedHead
+    from bitnexus.node.protocol.outcomes import NodeReceipt, ReceiptStatus
     from bitnexus.node.runtime.node import Node
-    from bitnexus.node.witness.submitter import WitnessedHead
+    from bitnexus.node.system.limits.fair_scheduling import FairSemaphore
 
 MAX_PAGE_ROWS: Final = 1000
 MAX_BLOCK_PAGE: Final = 100

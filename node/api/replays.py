@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.outcomes import Decided, NodeReceipt, Outcome
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Outcome
 
 REPLAYED: Final = (b"idempotent-replayed", b"true")
 

@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from bitnexus.node.access import ANYBODY, ApiClient
 from bitnexus.node.api.query import Query
+from bitnexus.node.keys.access import ANYBODY, ApiClient
 
 
 def _keep() -> None:

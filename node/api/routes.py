@@ -8,9 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
-from bitnexus.node import account_types
-from bitnexus.node.api import account_proofs, account_reads, account_tree, account_writes, shapes
-from bitnexus.node.api.account_shapes import BalanceSample, OperationResults, TransferResults
+from bitnexus.node.api import account_proofs, account_reads, account_tree, account_writes
 from bitnexus.node.api.authorization import Access, read_access
 from bitnexus.node.api.changes import (
     CHANGE_PARAMETERS,
@@ -56,7 +54,11 @@ from bitnexus.node.api.reads import (
 )
 from bitnexus.node.api.reply import JSON, PROBLEM_JSON, Reply
 from bitnexus.node.api.submit import SUBMIT_PARAMETERS, TIMEOUT, record_batch, record_transactions
-from bitnexus.node.input.account_requests import (
+from bitnexus.node.peers.history_probe import HISTORY_PATH, ClusterHistory
+from bitnexus.node.proofs.shapes import Consistency, DecisionProof, Proof, StatementPage
+from bitnexus.node.protocol import account_types, shapes
+from bitnexus.node.protocol.account_shapes import BalanceSample, OperationResults, TransferResults
+from bitnexus.node.protocol.input.account_requests import (
     AccountChange,
     Booking,
     NewAccount,
@@ -66,11 +68,9 @@ from bitnexus.node.input.account_requests import (
     NewTransfer,
     NewTransferBatch,
 )
-from bitnexus.node.input.operation_lists import NewOperations
-from bitnexus.node.peers.history_probe import HISTORY_PATH, ClusterHistory
-from bitnexus.node.proofs.shapes import Consistency, DecisionProof, Proof, StatementPage
-from bitnexus.node.rights import Right
-from bitnexus.node.tree_types import TreePage
+from bitnexus.node.protocol.input.operation_lists import NewOperations
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.tree_types import TreePage
 
 if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest, Handler

@@ -9,7 +9,7 @@ import dataclasses
 from functools import lru_cache
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import UNSET
@@ -19,7 +19,6 @@ from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, Header, decode_transaction
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node import VERSION
-from bitnexus.node.api import shapes
 from bitnexus.node.books.account_views import (
     Recorded,
     account_view,
@@ -28,9 +27,11 @@ from bitnexus.node.books.account_views import (
     transfer_view,
 )
 from bitnexus.node.books.read_budget import encoded
-from bitnexus.node.input.times import time_text as time_text  # noqa: PLC0414 - exported here
-from bitnexus.node.input.uuid7 import uuid_text, uuid_texts
-from bitnexus.node.outcomes import MemberStatus
+from bitnexus.node.protocol import shapes
+from bitnexus.node.protocol.input.times import time_text as time_text  # noqa: PLC0414 - exported here
+from bitnexus.node.protocol.input.uuid7 import uuid_text, uuid_texts
+from bitnexus.node.protocol.outcomes import MemberStatus
+from bitnexus.node.protocol.receipts import receipt_shape
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.outcomes import (
+    from bitnexus.node.protocol.outcomes import (
         ClusterStatus,
         HealthSummary,
         HistoryRow,
@@ -55,32 +56,6 @@ _PAYLOAD_DECODER: Final = msgspec.msgpack.Decoder(Any)
 def hash_text(raw: bytes) -> str:
     """Return a hash in hex."""
     return raw.hex()
-
-
-class _ReceiptFields(Protocol):
-    """The fields that the node's receipts and the client port's receipts have in common."""
-
-    @property
-    def id(self) -> bytes: ...
-    @property
-    def index(self) -> int: ...
-    @property
-    def position(self) -> int: ...
-    @property
-    def block_hash(self) -> bytes: ...
-    @property
-    def timestamp_us(self) -> int: ...
-
-
-def receipt_shape(receipt: _ReceiptFields) -> shapes.Receipt:
-    """Convert a receipt to its JSON struct."""
-    return shapes.Receipt(
-        id=uuid_text(receipt.id),
-        index=receipt.index,
-        position=receipt.position,
-        block_hash=hash_text(receipt.block_hash),
-        timestamp=time_text(receipt.timestamp_us),
-    )
 
 
 def receipt_bodies(receipts: Sequence[NodeReceipt]) -> list[bytes]:

@@ -11,7 +11,6 @@ from bitnexus.consensus.accounts.signatures import verify_signatures
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.authorization import require_own_ids, require_users
 from bitnexus.node.api.idempotency_key import check_reuse, read_key, read_with_key
-from bitnexus.node.api.problem_kinds import ProblemKind, fault_error
 from bitnexus.node.api.problems import (
     ProblemError,
     error_problem,
@@ -22,8 +21,16 @@ from bitnexus.node.api.problems import (
 from bitnexus.node.api.query import ChoiceParam, IntParam
 from bitnexus.node.api.replays import is_replay
 from bitnexus.node.api.reply import Reply, json_reply
-from bitnexus.node.api.serializers import receipt_bodies, receipt_shape, receipts_body
-from bitnexus.node.api.shapes import (
+from bitnexus.node.api.serializers import receipt_bodies, receipts_body
+from bitnexus.node.api.transaction_decoder import read_submission
+from bitnexus.node.books.account_views import decline_error
+from bitnexus.node.protocol.input.rules import check_deferred_errors
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text
+from bitnexus.node.protocol.outcomes import Accepted, Decided, NodeReceipt, Wait
+from bitnexus.node.protocol.problem_kinds import ProblemKind, fault_error
+from bitnexus.node.protocol.receipts import receipt_shape
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.shapes import (
     MAX_TIMEOUT_MS,
     BatchAnswer,
     BatchRefusal,
@@ -31,12 +38,6 @@ from bitnexus.node.api.shapes import (
     Problem,
     Receipt,
 )
-from bitnexus.node.api.transaction_decoder import read_submission
-from bitnexus.node.books.account_views import decline_error
-from bitnexus.node.input.rules import check_deferred_errors
-from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text
-from bitnexus.node.outcomes import Accepted, Decided, NodeReceipt, Wait
-from bitnexus.node.rights import Right
 from bitnexus.node.runtime.audit_log import Write, audited
 from bitnexus.node.runtime.required_format import require_format_of
 
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.transaction_decoder import SubmitBody
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.node.runtime.node import Node
 
 DEFAULT_TIMEOUT_MS: Final = 10_000

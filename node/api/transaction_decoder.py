@@ -30,28 +30,27 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.fast_codec import PlainKind, PlainPayload, PlainUserId, encode_plain
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
-from bitnexus.node.input.account_requests import check_batch_size
-from bitnexus.node.input.exact_numbers import (
+from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES, check_batch
+from bitnexus.node.protocol.input.account_requests import check_batch_size
+from bitnexus.node.protocol.input.exact_numbers import (
     ChangedNumberError,
     are_exact,
     check_numbers,
     have_floats,
     may_change,
 )
-from bitnexus.node.input.json_scanner import find_violation, show_step
-from bitnexus.node.input.operations import conditional_record
-from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.input.rules import DeferredError
-from bitnexus.node.input.signing import attach_signatures
-from bitnexus.node.input.user_names import are_valid_names, name_fault
-from bitnexus.node.json_types import Signatures
+from bitnexus.node.protocol.input.json_scanner import find_violation, show_step
+from bitnexus.node.protocol.input.operations import conditional_record
+from bitnexus.node.protocol.input.references import id_of_reference
+from bitnexus.node.protocol.input.rules import DeferredError
+from bitnexus.node.protocol.input.signing import attach_signatures
+from bitnexus.node.protocol.input.user_names import are_valid_names, name_fault
+from bitnexus.node.protocol.json_types import Signatures
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
 
-MAX_BODY_BYTES: Final = 8 << 20
-MAX_BATCH_TRANSACTIONS: Final = 10_000
 MAX_TEXT_BYTES: Final = 8 * MAX_TRANSACTION_BYTES
 """The size limit for one transaction's JSON. Escapes expand a string at most sixfold."""
 
@@ -351,17 +350,6 @@ def _read_batch(
     if quotes != count_quotes(body):
         raise _find_duplicate(texts)
     return notes.add_to(without_repeats(transactions))
-
-
-def check_batch(count: int, size_bytes: int = 0) -> None:
-    """Raise ProblemError if a batch is empty or too large."""
-    if not count:
-        raise fault_error(ProblemKind.INVALID_CONTENT, "$.transactions", "must not be empty")
-    if count > MAX_BATCH_TRANSACTIONS:
-        detail = f"has {count} transactions; the limit is {MAX_BATCH_TRANSACTIONS}"
-        raise _too_large("$.transactions", detail)
-    if size_bytes > MAX_BODY_BYTES:
-        raise _too_large("$.transactions", f"has more than {MAX_BODY_BYTES} bytes")
 
 
 def check_ordered_batch(field: str, count: int, size_bytes: int) -> None:

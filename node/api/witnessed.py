@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.node.api.problems import ProblemKind, fault_error
 from bitnexus.node.api.query import IntParam, TextParam
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES
-from bitnexus.node.witness.submitter import WitnessedHead
+from bitnexus.node.proofs.witness.submitter import WitnessedHead
 
 if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, ApiRequest

@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.account_rights import Authorizer
 from bitnexus.node.api.fast_responses import posted_bodies
 from bitnexus.node.api.operation_decoder import slices
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error
 from bitnexus.node.api.problems import HANDLED_ERRORS, error_problem, refusal_problem
-from bitnexus.node.api.shapes import Problem
 from bitnexus.node.api.submit import submit_operations
 from bitnexus.node.books.account_views import Recorded
 from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.member.build_outcome import group_refusal
-from bitnexus.node.outcomes import Decided, LedgerError, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.dry_run import DryRun
 from bitnexus.node.runtime.list_results import dry_result, recorded_result
 from bitnexus.storage.errors import DamagedBlockError

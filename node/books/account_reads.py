@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from bitnexus.consensus.accounts.operations import (
     LockPeriod,
 )
-from bitnexus.node.account_types import TrialBalance, sums_of
 from bitnexus.node.books.account_views import (
     Recorded,
     account_view,
@@ -27,7 +26,8 @@ from bitnexus.node.books.decision_reads import STEP_ROWS, place_of, state_in
 from bitnexus.node.books.hold_reads import HoldReader
 from bitnexus.node.books.read_budget import ENTRY_BYTES, ReadBudget, charge
 from bitnexus.node.index.date_messages import ReadMarks
-from bitnexus.node.input.times import Moment
+from bitnexus.node.protocol.account_types import TrialBalance, sums_of
+from bitnexus.node.protocol.input.times import Moment
 from bitnexus.storage.dates.index import LAST_DAY, MARK_VERSIONS
 from bitnexus.storage.index.recent import MAX_POSITION, Place
 from bitnexus.storage.index.subjects import (
@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node import account_types as types
     from bitnexus.node.books.queries import Body
     from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.protocol import account_types as types
 
     _ListedEntry = tuple[EntryKey, Recorded, AccountState]
     RowOf = Callable[[types.Entry], Awaitable[object]]

@@ -17,13 +17,13 @@ from bitnexus.node.books.group_sums import (
     summed,
 )
 from bitnexus.node.books.read_budget import ReadBudget
-from bitnexus.node.tree_types import TreePage, TreeRow
+from bitnexus.node.protocol.tree_types import TreePage, TreeRow
 
 if TYPE_CHECKING:
     from bitnexus.node.books.account_reads import AccountReader
     from bitnexus.node.books.account_views import Scope
     from bitnexus.node.books.group_sums import Counted, FindNames, Period, Sums
-    from bitnexus.node.tree_types import TreeSum
+    from bitnexus.node.protocol.tree_types import TreeSum
 
 PAGE_READS: Final = 5_000
 """A request ends after reading about this many accounts."""

@@ -23,7 +23,7 @@ from bitnexus.consensus.accounts.amounts import (
 )
 from bitnexus.consensus.accounts.results import Decision, TransferStatus, decode_decision
 from bitnexus.consensus.currencies import DECIMALS
-from bitnexus.node.account_types import (
+from bitnexus.node.protocol.account_types import (
     Account,
     DeclinedError,
     Entry,
@@ -34,9 +34,9 @@ from bitnexus.node.account_types import (
     Requested,
     Transfer,
 )
-from bitnexus.node.input.times import time_text
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import NodeReceipt
+from bitnexus.node.protocol.input.times import time_text
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import id_of
 
 if TYPE_CHECKING:
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.results import AccountState, StatusChange
     from bitnexus.consensus.block import Block
-    from bitnexus.node.account_types import EntryKind, OperationKind, TransferKind
-    from bitnexus.node.outcomes import Decided, ReceiptStatus
+    from bitnexus.node.protocol.account_types import EntryKind, OperationKind, TransferKind
+    from bitnexus.node.protocol.outcomes import Decided, ReceiptStatus
 
     CachedAccounts = Callable[[str], AccountState | None]
 

@@ -10,10 +10,10 @@ from msgspec.structs import asdict
 
 from bitnexus.consensus.accounts.operations import Open, TransferTerms, Update, decode_operation
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, search_budget
-from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.member.build_outcome import CONFLICT_ADVICE
-from bitnexus.node.outcomes import LedgerError, Refusal, RefusalReason
-from bitnexus.node.rights import Right
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import LedgerError, Refusal, RefusalReason
+from bitnexus.node.protocol.rights import Right
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import id_of
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.access import ApiClient
     from bitnexus.node.books.transfer_reads import TransferReader
+    from bitnexus.node.keys.access import ApiClient
 
 _GROUP: Final = "its group"
 _REQUEST_NAMES: Final = {

@@ -27,7 +27,7 @@ from bitnexus.node.books.account_views import (
     Recorded,
 )
 from bitnexus.node.books.read_budget import charge
-from bitnexus.node.outcomes import NodeReceipt
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import Place, id_of
 from bitnexus.storage.index.subjects import (
     ACCOUNT,

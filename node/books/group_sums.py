@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bitnexus.consensus.accounts.amounts import MAX_DECIMALS, format_units
 from bitnexus.consensus.accounts.results import AccountState, count_plain, decode_result
 from bitnexus.consensus.decisions import decode_stored
-from bitnexus.node.tree_types import TreeSum
+from bitnexus.node.protocol.tree_types import TreeSum
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.operations import Posting
     from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.account_types import Transfer
     from bitnexus.node.books.account_views import Recorded, Scope
     from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.protocol.account_types import Transfer
 
 ENDED_HOLDS: Final = 20
 """A search for incoming holds turns to the date index after this many outdated entries."""

@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.booking_dates import EntryKey
 from bitnexus.node.books.statements import moment_before
-from bitnexus.node.input.times import parse_moment
 from bitnexus.node.proofs.make import DatedPeriod
 from bitnexus.node.proofs.period_note import Cursor, DatedEntry, PeriodPage
+from bitnexus.node.protocol.input.times import parse_moment
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from bitnexus.node.account_types import Account, Entry
     from bitnexus.node.books.account_reads import AccountReader
     from bitnexus.node.proofs.make import StatementQuery
+    from bitnexus.node.protocol.account_types import Account, Entry
 
 
 async def dated_period(

@@ -18,7 +18,7 @@ from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.books.account_views import signers_of
 from bitnexus.node.member.build_outcome import receipts
-from bitnexus.node.outcomes import (
+from bitnexus.node.protocol.outcomes import (
     HistoryPart,
     HistoryRow,
     ReceiptStatus,

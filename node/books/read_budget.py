@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from bitnexus.node.account_types import encode_exact
+from bitnexus.node.protocol.account_types import encode_exact
 
 STEP_BYTES: Final = 16 << 10
 """The bytes to decode per event-loop iteration, which takes about a millisecond."""

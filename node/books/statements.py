@@ -8,14 +8,14 @@ from uuid import UUID
 
 from msgspec.structs import asdict
 
-from bitnexus.node.account_types import Statement, StatementRow
 from bitnexus.node.books.account_reads import is_locked
-from bitnexus.node.input.times import Moment, local_time
+from bitnexus.node.protocol.account_types import Statement, StatementRow
+from bitnexus.node.protocol.input.times import Moment, local_time
 
 if TYPE_CHECKING:
-    from bitnexus.node.account_types import Account, Entry, TransferStatus
     from bitnexus.node.books.account_reads import AccountReader, EntryQuery
     from bitnexus.node.books.booking_dates import EntryKey
+    from bitnexus.node.protocol.account_types import Account, Entry, TransferStatus
 
 _FINAL_STATUS: Final[dict[str, TransferStatus]] = {
     "void": "voided",

@@ -17,7 +17,6 @@ from bitnexus.consensus.accounts.operations import (
 )
 from bitnexus.consensus.accounts.parties import payees_of
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored, is_decision
-from bitnexus.node.account_types import Group, GroupMember
 from bitnexus.node.books.account_views import (
     Recorded,
     kind_shown,
@@ -27,8 +26,9 @@ from bitnexus.node.books.date_reads import PLACES, DateReader
 from bitnexus.node.books.decision_reads import place_of
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, encoded, search_budget
 from bitnexus.node.index.date_messages import ReadDeclines
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import NodeReceipt
+from bitnexus.node.protocol.account_types import Group, GroupMember
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
 from bitnexus.storage.index.subjects import (
     REFERENCE,
@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Sequence
 
     from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node import account_types as types
     from bitnexus.node.books.account_views import Scope
     from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.protocol import account_types as types
 
 _BLOCK_BYTES: Final = 4 << 10
 """What a search charges for the fixed cost of reading one block."""

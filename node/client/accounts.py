@@ -16,23 +16,6 @@ from uuid import UUID
 import msgspec
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.account_types import (
-    Account,
-    AccountPage,
-    Entry,
-    EntryPage,
-    Group,
-    PeriodLock,
-    PeriodLockPage,
-    ReplayedTransfer,
-    Statement,
-    Transfer,
-    TransferPage,
-    TrialBalance,
-    join_pages,
-)
-from bitnexus.node.api.account_shapes import FailedTransfer, TransferResults, read_result
-from bitnexus.node.api.shapes import Receipt
 from bitnexus.node.client.coalescing import Coalescer
 from bitnexus.node.client.errors import (
     BatchError,
@@ -74,29 +57,46 @@ from bitnexus.node.client.shared_requests import (
 )
 from bitnexus.node.client.transfer_batches import plain_batch
 from bitnexus.node.client.write_requests import body_of, single_request
-from bitnexus.node.input.account_requests import (
+from bitnexus.node.protocol.account_shapes import FailedTransfer, TransferResults, read_result
+from bitnexus.node.protocol.account_types import (
+    Account,
+    AccountPage,
+    Entry,
+    EntryPage,
+    Group,
+    PeriodLock,
+    PeriodLockPage,
+    ReplayedTransfer,
+    Statement,
+    Transfer,
+    TransferPage,
+    TrialBalance,
+    join_pages,
+)
+from bitnexus.node.protocol.input.account_requests import (
     NewTransfer,
     check_batch_size,
     encode_transfer,
     signed_as,
 )
-from bitnexus.node.input.identifiers import IdSource, warn_if_ambiguous
-from bitnexus.node.input.uuid7 import uuid_text, uuid_texts
-from bitnexus.node.input.write_methods import WriteMethods
-from bitnexus.node.tree_types import TreePage
+from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
+from bitnexus.node.protocol.input.uuid7 import uuid_text, uuid_texts
+from bitnexus.node.protocol.input.write_methods import WriteMethods
+from bitnexus.node.protocol.shapes import Receipt
+from bitnexus.node.protocol.tree_types import TreePage
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from contextlib import AbstractContextManager
 
-    from bitnexus.node.api.account_shapes import OperationResults
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.http_calls import Consistency, Moment
     from bitnexus.node.client.retrying import Attempts, Failure
-    from bitnexus.node.input.account_requests import By
-    from bitnexus.node.input.identifiers import IdLike
-    from bitnexus.node.input.operation_lists import Draft
-    from bitnexus.node.operation_results import AnyResult
+    from bitnexus.node.protocol.account_shapes import OperationResults
+    from bitnexus.node.protocol.input.account_requests import By
+    from bitnexus.node.protocol.input.identifiers import IdLike
+    from bitnexus.node.protocol.input.operation_lists import Draft
+    from bitnexus.node.protocol.operation_results import AnyResult
 
 _ACCOUNTS: Final = LEDGER_PATH + "accounts"
 _TRANSFERS: Final = LEDGER_PATH + "transfers"

@@ -11,16 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import UNSET
 
 from bitnexus.consensus.accounts import operations as terms
-from bitnexus.node.account_types import (
-    Account,
-    DeclinedError,
-    PeriodLock,
-    Posting,
-    Transfer,
-    has_remaining,
-)
-from bitnexus.node.api.problem_kinds import ProblemKind, make_problem
-from bitnexus.node.api.shapes import Receipt, ReceiptLookup
 from bitnexus.node.client.errors import (
     AccessError,
     ClusterMismatchError,
@@ -31,16 +21,26 @@ from bitnexus.node.client.errors import (
 from bitnexus.node.client.http_calls import LEDGER_PATH
 from bitnexus.node.client.operation_lists import ListCalls
 from bitnexus.node.client.write_requests import operation_of
-from bitnexus.node.input.identifiers import IdSource
-from bitnexus.node.input.operation_lists import OperationList
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.operation_results import raise_group_decline
+from bitnexus.node.protocol.account_types import (
+    Account,
+    DeclinedError,
+    PeriodLock,
+    Posting,
+    Transfer,
+    has_remaining,
+)
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.operation_lists import OperationList
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.operation_results import raise_group_decline
+from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
+from bitnexus.node.protocol.shapes import Receipt, ReceiptLookup
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from bitnexus.node.client.prepared import Prepared
-    from bitnexus.node.operation_results import OperationResult
+    from bitnexus.node.protocol.operation_results import OperationResult
 
 _WRITES: Final = (
     *("record_transaction", "open_account", "update_account", "lock_period"),

@@ -22,7 +22,7 @@ from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, LedgerClient
 from bitnexus.node.client.retrying import HttpNodes
 from bitnexus.node.client.threads import new_loop_factory, start_thread, wakeup
-from bitnexus.node.input.operation_lists import Operations
+from bitnexus.node.protocol.input.operation_lists import Operations
 
 if TYPE_CHECKING:
     from collections.abc import (
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
         Sequence,
     )
 
-    from bitnexus.node.input.identifiers import HashLike
-    from bitnexus.node.input.operation_lists import AsyncOperations
-    from bitnexus.node.input.signing import SignerLike
+    from bitnexus.node.protocol.input.identifiers import HashLike
+    from bitnexus.node.protocol.input.operation_lists import AsyncOperations
+    from bitnexus.node.protocol.input.signing import SignerLike
 
 Parameters = ParamSpec("Parameters")
 Value = TypeVar("Value")

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
 
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
-from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError
 from bitnexus.node.client.http import ConnectError, RequestError, origin_of
 from bitnexus.node.client.retrying import RETRIED, Failure, OutOfTimeError, Request, problem_of
+from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.shapes import Problem
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import Attempts, HttpNodes
+    from bitnexus.node.protocol.shapes import Problem
 
 MAX_MOVES: Final = 3
 """The maximum number of redirects to follow in one attempt."""

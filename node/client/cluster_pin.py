@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.node.api.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.client.errors import ClusterMismatchError
+from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

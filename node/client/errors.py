@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.errors import LedgerClientError as LedgerClientError  # noqa: PLC0414 - exported here
+from bitnexus.node.protocol.errors import LedgerClientError as LedgerClientError  # noqa: PLC0414 - exported here
 
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from bitnexus.node.api.shapes import Problem
+    from bitnexus.node.protocol.shapes import Problem
 
 
 class UsageError(LedgerClientError, ValueError):

@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
-from bitnexus.node.api.shapes import BlockDetail, BlockSummary
 from bitnexus.node.client.errors import PositionError, UsageError
 from bitnexus.node.client.http import ReadError, RequestError
 from bitnexus.node.client.lazy_imports import asyncio
@@ -27,6 +25,8 @@ from bitnexus.node.client.retrying import (
     failure_of,
     problem_of,
 )
+from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
+from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Mapping

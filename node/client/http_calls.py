@@ -10,13 +10,13 @@ from uuid import UUID
 import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.shapes import Cluster
 from bitnexus.node.client.errors import NoHttpError, NotFoundError, ProtocolError, UsageError
 from bitnexus.node.client.lazy_imports import asyncio, urllib_parse
 from bitnexus.node.client.outcomes import refusal, validating
 from bitnexus.node.client.retrying import RETRIED, Attempts, Request, problem_of
-from bitnexus.node.input.identifiers import describe_id, id_to_bytes, warn_if_ambiguous
-from bitnexus.node.input.signing import sign_all
+from bitnexus.node.protocol.input.identifiers import describe_id, id_to_bytes, warn_if_ambiguous
+from bitnexus.node.protocol.input.signing import sign_all
+from bitnexus.node.protocol.shapes import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import HttpNodes, NodePicker
-    from bitnexus.node.input.identifiers import IdLike
-    from bitnexus.node.input.signing import KeyedSigners
+    from bitnexus.node.protocol.input.identifiers import IdLike
+    from bitnexus.node.protocol.input.signing import KeyedSigners
 
 LEDGER_PATH: Final = "/api/v1/ledger/"
 NO_TIMEOUT: Final = "a timeout must be greater than 0 s"

@@ -16,33 +16,6 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from bitnexus.node.api.shapes import (
-    BatchAnswer,
-    BlockDetail,
-    BlockPage,
-    BlockSummary,
-    ChainFormat,
-    Cluster,
-    ConfirmedClock,
-    FilteredBlock,
-    Handover,
-    HistoryItem,
-    HistoryPage,
-    MemberList,
-    MembersChanged,
-    NewAddresses,
-    NewBatch,
-    NewLeader,
-    NewMember,
-    NewRecoveryKey,
-    NewTransaction,
-    Problem,
-    Receipt,
-    ReceiptLookup,
-    TotalsPage,
-    UserPage,
-    read_outcome,
-)
 from bitnexus.node.client.approval_calls import ApprovalCalls
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.coalescing import Coalescer
@@ -115,12 +88,39 @@ from bitnexus.node.client.retrying import (
     Request,
     check_token,
 )
-from bitnexus.node.client_keys import parse_key
-from bitnexus.node.input.account_requests import check_batch_size
-from bitnexus.node.input.identifiers import HashLike, IdLike, IdSource, to_hash
-from bitnexus.node.input.operations import UNCHANGED, Unchanged
-from bitnexus.node.input.signing import SignerLike, keyed_signers, listed_signatures
-from bitnexus.node.public_keys import KEY_BYTES, to_public_key
+from bitnexus.node.protocol.client_keys import parse_key
+from bitnexus.node.protocol.input.account_requests import check_batch_size
+from bitnexus.node.protocol.input.identifiers import HashLike, IdLike, IdSource, to_hash
+from bitnexus.node.protocol.input.operations import UNCHANGED, Unchanged
+from bitnexus.node.protocol.input.signing import SignerLike, keyed_signers, listed_signatures
+from bitnexus.node.protocol.public_keys import KEY_BYTES, to_public_key
+from bitnexus.node.protocol.shapes import (
+    BatchAnswer,
+    BlockDetail,
+    BlockPage,
+    BlockSummary,
+    ChainFormat,
+    Cluster,
+    ConfirmedClock,
+    FilteredBlock,
+    Handover,
+    HistoryItem,
+    HistoryPage,
+    MemberList,
+    MembersChanged,
+    NewAddresses,
+    NewBatch,
+    NewLeader,
+    NewMember,
+    NewRecoveryKey,
+    NewTransaction,
+    Problem,
+    Receipt,
+    ReceiptLookup,
+    TotalsPage,
+    UserPage,
+    read_outcome,
+)
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
@@ -497,7 +497,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         The totals cover all transactions through block `read_index`. The filters work as in
         `transactions`.
         """
-        from bitnexus.node.api.totals import Totals
+        from bitnexus.node.protocol.totals import Totals
 
         query = query_of(limit=_ADDED_AT_ONCE, consistency=consistency)
         query |= _selected(since, until, kind)

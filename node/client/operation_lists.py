@@ -5,21 +5,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.api.account_shapes import OperationResults, read_listed
 from bitnexus.node.client.accounts import AccountCalls, BatchOutcomes
 from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
 from bitnexus.node.client.outcomes import validating
 from bitnexus.node.client.shared_requests import GroupWrite, operations_request
 from bitnexus.node.client.write_requests import member_of
-from bitnexus.node.input.operation_lists import ListMethods, check_size, first_with_id
-from bitnexus.node.input.uuid7 import uuid_texts
+from bitnexus.node.protocol.account_shapes import OperationResults, read_listed
+from bitnexus.node.protocol.input.operation_lists import ListMethods, check_size, first_with_id
+from bitnexus.node.protocol.input.uuid7 import uuid_texts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.node.client.retrying import Attempts
-    from bitnexus.node.input.operation_lists import Draft
-    from bitnexus.node.operation_results import AnyResult
+    from bitnexus.node.protocol.input.operation_lists import Draft
+    from bitnexus.node.protocol.operation_results import AnyResult
 
 
 class ListCalls(AccountCalls, ListMethods):

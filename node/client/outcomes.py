@@ -10,9 +10,6 @@ import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.consensus.transaction import decode_transaction, encode_transaction
-from bitnexus.node.api.account_shapes import decline_of
-from bitnexus.node.api.problem_kinds import TYPE_PREFIX, ProblemKind
-from bitnexus.node.api.shapes import NewTransaction, Problem, Receipt
 from bitnexus.node.client.errors import (
     AccessError,
     BatchError,
@@ -37,18 +34,21 @@ from bitnexus.node.client.retrying import (
     problem_of,
     worse_of,
 )
-from bitnexus.node.input.identifiers import warn_if_ambiguous
-from bitnexus.node.input.operations import conditional_record
-from bitnexus.node.input.signing import attach_signatures
-from bitnexus.node.input.uuid7 import choose_id, id_bytes
-from bitnexus.node.json_types import Hash, Index, Position
+from bitnexus.node.protocol.account_shapes import decline_of
+from bitnexus.node.protocol.input.identifiers import warn_if_ambiguous
+from bitnexus.node.protocol.input.operations import conditional_record
+from bitnexus.node.protocol.input.signing import attach_signatures
+from bitnexus.node.protocol.input.uuid7 import choose_id, id_bytes
+from bitnexus.node.protocol.json_types import Hash, Index, Position
+from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
+from bitnexus.node.protocol.shapes import NewTransaction, Problem, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from bitnexus.node.account_types import DeclinedError
     from bitnexus.node.client.http import Response
     from bitnexus.node.client.retrying import Attempts
+    from bitnexus.node.protocol.account_types import DeclinedError
 
 _OK: Final = range(200, 300)
 _NOT_ALLOWED: Final = frozenset(

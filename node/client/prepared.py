@@ -23,20 +23,26 @@ from bitnexus.consensus.accounts.signatures import (
     with_signatures,
 )
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
-from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.http_calls import as_uuid
 from bitnexus.node.client.outcomes import record_operation, validating, with_id
 from bitnexus.node.client.write_requests import member_of, operation_of, request_of
-from bitnexus.node.input.identifiers import IdSource
-from bitnexus.node.input.operation_lists import MEMBER_SHAPES, Draft, check_size, draft_of, finish
-from bitnexus.node.input.signing import attach_signatures, keyed_signers, sign_all
-from bitnexus.node.json_types import Hash, load_unique
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.operation_lists import (
+    MEMBER_SHAPES,
+    Draft,
+    check_size,
+    draft_of,
+    finish,
+)
+from bitnexus.node.protocol.input.signing import attach_signatures, keyed_signers, sign_all
+from bitnexus.node.protocol.json_types import Hash, load_unique
+from bitnexus.node.protocol.shapes import NewTransaction
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from bitnexus.node.input.signing import SignerLike
+    from bitnexus.node.protocol.input.signing import SignerLike
 
 _Action = Literal[
     "record",

@@ -15,18 +15,18 @@ from bitnexus.node.client.http_calls import (
     query_of,
 )
 from bitnexus.node.client.lazy_imports import asyncio
-from bitnexus.node.input.identifiers import to_hash
+from bitnexus.node.protocol.input.identifiers import to_hash
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from bitnexus.node.api.shapes import BlockDetail
     from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.http_calls import Moment
-    from bitnexus.node.input.identifiers import HashLike, IdLike
     from bitnexus.node.proofs.decisions import Outcome, ProvedDecision
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedEntry, ProvedStatement
+    from bitnexus.node.protocol.input.identifiers import HashLike, IdLike
+    from bitnexus.node.protocol.shapes import BlockDetail
 
 
 def not_proved(host: str, error: ValueError) -> NotProvedError:
@@ -234,8 +234,8 @@ def _cluster(cluster_id: HashLike | None) -> bytes | None:
 
 
 def _period(first: str | None, last: str | None, by: str) -> tuple[int | str | None, ...]:
-    from bitnexus.node.input.times import parse_moment
     from bitnexus.node.proofs.shapes import period_of
+    from bitnexus.node.protocol.input.times import parse_moment
 
     try:
         if by == "date":

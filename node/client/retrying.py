@@ -19,14 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.problem_kinds import (
-    CLUSTER_ID_HEADER,
-    INCARNATION_HEADER,
-    INCARNATIONS_HEADER,
-    TYPE_PREFIX,
-    ProblemKind,
-)
-from bitnexus.node.api.shapes import MAX_TIMEOUT_MS, Problem
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.direct import MAX_BLOCKING_S, is_outside, move_to_loop, start_directly
 from bitnexus.node.client.errors import UnavailableError, UsageError
@@ -40,7 +32,15 @@ from bitnexus.node.client.http import (
 )
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
 from bitnexus.node.client.leader import LeaderFinder
-from bitnexus.node.json_types import Hash
+from bitnexus.node.protocol.json_types import Hash
+from bitnexus.node.protocol.problem_kinds import (
+    CLUSTER_ID_HEADER,
+    INCARNATION_HEADER,
+    INCARNATIONS_HEADER,
+    TYPE_PREFIX,
+    ProblemKind,
+)
+from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS, Problem
 
 if TYPE_CHECKING:
     from collections.abc import (

@@ -14,8 +14,6 @@ import msgspec
 from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.account_types import Account, AccountPage, DeclinedError, Transfer
-from bitnexus.node.api.account_shapes import FailedTransfer, read_listed
 from bitnexus.node.client.coalescing import MAX_TOGETHER, MAX_TOGETHER_BYTES, UNSUPPORTED_S
 from bitnexus.node.client.errors import (
     ConflictError,
@@ -28,17 +26,19 @@ from bitnexus.node.client.http_calls import LEDGER_PATH, decode_body, is_final_f
 from bitnexus.node.client.outcomes import check_id, refusal
 from bitnexus.node.client.retrying import RETRIED, Request, failure_of
 from bitnexus.node.client.write_requests import member_of, request_of
-from bitnexus.node.input.operation_lists import MAX_GROUPS, first_with_id
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.operation_results import DeclinedTransfer, OperationResult
+from bitnexus.node.protocol.account_shapes import FailedTransfer, read_listed
+from bitnexus.node.protocol.account_types import Account, AccountPage, DeclinedError, Transfer
+from bitnexus.node.protocol.input.operation_lists import MAX_GROUPS, first_with_id
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from bitnexus.node.client.retrying import Attempts, Failure, HttpNodes
-    from bitnexus.node.input.identifiers import IdSource
-    from bitnexus.node.input.operation_lists import Draft
-    from bitnexus.node.operation_results import AnyResult
+    from bitnexus.node.protocol.input.identifiers import IdSource
+    from bitnexus.node.protocol.input.operation_lists import Draft
+    from bitnexus.node.protocol.operation_results import AnyResult
 
     _Outcome = Account | Transfer | list[AnyResult] | LedgerClientError | Failure | None
 

@@ -24,10 +24,14 @@ from bitnexus.consensus.accounts.operations import (
 )
 from bitnexus.consensus.payload import InvalidTransactionError, encode_payload
 from bitnexus.consensus.transaction import MAX_TRANSACTION_BYTES, check_text
-from bitnexus.node.input.account_requests import NewPosting, NewTransfer, requested_movement
-from bitnexus.node.input.identifiers import IdSource
-from bitnexus.node.input.operations import id_of_key, operation_id_bytes
-from bitnexus.node.input.uuid7 import new_transaction_ids, uuid_text, uuid_texts
+from bitnexus.node.protocol.input.account_requests import (
+    NewPosting,
+    NewTransfer,
+    requested_movement,
+)
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.operations import id_of_key, operation_id_bytes
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids, uuid_text, uuid_texts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

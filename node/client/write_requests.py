@@ -13,13 +13,13 @@ from bitnexus.consensus.decisions import OPERATION_MARK
 from bitnexus.consensus.transaction import decode_transaction
 from bitnexus.node.client.http_calls import LEDGER_PATH, path_segment
 from bitnexus.node.client.retrying import Request
-from bitnexus.node.input.signing import listed_signatures
-from bitnexus.node.input.times import time_text
-from bitnexus.node.input.uuid7 import uuid_text
+from bitnexus.node.protocol.input.signing import listed_signatures
+from bitnexus.node.protocol.input.times import time_text
+from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from bitnexus.node.input.identifiers import IdSource
-    from bitnexus.node.input.operation_lists import Draft
+    from bitnexus.node.protocol.input.identifiers import IdSource
+    from bitnexus.node.protocol.input.operation_lists import Draft
 
 
 def operation_of(raw: bytes) -> terms.Operation:

@@ -8,10 +8,6 @@ from typing import TYPE_CHECKING, Final
 from zmq import curve_keypair
 from zmq.utils import z85
 
-from bitnexus.node.api.problem_kinds import ProblemError, ProblemKind, fault_error, make_problem
-from bitnexus.node.api.serializers import receipt_shape
-from bitnexus.node.api.shapes import Problem, Receipt, ReceiptLookup
-from bitnexus.node.api.transaction_decoder import check_batch
 from bitnexus.node.client.errors import ProtocolError
 from bitnexus.node.client.outcomes import FINAL_ERRORS, check_known, checked, lost, refusal
 from bitnexus.node.client.retrying import (
@@ -23,8 +19,9 @@ from bitnexus.node.client.retrying import (
     node_timeout_ms,
 )
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
-from bitnexus.node.outcomes import Wait
-from bitnexus.node.zmq_port.messages import (
+from bitnexus.node.protocol.batch_limits import check_batch
+from bitnexus.node.protocol.outcomes import Wait
+from bitnexus.node.protocol.port_messages import (
     CLUSTER_ID_LOOK_UP,
     INCARNATIONS_LOOK_UP,
     AcceptedResult,
@@ -34,6 +31,14 @@ from bitnexus.node.zmq_port.messages import (
     ReceiptResult,
     Submit,
 )
+from bitnexus.node.protocol.problem_kinds import (
+    ProblemError,
+    ProblemKind,
+    fault_error,
+    make_problem,
+)
+from bitnexus.node.protocol.receipts import receipt_shape
+from bitnexus.node.protocol.shapes import Problem, Receipt, ReceiptLookup
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -42,7 +47,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.outcomes import PendingBatch
     from bitnexus.node.client.retrying import Attempts
-    from bitnexus.node.zmq_port.messages import PortOutcome
+    from bitnexus.node.protocol.port_messages import PortOutcome
 
 _KEY_BYTES: Final = 32
 

@@ -19,25 +19,25 @@ import zmq
 from zmq.utils import z85
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.aio.deadlines import Deadlines
-from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.client.http import quote_invalid_url
 from bitnexus.node.client.retrying import Waits
 from bitnexus.node.config import join_address
-from bitnexus.node.identity import IdentityError, curve_public_z85
-from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub
-from bitnexus.node.zmq_port.messages import (
+from bitnexus.node.keys.identity import IdentityError, curve_public_z85
+from bitnexus.node.protocol.port_messages import (
     MAX_MESSAGE_BYTES,
     MAX_REQUESTS,
     Submit,
     decode_answers,
     encode_requests,
 )
+from bitnexus.node.system.aio.deadlines import Deadlines
+from bitnexus.node.system.aio.failure_guard import FailureGuard
+from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from bitnexus.node.zmq_port.messages import LookUp, PortOutcome
+    from bitnexus.node.protocol.port_messages import LookUp, PortOutcome
 
 CONNECT_S: Final = 2.0
 """The connect timeout, including the handshake."""

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import msgspec
 import structlog
 
-from bitnexus.node.aio.futures import Waiters, resolver
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.index import date_process
 from bitnexus.node.index.date_messages import Advance, Response
 from bitnexus.node.index.process_handle import child_environment
+from bitnexus.node.system.aio.futures import Waiters, resolver
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.index.store import remove_index
 

@@ -21,9 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.allocator import keep_freed_memory
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
-from bitnexus.node.files.saved_alarms import save_alarm
 from bitnexus.node.index.batches import (
     BatchReader,
     UserListBuilder,
@@ -40,6 +38,8 @@ from bitnexus.node.index.scrub_clock import (
 )
 from bitnexus.node.index.scrub_position import ScrubPosition
 from bitnexus.node.index.scrubber import Scrubber
+from bitnexus.node.system.allocator import keep_freed_memory
+from bitnexus.node.system.files.saved_alarms import save_alarm
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
     DamagedStoreError,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.files.staged import write_atomically
+from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:

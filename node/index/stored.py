@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bitnexus.node.config import IDENTITY_FILE, INDEX_DIRECTORY, NODE_FILE, ConfigError, load_config
-from bitnexus.node.identity import IdentityError, load_identity
+from bitnexus.node.keys.identity import IdentityError, load_identity
 from bitnexus.storage.index.store import IndexStore
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from bitnexus.node.allocator import keep_freed_memory
+from bitnexus.node.system.allocator import keep_freed_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.decisions import RECORD_MARK, is_decision, records_request
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.outcomes import Decided, NodeReceipt, Outcome, Refusal, RefusalReason
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, Outcome, Refusal, RefusalReason
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -21,7 +21,7 @@ from bitnexus.consensus.block import transaction_ids
 from bitnexus.consensus.decisions import OPERATION_MARK, is_decision, operations_in
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.member.build_outcome import group_conflict, receipts, recorded_outcome, timed_out
-from bitnexus.node.outcomes import Accepted, Decided, Outcome, Refusal, Wait
+from bitnexus.node.protocol.outcomes import Accepted, Decided, Outcome, Refusal, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

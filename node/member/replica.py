@@ -44,7 +44,7 @@ from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.member.reads import ReadBarriers
 from bitnexus.node.member.resend_schedule import ResendSchedule
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS, SealingPace
-from bitnexus.node.outcomes import Wait
+from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:

@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.consensus.messages import Message
-from bitnexus.node.files.staged import write_atomically
-from bitnexus.node.outcomes import LostChainError
 from bitnexus.node.peers.report import decode_report
+from bitnexus.node.protocol.outcomes import LostChainError
+from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Callable

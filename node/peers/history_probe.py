@@ -15,9 +15,9 @@ from msgspec import Meta
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.config import is_loopback, join_address, split_address
-from bitnexus.node.json_types import Hash, Shape
 from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.peers.probe import probe
+from bitnexus.node.protocol.json_types import Hash, Shape
 
 if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Final
 
 import zmq
 
-from bitnexus.node.peers.zmq_loop import Monitor, SocketHub, cause_of
+from bitnexus.node.system.aio.zmq_loop import Monitor, SocketHub, cause_of
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from bitnexus.node.identity import Identity
+    from bitnexus.node.keys.identity import Identity
     from bitnexus.node.peers.resolver import PeerAddress
 
 HANDSHAKE_MS: Final = 1_000

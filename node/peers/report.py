@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import msgspec
 
 from bitnexus.consensus.messages import Message
-from bitnexus.node.outcomes import Settings  # noqa: TC001 - msgspec reads the annotation
+from bitnexus.node.protocol.outcomes import Settings  # noqa: TC001 - msgspec reads the annotation
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
 MAX_ALARMS: Final = 20

@@ -16,13 +16,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from bitnexus.node.config import join_address, split_address
-from bitnexus.node.peers.zmq_loop import cause_of
+from bitnexus.node.system.aio.zmq_loop import cause_of
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from bitnexus.node.peers.zmq_loop import SocketHub
+    from bitnexus.node.system.aio.zmq_loop import SocketHub
 
     ResolveFunction: TypeAlias = Callable[[str, int], tuple[str, ...]]
 

@@ -5,7 +5,7 @@ a heartbeat never queues behind blocks. Messages are one-way, and a reply uses t
 socket. Delivery is at most once and in order within a channel. Messages are lost when a queue is
 full or a connection breaks, which Raft tolerates. ROUTER and DEALER sockets are not used: their
 reply routing would add an unnecessary frame to each message, and a remote peer can crash a ROUTER
-(see `node.zmq_port.server`).
+(see `node.api.zmq_port.server`).
 
 CURVE encryption is always on, with the keys of the members passed to `set_peers`. A message's
 sender is the User-Id that `node.peers.zap` attached to its connection. An unusable peer address is
@@ -25,20 +25,20 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import zmq
 
-from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.config import split_address
-from bitnexus.node.identity import curve_public_z85
+from bitnexus.node.keys.identity import curve_public_z85
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.link import HANDSHAKE_MS, Link, LinkSettings
 from bitnexus.node.peers.resolver import PeerAddress, Resolver, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
-from bitnexus.node.peers.zmq_loop import Monitor, Reader, SocketHub, cause_of
+from bitnexus.node.system.aio.failure_guard import FailureGuard
+from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub, cause_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from bitnexus.consensus.messages import MemberId
-    from bitnexus.node.identity import Identity
+    from bitnexus.node.keys.identity import Identity
     from bitnexus.node.peers.resolver import ResolveFunction
 
 _log = structlog.get_logger("node")

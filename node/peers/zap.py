@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from zmq.utils import z85
 
-from bitnexus.node.identity import curve_public_z85
+from bitnexus.node.keys.identity import curve_public_z85
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

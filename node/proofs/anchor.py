@@ -31,14 +31,14 @@ from bitnexus.consensus.membership.changes import ChangeKind, is_membership_chan
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import leaf_hash, verify_inclusion
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.input.identifiers import HashLike, to_hash
-from bitnexus.node.json_types import load_unique
 from bitnexus.node.proofs.cosignatures import verify_cosignatures
 from bitnexus.node.proofs.errors import PolicyError
 from bitnexus.node.proofs.errors import ProofError as ProofError  # noqa: PLC0414 - exported here
 from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.proofs.quorum import quorum_of
 from bitnexus.node.proofs.signed_head import HeadError, approval_text, origin_of, parse_head
+from bitnexus.node.protocol.input.identifiers import HashLike, to_hash
+from bitnexus.node.protocol.json_types import load_unique
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence

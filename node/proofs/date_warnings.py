@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.amounts import format_units
-from bitnexus.node.input.times import time_text
+from bitnexus.node.protocol.input.times import time_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection

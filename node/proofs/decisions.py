@@ -55,7 +55,7 @@ from bitnexus.node.proofs.date_warnings import transfer_warning
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.parts import describe_operation, read_operation, read_result
 from bitnexus.node.proofs.shapes import DecisionProof
-from bitnexus.node.public_keys import to_public_key
+from bitnexus.node.protocol.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -64,12 +64,12 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import Result
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import Disclosure
     from bitnexus.node.proofs.signed_head import Head
+    from bitnexus.node.protocol.input.identifiers import HashLike
 
 Outcome = Literal[
     "posted", "recorded", "applied", "declined", "held", "voided", "expired", "undisclosed", "empty"

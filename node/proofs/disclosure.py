@@ -21,7 +21,7 @@ from bitnexus.node.proofs.shapes import Disclosure
 if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import Result
     from bitnexus.consensus.block import Block
-    from bitnexus.node.access import Users
+    from bitnexus.node.keys.access import Users
 
 
 class BlockTree:

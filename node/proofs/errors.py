@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from bitnexus.consensus.errors import PicklableError
-from bitnexus.node.errors import LedgerError
-from bitnexus.node.printable import printable
+from bitnexus.node.protocol.errors import LedgerError
+from bitnexus.node.system.printable import printable
 
 
 class ProofError(PicklableError, ValueError):

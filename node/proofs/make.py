@@ -23,7 +23,6 @@ from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.consensus.decisions import decode_stored, is_decision
 from bitnexus.consensus.membership.changes import ChangeKind, change_kind, is_membership_change
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.node.outcomes import LedgerError
 from bitnexus.node.proofs.disclosure import BlockTree
 from bitnexus.node.proofs.period_note import period_text
 from bitnexus.node.proofs.shapes import (
@@ -44,6 +43,7 @@ from bitnexus.node.proofs.shapes import (
 )
 from bitnexus.node.proofs.signed_head import Head, newest_text, origin_of, sign_note
 from bitnexus.node.proofs.verify import format_for, signers_of
+from bitnexus.node.protocol.outcomes import LedgerError
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 from bitnexus.storage.index.recent import Place
 
@@ -53,9 +53,9 @@ if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
     from bitnexus.consensus.block import Block
-    from bitnexus.node.access import Users
-    from bitnexus.node.outcomes import NodeReceipt
+    from bitnexus.node.keys.access import Users
     from bitnexus.node.proofs.period_note import PeriodPage
+    from bitnexus.node.protocol.outcomes import NodeReceipt
     from bitnexus.storage.chain.contract import Chain
 
 _AT_ONCE: Final = 2

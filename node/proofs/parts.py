@@ -36,7 +36,7 @@ from bitnexus.consensus.block import MAX_TIMESTAMP_US
 from bitnexus.consensus.decisions import SALT_BYTES
 from bitnexus.consensus.payload import InvalidTransactionError, check_payload
 from bitnexus.consensus.transaction import TRANSACTION_ID_BYTES
-from bitnexus.node.input.times import time_text
+from bitnexus.node.protocol.input.times import time_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import check_currency
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.input.operations import amount_text
 from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, ProofError
 from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMATS
 from bitnexus.node.proofs.verify import format_of, verify_proof
+from bitnexus.node.protocol.input.operations import amount_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from bitnexus.node.input.identifiers import HashLike
-    from bitnexus.node.input.operations import AmountLike
     from bitnexus.node.proofs.decisions import ProvedDecision
     from bitnexus.node.proofs.policy import Policy
+    from bitnexus.node.protocol.input.identifiers import HashLike
+    from bitnexus.node.protocol.input.operations import AmountLike
 
 _NOT_PAYMENTS: Final = {
     "declined": "the request was declined, and no money moved",

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.node.files.text import decode_text
-from bitnexus.node.input.identifiers import to_hash
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
+from bitnexus.node.protocol.input.identifiers import to_hash
+from bitnexus.node.system.files.text import decode_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.protocol.input.identifiers import HashLike
 
 MAX_POLICY_BYTES: Final = 64 << 10
 

@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 from msgspec import UNSET, Meta, UnsetType
 
 from bitnexus.consensus.block import MAX_TIMESTAMP_US
-from bitnexus.node.json_types import Hash, Index, Position, Shape, TransactionId
+from bitnexus.node.protocol.json_types import Hash, Index, Position, Shape, TransactionId
 
 ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2", "bitnexus-proof/3"]
 DECISION_FORMAT: Final = "bitnexus-decision/1"

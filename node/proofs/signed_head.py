@@ -25,14 +25,14 @@ from nacl.exceptions import BadSignatureError
 from nacl.signing import VerifyKey
 
 from bitnexus.consensus.block import HASH_BYTES, SIGNATURE_BYTES
-from bitnexus.node.public_keys import to_public_key
+from bitnexus.node.protocol.public_keys import to_public_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from nacl.signing import SigningKey
 
-    from bitnexus.node.input.identifiers import HashLike
+    from bitnexus.node.protocol.input.identifiers import HashLike
 
 MAX_NOTE_BYTES: Final = 64 << 10
 """The size limit for a signed note, which allows for 16 signatures of the largest type."""

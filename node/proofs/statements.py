@@ -54,13 +54,13 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Anchor, Recovery
     from bitnexus.node.proofs.booking_dates import ProvedLock
     from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.decisions import Disclosed, Outcome
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.signed_head import Head
+    from bitnexus.node.protocol.input.identifiers import HashLike
 
 _NOTE_TIME: Final = re.compile(r"\n([0-9]{1,18})\n\Z")
 _SHARED_FIELDS: Final = ("account", "balance_only", "from_us", "to_us", "booking", "format")

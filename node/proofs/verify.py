@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Transaction
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.input.identifiers import HashLike
     from bitnexus.node.proofs.anchor import Recovery
     from bitnexus.node.proofs.cosignatures import Cosignature
     from bitnexus.node.proofs.decisions import ProvedDecision
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.shapes import MembersBlock, ProofFormat
     from bitnexus.node.proofs.signed_head import Head, SignedHead
+    from bitnexus.node.protocol.input.identifiers import HashLike
 
 __all__ = [
     "MAX_PROOF_BYTES",

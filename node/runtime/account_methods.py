@@ -18,25 +18,32 @@ import msgspec
 from msgspec.structs import replace
 
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.account_types import Account, Entry, Group, PeriodLock, Transfer, encode_exact
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
 from bitnexus.node.books.decision_reads import STEP_ROWS
-from bitnexus.node.input.account_patterns import AccountPattern
-from bitnexus.node.input.account_requests import (
+from bitnexus.node.member.build_outcome import group_refusal
+from bitnexus.node.protocol.account_types import (
+    Account,
+    Entry,
+    Group,
+    PeriodLock,
+    Transfer,
+    encode_exact,
+)
+from bitnexus.node.protocol.input.account_patterns import AccountPattern
+from bitnexus.node.protocol.input.account_requests import (
     check_batch_size,
     encode_transfer,
     signed_as,
 )
-from bitnexus.node.input.identifiers import describe_id
-from bitnexus.node.input.operation_lists import ListMethods, check_size
-from bitnexus.node.input.operations import operation_id_bytes
-from bitnexus.node.input.signing import sign_all
-from bitnexus.node.input.times import parse_moment
-from bitnexus.node.input.write_methods import WriteMethods
-from bitnexus.node.member.build_outcome import group_refusal
-from bitnexus.node.operation_results import OperationResult
-from bitnexus.node.outcomes import Decided, LedgerError, Refusal, RefusedError
+from bitnexus.node.protocol.input.identifiers import describe_id
+from bitnexus.node.protocol.input.operation_lists import ListMethods, check_size
+from bitnexus.node.protocol.input.operations import operation_id_bytes
+from bitnexus.node.protocol.input.signing import sign_all
+from bitnexus.node.protocol.input.times import parse_moment
+from bitnexus.node.protocol.input.write_methods import WriteMethods
+from bitnexus.node.protocol.operation_results import OperationResult
+from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusedError
 from bitnexus.node.runtime.dry_run import DryRun
 from bitnexus.node.runtime.list_results import dry_result, recorded_result
 from bitnexus.node.runtime.required_format import require_format_of
@@ -46,16 +53,16 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.account_types import TrialBalance
     from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.input.account_requests import By, NewTransfer
-    from bitnexus.node.input.identifiers import IdLike, IdSource
-    from bitnexus.node.input.operation_lists import Draft
-    from bitnexus.node.input.signing import KeyedSigners
-    from bitnexus.node.input.times import Moment, TimeLike
-    from bitnexus.node.input.write_methods import Result
-    from bitnexus.node.operation_results import AnyResult
-    from bitnexus.node.outcomes import Outcome, ReceiptStatus
+    from bitnexus.node.protocol.account_types import TrialBalance
+    from bitnexus.node.protocol.input.account_requests import By, NewTransfer
+    from bitnexus.node.protocol.input.identifiers import IdLike, IdSource
+    from bitnexus.node.protocol.input.operation_lists import Draft
+    from bitnexus.node.protocol.input.signing import KeyedSigners
+    from bitnexus.node.protocol.input.times import Moment, TimeLike
+    from bitnexus.node.protocol.input.write_methods import Result
+    from bitnexus.node.protocol.operation_results import AnyResult
+    from bitnexus.node.protocol.outcomes import Outcome, ReceiptStatus
 
 TIMEOUT_S: Final = 10.0
 _Method = TypeVar("_Method")

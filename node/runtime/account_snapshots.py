@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from bitnexus.node.member.books import CacheContents, scan_cost
-from bitnexus.node.runtime.disk_space import RESUME_BYTES
+from bitnexus.node.runtime.monitors.disk_space import RESUME_BYTES
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.account_snapshot import (
     SNAPSHOT_FILE,

@@ -24,9 +24,14 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.consensus.membership.history import RECOVERY_KEY_FORMAT
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.outcomes import ChainFormatError, LedgerError, NoLeaderError, UnknownChangeError
 from bitnexus.node.peers.http_place import share_http
-from bitnexus.node.printable import printable
+from bitnexus.node.protocol.outcomes import (
+    ChainFormatError,
+    LedgerError,
+    NoLeaderError,
+    UnknownChangeError,
+)
+from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

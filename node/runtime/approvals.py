@@ -19,12 +19,12 @@ import msgspec
 import structlog
 
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.node.aio.futures import Waiters, uninterrupted
-from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.signatures import Signatures, SignedChanges
 from bitnexus.node.proofs.quorum import Quorum, voters_at
 from bitnexus.node.proofs.signed_head import approval_text, is_valid_signature, note_of
+from bitnexus.node.system.aio.futures import Waiters, uninterrupted
+from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:

@@ -23,14 +23,14 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.log import current_queue, line_prefix
-from bitnexus.node.outcomes import Accepted, Decided, Refusal, RefusalReason
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.outcomes import Accepted, Decided, Refusal, RefusalReason
+from bitnexus.node.system.log import current_queue, line_prefix
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.node.runtime.node import Node
 
 _ALWAYS_LOGGED: Final = frozenset({"open", "update", "lock_period", "reverse"})

@@ -11,8 +11,8 @@ import msgspec
 import structlog
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.files.staged import write_atomically
 from bitnexus.node.runtime.time_base import SavedTimeBase, TimeBase
+from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
     from collections.abc import Callable

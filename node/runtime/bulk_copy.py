@@ -42,8 +42,6 @@ from bitnexus.consensus.messages import (
     InvalidMessageError,
     decode_message,
 )
-from bitnexus.node.aio.futures import Waiters, uninterrupted
-from bitnexus.node.files.pending_audit import load_pending, save_pending
 from bitnexus.node.member.catchup import (
     MAX_BULK_BLOCKS,
     MAX_RANGE_BLOCKS,
@@ -59,8 +57,10 @@ from bitnexus.node.peers.signatures import (
 )
 from bitnexus.node.proofs.policy import majority_of
 from bitnexus.node.proofs.signed_head import Head, approval_text, is_valid_signature, origin_of
+from bitnexus.node.recovery.startup_repair.blocks import hard_state_after
 from bitnexus.node.runtime.job_meter import JobMeter
-from bitnexus.node.startup_repair.blocks import hard_state_after
+from bitnexus.node.system.aio.futures import Waiters, uninterrupted
+from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.storage.errors import NoSpaceError
 
 if TYPE_CHECKING:
@@ -70,10 +70,10 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block, Tip
     from bitnexus.consensus.messages import MemberId, Message
     from bitnexus.consensus.raft import Raft
-    from bitnexus.node.bootstrap import Bootstrap
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.outcomes import JobProgress
     from bitnexus.node.peers.transport import Transport
+    from bitnexus.node.protocol.outcomes import JobProgress
+    from bitnexus.node.recovery.bootstrap import Bootstrap
     from bitnexus.storage.chain.store import ChainStore
 
 MIN_BLOCKS: Final = 2_000

@@ -11,17 +11,17 @@ import time
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import RESERVED_KINDS, InvalidTransactionError, encode_transaction
-from bitnexus.node.aio.deadlines import Deadlines
-from bitnexus.node.input.uuid7 import id_bytes, new_transaction_id
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.outcomes import Wait
+from bitnexus.node.protocol.input.uuid7 import id_bytes, new_transaction_id
+from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.system.aio.deadlines import Deadlines
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from uuid import UUID
 
-    from bitnexus.node.outcomes import Outcome
+    from bitnexus.node.protocol.outcomes import Outcome
 
 
 def new_transaction(

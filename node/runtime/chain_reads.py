@@ -12,8 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.messages import BlocksReply, encode_message
-from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.member.catchup import MAX_RANGE_BLOCKS, MAX_RANGE_BYTES, serve
+from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, IndexMismatchError
 
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 The leader appends. Every node reads the end of the repository and checks a part of it, so each node
 reports what is really stored, and invalid credentials raise an alarm before that node becomes the
-leader. Each run is a child process (`node.repository.process`), so slow storage never delays a
-commit. Runs of an old and a new leader may overlap, which the repository allows.
+leader. Each run is a child process (`node.recovery.repository.process`), so slow storage
+never delays a commit. Runs of an old and a new leader may overlap, which the repository allows.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ import msgspec
 import structlog
 
 from bitnexus.node.index.process_handle import child_environment
-from bitnexus.node.outcomes import BackupStatus
-from bitnexus.node.repository.divergence import Divergence
+from bitnexus.node.protocol.outcomes import BackupStatus
+from bitnexus.node.recovery.repository.divergence import Divergence
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,7 +45,7 @@ _EXIT_S: Final = 5.0
 _PROGRESS: Final = re.compile(rb"(-1|[0-9]+) ([0-9]+)\n")
 _CHECKED: Final = re.compile(rb"checked ([0-9]+) ([0-9]+) ([01])\n")
 _DIVERGES: Final = re.compile(rb"diverges (\{.*\})\n")
-_PROGRAM: Final = "bitnexus.node.repository.process"
+_PROGRAM: Final = "bitnexus.node.recovery.repository.process"
 
 _log = structlog.get_logger("backup")
 

@@ -19,10 +19,8 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from bitnexus.node.aio.futures import Waiters
 from bitnexus.node.books.period_reads import dated_period, read_period
 from bitnexus.node.member.channel import Channel
-from bitnexus.node.outcomes import LedgerError
 from bitnexus.node.peers.signatures import (
     Period,
     SignedChanges,
@@ -31,13 +29,15 @@ from bitnexus.node.peers.signatures import (
     Subject,
     decode_signing,
 )
-from bitnexus.node.printable import printable
 from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.node.proofs.make import StatementQuery, UnprovenError
 from bitnexus.node.proofs.period_note import Cursor
 from bitnexus.node.proofs.quorum import voters_at
 from bitnexus.node.proofs.shapes import MAX_PAGE_ENTRIES, Proof, StatementPage
 from bitnexus.node.proofs.signed_head import is_valid_signature, note_of, parse_head
+from bitnexus.node.protocol.outcomes import LedgerError
+from bitnexus.node.system.aio.futures import Waiters
+from bitnexus.node.system.printable import printable
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:

@@ -107,7 +107,7 @@ class DamageHandler:
         """Fetch damaged blocks from PostgreSQL if no member has them. Runs until cancelled."""
         assert self._dsn is not None, "PostgreSQL must be configured"
         assert self._fetching is not None, "`attach` must be called first"
-        from bitnexus.node.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
+        from bitnexus.node.recovery.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
 
         not_there: dict[int, float] = {}
         clock = asyncio.get_running_loop()

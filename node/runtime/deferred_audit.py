@@ -15,18 +15,18 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from bitnexus.node.aio.futures import uninterrupted
-from bitnexus.node.files.pending_audit import load_pending, save_pending
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.runtime.job_meter import JobMeter
+from bitnexus.node.system.aio.futures import uninterrupted
+from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.storage.errors import ChainInvariantError, DamagedBlockError, IndexMismatchError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.outcomes import JobProgress
+    from bitnexus.node.protocol.outcomes import JobProgress
     from bitnexus.node.runtime.damage import DamageHandler
 
 RANGE_BLOCKS: Final = 2_000

@@ -21,7 +21,7 @@ from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.member.build_outcome import conflict, group_conflict
-from bitnexus.node.outcomes import Refusal
+from bitnexus.node.protocol.outcomes import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import AccountState, Decision, StatusChange
     from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.outcomes import ReceiptStatus
+    from bitnexus.node.protocol.outcomes import ReceiptStatus
 
 MAX_ACCOUNTS: Final = 20_000
 """The limit on the accounts that all operations of a dry run and their originals name."""

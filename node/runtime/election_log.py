@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from bitnexus.consensus.ready import Role
-from bitnexus.node.printable import printable
+from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
     from bitnexus.consensus.append_entries import RejectedBlock

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.outcomes import ChainFormatError
+from bitnexus.node.protocol.outcomes import ChainFormatError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

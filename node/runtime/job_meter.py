@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from bitnexus.node.outcomes import JobProgress
+from bitnexus.node.protocol.outcomes import JobProgress
 
 
 class JobMeter:

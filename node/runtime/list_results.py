@@ -8,15 +8,15 @@ from msgspec.structs import asdict
 
 from bitnexus.consensus.accounts.operations import LockPeriod, Movement
 from bitnexus.node.books.account_views import Recorded, decline_error, kind_shown, transfer_view
-from bitnexus.node.input.times import time_text
-from bitnexus.node.input.uuid7 import uuid_text
-from bitnexus.node.operation_results import DeclinedTransfer, OperationResult
-from bitnexus.node.outcomes import NodeReceipt
+from bitnexus.node.protocol.input.times import time_text
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
+from bitnexus.node.protocol.outcomes import NodeReceipt
 
 if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.operation_results import AnyResult
+    from bitnexus.node.protocol.operation_results import AnyResult
     from bitnexus.node.runtime.dry_run import BooksNode
 
 _NO_RECEIPT: Final = NodeReceipt(bytes(16), 0, 0, b"", 0)

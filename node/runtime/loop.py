@@ -16,17 +16,17 @@ import structlog
 
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.messages import InvalidMessageError, decode_message, encode_message
-from bitnexus.node.aio.failure_guard import FailureGuard
-from bitnexus.node.aio.futures import Waiters
 from bitnexus.node.member.block_repair import Reread
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.member.driver import Driver
-from bitnexus.node.outcomes import NodeFailedError
+from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.runtime.chain_reads import ChainReads
-from bitnexus.node.runtime.clock_alarm import ClockLog
-from bitnexus.node.runtime.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.election_log import ElectionLog
+from bitnexus.node.runtime.monitors.clock_alarm import ClockLog
+from bitnexus.node.runtime.monitors.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.writer import WriterThread
+from bitnexus.node.system.aio.failure_guard import FailureGuard
+from bitnexus.node.system.aio.futures import Waiters
 from bitnexus.storage.errors import StoreReplacedError
 
 if TYPE_CHECKING:

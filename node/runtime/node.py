@@ -26,35 +26,36 @@ from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.raft import Raft
 from bitnexus.consensus.transaction import transaction_ids
 from bitnexus.node import VERSION
-from bitnexus.node.aio.futures import cancelled, resolver
 from bitnexus.node.books.account_reads import AccountReader
 from bitnexus.node.books.account_views import raise_decline
 from bitnexus.node.books.queries import QueryService
-from bitnexus.node.bootstrap import check_chain_format, check_name, load_bootstrap
 from bitnexus.node.config import LOCK_FILE
-from bitnexus.node.files.folder_lock import DirectoryLock
-from bitnexus.node.files.saved_alarms import HALTING_CODES, load_alarms, save_alarm
 from bitnexus.node.index.date_handle import DateIndexer
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import ScrubPace
-from bitnexus.node.input.identifiers import HashLike, IdLike, to_hash
-from bitnexus.node.input.operations import (
-    UNCHANGED,
-    Unchanged,
-    conditional_record,
-    operation_id_bytes,
-)
-from bitnexus.node.input.rules import is_new
-from bitnexus.node.input.signing import SignerLike, keyed_signers
-from bitnexus.node.input.user_names import name_fault
-from bitnexus.node.input.uuid7 import choose_id
-from bitnexus.node.log import current_queue
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.books import DiskReads
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import PIPELINE_BLOCKS, Replica
-from bitnexus.node.outcomes import (
+from bitnexus.node.peers.disk_ids import KeyReuseGuard
+from bitnexus.node.peers.report import Report
+from bitnexus.node.peers.transport import Transport
+from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.proofs.witness.client import shared_signer, witnesses_of
+from bitnexus.node.proofs.witness.submitter import WitnessSubmitter
+from bitnexus.node.protocol.input.identifiers import HashLike, IdLike, to_hash
+from bitnexus.node.protocol.input.operations import (
+    UNCHANGED,
+    Unchanged,
+    conditional_record,
+    operation_id_bytes,
+)
+from bitnexus.node.protocol.input.rules import is_new
+from bitnexus.node.protocol.input.signing import SignerLike, keyed_signers
+from bitnexus.node.protocol.input.user_names import name_fault
+from bitnexus.node.protocol.input.uuid7 import choose_id
+from bitnexus.node.protocol.outcomes import (
     BehindError,
     ClusterStatus,
     HistoryPart,
@@ -70,14 +71,11 @@ from bitnexus.node.outcomes import (
     TransactionState,
     Wait,
 )
-from bitnexus.node.peers.disk_ids import KeyReuseGuard
-from bitnexus.node.peers.report import Report
-from bitnexus.node.peers.transport import Transport
-from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.recovery.bootstrap import check_chain_format, check_name, load_bootstrap
+from bitnexus.node.recovery.startup_repair.at_start import index_repaired, open_repaired
 from bitnexus.node.runtime.account_methods import AccountMethods
 from bitnexus.node.runtime.account_snapshots import AccountSnapshots
 from bitnexus.node.runtime.administration import Administration
-from bitnexus.node.runtime.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.block_clock import BlockClock
 from bitnexus.node.runtime.bulk_copy import BulkCopy, is_far_behind
@@ -86,17 +84,18 @@ from bitnexus.node.runtime.continuous_backup import ContinuousBackup
 from bitnexus.node.runtime.cosigning import APPLY_S, Cosigner
 from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.deferred_audit import DeferredAudit
-from bitnexus.node.runtime.disk_space import RESUME_BYTES, ChainDiskSpace
 from bitnexus.node.runtime.format_switch import switch_format
 from bitnexus.node.runtime.histogram import Histogram
-from bitnexus.node.runtime.history_watch import HistoryMonitor
 from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
-from bitnexus.node.runtime.members_watch import MemberMonitor
-from bitnexus.node.runtime.reader_alarms import ReaderAlarms
+from bitnexus.node.runtime.monitors.alarm_monitor import AlarmMonitor
+from bitnexus.node.runtime.monitors.disk_space import RESUME_BYTES, ChainDiskSpace
+from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
+from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
+from bitnexus.node.runtime.monitors.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.request_signatures import RequestSignatures
-from bitnexus.node.runtime.rollback_monitor import RollbackMonitor
 from bitnexus.node.runtime.shared_settings import shared_settings
-from bitnexus.node.runtime.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.status import (
     CHECKPOINT_POLL_S,
     AppliedBlocks,
@@ -107,9 +106,10 @@ from bitnexus.node.runtime.status import (
     node_metrics,
     scrub_metrics,
 )
-from bitnexus.node.startup_repair.at_start import index_repaired, open_repaired
-from bitnexus.node.witness.client import shared_signer, witnesses_of
-from bitnexus.node.witness.submitter import WitnessSubmitter
+from bitnexus.node.system.aio.futures import cancelled, resolver
+from bitnexus.node.system.files.folder_lock import DirectoryLock
+from bitnexus.node.system.files.saved_alarms import HALTING_CODES, load_alarms, save_alarm
+from bitnexus.node.system.log import current_queue
 from bitnexus.storage.errors import BlockNotFoundError
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.index.store import IndexStore
@@ -985,8 +985,8 @@ class Node(AccountMethods):
         dsn = self.config.postgres_dsn
         self._checkpointer: Checkpointer | None = None
         if dsn is not None:
-            from bitnexus.node.runtime.checkpointer import Checkpointer  # noqa: PLC0415 - see `node.startup_repair.from_postgres`
-            from bitnexus.node.runtime.postgres_divergence import PostgresComparison  # noqa: PLC0415 - see there
+            from bitnexus.node.runtime.checkpointer import Checkpointer  # noqa: PLC0415 - see `node.recovery.startup_repair.from_postgres`
+            from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison  # noqa: PLC0415 - see there
 
             self._checkpointer = Checkpointer(
                 dsn,

@@ -6,8 +6,8 @@ import time
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.accounts.signatures import signatures_of
-from bitnexus.node.limits.step_limiter import StepLimiter
 from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
+from bitnexus.node.system.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

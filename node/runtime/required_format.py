@@ -16,7 +16,7 @@ from bitnexus.consensus.accounts.operations import (
 )
 from bitnexus.consensus.accounts.signatures import maybe_signed, verify_signatures
 from bitnexus.consensus.decisions import OPERATION_MARK
-from bitnexus.node.outcomes import ChainFormatError
+from bitnexus.node.protocol.outcomes import ChainFormatError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.outcomes import Settings
+    from bitnexus.node.protocol.outcomes import Settings
 
 
 def shared_settings(config: NodeConfig) -> Settings:

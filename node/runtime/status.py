@@ -6,8 +6,13 @@ import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
-from bitnexus.node.outcomes import CheckpointStatus, ClusterStatus, MemberState, MemberStatus
-from bitnexus.node.runtime.clock_alarm import clock_alarm
+from bitnexus.node.protocol.outcomes import (
+    CheckpointStatus,
+    ClusterStatus,
+    MemberState,
+    MemberStatus,
+)
+from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
@@ -19,12 +24,12 @@ if TYPE_CHECKING:
     from bitnexus.node.index.process_handle import Indexer
     from bitnexus.node.index.scrubber import ScrubPass
     from bitnexus.node.member.replica import Replica
-    from bitnexus.node.outcomes import BackupStatus, MemberHealth
     from bitnexus.node.peers.transport import TransportCounters
+    from bitnexus.node.protocol.outcomes import BackupStatus, MemberHealth
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.node.runtime.damage import DamageHandler
     from bitnexus.node.runtime.loop import MemberLoop
-    from bitnexus.node.runtime.members_watch import MemberMonitor
+    from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
     from bitnexus.storage.chain.contract import Chain
 
 CHECKPOINT_POLL_S: Final = 3.0

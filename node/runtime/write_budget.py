@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.parties import Parties
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_reads import AccountReader
-    from bitnexus.node.outcomes import ReceiptStatus
+    from bitnexus.node.protocol.outcomes import ReceiptStatus
 
 MAX_BYTES: Final = 16 << 20
 ACCOUNT_BYTES: Final = 320

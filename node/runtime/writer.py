@@ -17,8 +17,8 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.block import Block
-from bitnexus.node.aio.failure_guard import FailureGuard
 from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.storage.errors import NoSpaceError
 
 if TYPE_CHECKING:

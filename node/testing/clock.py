@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
-from bitnexus.node.input.times import time_text
+from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.runtime.loop import MICROS_PER_SECOND, NANOS_PER_MICRO
 
 

@@ -6,19 +6,19 @@ import secrets
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
-from bitnexus.node.access import unsaved_client
 from bitnexus.node.client.blocking import Ledger
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, LedgerClient
 from bitnexus.node.config import ConfigError
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import unsaved_client
+from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.loop import MICROS_PER_SECOND
 from bitnexus.node.testing.transport import URL, MemoryCluster, MemoryNodes, Token
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from bitnexus.node.input.signing import SignerLike
+    from bitnexus.node.protocol.input.signing import SignerLike
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_AHEAD_S: Final = 1_000 * 365 * 86_400

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.aio.futures import Waiters
+from bitnexus.node.system.aio.futures import Waiters
 from bitnexus.node.testing.clock import LedgerClock
 
 if TYPE_CHECKING:

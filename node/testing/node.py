@@ -24,20 +24,20 @@ from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.report import Report
 from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.proofs.witness.submitter import WitnessSubmitter
 from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.calls import SubmissionTracker
 from bitnexus.node.runtime.cosigning import Cosigner
-from bitnexus.node.runtime.members_watch import MemberMonitor
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.request_signatures import RequestSignatures
 from bitnexus.node.runtime.status import AppliedBlocks, cluster_status
 from bitnexus.node.testing.loop import MemoryLoop
 from bitnexus.node.testing.stores import CachedChain, MemoryIndex
-from bitnexus.node.witness.submitter import WitnessSubmitter
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 
 if TYPE_CHECKING:
-    from bitnexus.node.outcomes import ClusterStatus
+    from bitnexus.node.protocol.outcomes import ClusterStatus
     from bitnexus.node.runtime.loop import MemberLoop
     from bitnexus.storage.chain.store import ChainStore
     from bitnexus.storage.index.store import IndexStore

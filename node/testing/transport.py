@@ -12,23 +12,23 @@ import msgspec
 from bitnexus.node.api.context import ApiContext
 from bitnexus.node.api.events import EventFeed
 from bitnexus.node.api.explorer import Explorer
+from bitnexus.node.api.http.authentication import Authentication
+from bitnexus.node.api.http.connection import HttpConnection
+from bitnexus.node.api.http.read_limiter import ReadLimiter
+from bitnexus.node.api.http.service import Service
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.client.http import HttpClient
 from bitnexus.node.client.retrying import Failure, HttpNodes, OutOfTimeError
-from bitnexus.node.http.authentication import Authentication
-from bitnexus.node.http.connection import HttpConnection
-from bitnexus.node.http.read_limiter import ReadLimiter
-from bitnexus.node.http.service import Service
 from bitnexus.node.testing.node import HOST, MemoryNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from bitnexus.node.access import ApiClient
+    from bitnexus.node.api.http.read_limiter import Readable
     from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.http import Origin, Response
     from bitnexus.node.client.retrying import Attempts, Request
-    from bitnexus.node.http.read_limiter import Readable
+    from bitnexus.node.keys.access import ApiClient
 
 URL: Final = f"http://{HOST}"
 _NO_EXPLORER: Final = Explorer(Reply(404, b""), {})

@@ -1,4 +1,4 @@
-// Writes statements and trial balances as CSV (RFC 4180). The output must match that of node/reports/tables.py.
+// Writes statements and trial balances as CSV (RFC 4180). The output must match that of cluster/bookkeeping/reports/tables.py.
 
 import { exactAmount } from "./money.js";
 import { writeJson } from "./api.js";

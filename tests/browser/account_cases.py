@@ -9,9 +9,9 @@ import msgspec
 from bitnexus import OutcomeError, ProofError, verify_decision, verify_statement
 from bitnexus.consensus.decisions import decode_stored
 from bitnexus.consensus.leaves import leaves_of
-from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
+from bitnexus.node.protocol.account_types import encode_exact
 from tests.browser.proof_cases import VECTORS, Chain, changed_cases
 from tests.node.proofs.bank import Bank, lines, time_of
 from tests.node.proofs.payments_bank import by_date

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from bitnexus.node.http.server import HttpServer
+from bitnexus.node.api.http.server import HttpServer
 from tests.node.fake_ledger import FakeNode
 
 CALLS = """async (ledger) => {

@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.input.operations import simple_postings, transfer_operation
+from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
 from tests.browser.proof_cases import encode
 from tests.node.books_stage import served_books
 from tests.storage.bank import ANN, BEN, EVE, signed

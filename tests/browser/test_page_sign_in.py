@@ -6,7 +6,7 @@ import threading
 import pytest
 from playwright.sync_api import expect
 
-from bitnexus.node.rights import Right
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import guarded, write_clients
 
 TOKEN = "token-of-ada"

@@ -10,18 +10,18 @@ import uuid
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from bitnexus.cluster.cli.init import Introduction, NewNode, init_node
+from bitnexus.cluster.cli.restore import make_restored, open_backup
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
-from bitnexus.node.bootstrap import Invitation, load_bootstrap
-from bitnexus.node.cli.init import Introduction, NewNode, init_node
-from bitnexus.node.cli.restore import make_restored, open_backup
 from bitnexus.node.config import NodeConfig, load_config
-from bitnexus.node.outcomes import NodeFailedError, RefusedError
+from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
+from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, free_ports
 
 if TYPE_CHECKING:
-    from bitnexus.node.outcomes import NodeReceipt
+    from bitnexus.node.protocol.outcomes import NodeReceipt
 
 TIMEOUT_S = 20.0
 CHANGE_S = 5.0

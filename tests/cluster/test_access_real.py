@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.offline import force_recovery
+from bitnexus.cluster.offline import force_recovery
+from bitnexus.node.process.errors import ExitCode
 from tests.node.access_stage import CERTIFICATE, write_clients
 from tests.node.cli_stage import run as run_plain
 from tests.node.real_nodes import free_ports

@@ -23,7 +23,7 @@ from bitnexus.consensus.block import (
     transaction_id,
 )
 from bitnexus.consensus.decisions import is_decision
-from bitnexus.node.input.operations import open_operation
+from bitnexus.node.protocol.input.operations import open_operation
 from tests.consensus.accounts.memory_books import MemoryBooks
 
 ACTIONS = {"open", "update", "transfer", "capture", "void", "expire", "reverse", "condition"}

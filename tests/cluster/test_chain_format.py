@@ -5,9 +5,9 @@ import asyncio
 import msgspec
 import pytest
 
+from bitnexus.cluster.cli.status import format_advice
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.api.serializers import cluster_shape
-from bitnexus.node.cli.status import format_advice
 from bitnexus.node.config import ConfigError
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, Load, voters

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from bitnexus.cluster.cli.files import read_genesis
+from bitnexus.cluster.cli.init import Introduction
 from bitnexus.cluster.new import joining
-from bitnexus.node.api.shapes import MemberState
-from bitnexus.node.bootstrap import Invitation
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.cli.files import read_genesis
-from bitnexus.node.cli.init import Introduction
 from bitnexus.node.config import NodeConfig
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.shapes import MemberState
+from bitnexus.node.recovery.bootstrap import Invitation
 from bitnexus.node.runtime.shared_settings import shared_settings
 from tests.node.cli_stage import run
 

@@ -13,9 +13,9 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
 from bitnexus.node.config import NODE_FILE, dump_toml
+from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedStoreError
 from tests.node.real_nodes import cluster_folders, free_ports

@@ -13,8 +13,8 @@ from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.directory import FREE_PORT, Shape, open_directory
 from bitnexus.cluster.local.process import Backoff, ProcessState
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import split_address
+from bitnexus.node.process.errors import ExitCode
 
 FAKE_NODE = Path(__file__).with_name("fake_node.py")
 DEADLINE_S = 20.0

@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from bitnexus.cluster.new.authority import Authority, certified_hosts
 from bitnexus.cluster.new.directories import EVERYWHERE
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.config import load_config
-from bitnexus.node.identity import is_unused
+from bitnexus.node.keys.identity import is_unused
+from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
 

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from bitnexus import DeclinedError, Ledger, UnavailableError
-from bitnexus.node.repository.repository import open_repository
+from bitnexus.node.recovery.repository.repository import open_repository
 from tests.cluster.test_new_cluster_real import TIMEOUT_S, Site, running
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.cluster.test_real_up import up
 from tests.node.cli_stage import run
 

@@ -8,7 +8,7 @@ import sys
 import httpx
 import pytest
 
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, running, wait_for_ends
 from tests.node.cli_stage import run
 

@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 
 from bitnexus import ProofError, verify_proof
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, TIMEOUT_S, Site, running
 from tests.cluster.test_upgrade_real import bitnexus

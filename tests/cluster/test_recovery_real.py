@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.member.catchup import CatchUp
-from bitnexus.node.outcomes import LostChainError
+from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import CHANGE_S, InProcessCluster, Load, until, voters
 from tests.node.cli_stage import run

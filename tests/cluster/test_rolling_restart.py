@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
+from bitnexus.cluster.cli.init import cluster_id, introduce
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
-from bitnexus.node.cli.init import cluster_id, introduce
 from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.test_client_port_real import Callers
 

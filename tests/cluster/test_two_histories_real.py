@@ -15,7 +15,7 @@ from bitnexus import FileSigner, LedgerClient, Policy, PolicyError, verify_decis
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.consensus.membership.members import genesis_block
-from bitnexus.node.witness.protocol import ADD_CHECKPOINT, encode_submission
+from bitnexus.node.proofs.witness.protocol import ADD_CHECKPOINT, encode_submission
 from tests.cluster.malicious_node import ALONE_FILE, node1_is_malicious
 from tests.node.cli_stage import run
 from tests.node.witness_stage import new_witness, witness_process

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus import DeclinedError, LedgerClient, Prepared
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.cluster.old_release import RELEASE_0_3, unpack_old_release
 from tests.cluster.run_old_payer import CUSTOMERS, keyed_orders
 from tests.cluster.test_upgrade_real import (

@@ -14,8 +14,8 @@ import pytest
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node import VERSION
-from bitnexus.node.cli.errors import ExitCode
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.process.errors import ExitCode
 from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_client_port_real import Callers
 from tests.cluster.test_rolling_restart import call

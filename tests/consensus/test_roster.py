@@ -18,7 +18,7 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.identity import curve_public_z85
+from bitnexus.node.keys.identity import curve_public_z85
 from tests.consensus.raft_chains import (
     genesis_of_size,
     member_id,

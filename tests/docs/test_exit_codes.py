@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 ROWS = re.findall(

@@ -10,21 +10,20 @@ import msgspec
 import pytest
 from zmq.utils.z85 import Z85CHARS
 
+from bitnexus.cluster.offline.backup import BackupManifest
 from bitnexus.consensus import block
 from bitnexus.consensus.accounts import groups, operations
 from bitnexus.consensus.accounts.operations import Expire, Reverse, Terms
 from bitnexus.consensus.accounts.results import Controls, Remainder, Result
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.api.shapes import MAX_TIMEOUT_MS
-from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.client_keys import parse_key
-from bitnexus.node.identity import curve_public_z85
-from bitnexus.node.offline.backup import BackupManifest
-from bitnexus.node.outcomes import NodeReceipt, RefusalReason, Wait
+from bitnexus.node.api.zmq_port.limits import PortLimits
+from bitnexus.node.keys.identity import curve_public_z85
 from bitnexus.node.proofs.shapes import BookingPeriod, Consistency, Disclosure, Proof, StatementPage
 from bitnexus.node.proofs.signed_head import key_id, origin_of
-from bitnexus.node.zmq_port.limits import PortLimits
-from bitnexus.node.zmq_port.messages import (
+from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
+from bitnexus.node.protocol.client_keys import parse_key
+from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason, Wait
+from bitnexus.node.protocol.port_messages import (
     MAX_MESSAGE_BYTES,
     MAX_REQUESTS,
     MIN_TRANSACTION_BYTES,
@@ -35,6 +34,7 @@ from bitnexus.node.zmq_port.messages import (
     not_found_fields,
     outcome_fields,
 )
+from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "spec" / "formats.md").read_text(encoding="utf-8")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tools.packages import cluster
 
 pytestmark = pytest.mark.cluster

@@ -8,9 +8,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.http.server import HttpServer
 from bitnexus.node.runtime.node import Node
 from tests.node.api_fixture import stage
 from tests.node.real_nodes import cluster_folders

@@ -7,12 +7,12 @@ import httpx
 import msgspec
 import pytest
 
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.metric_help import METRIC_GROUPS
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.identity import load_identity
+from bitnexus.node.api.zmq_port.server import ClientPort
+from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.zmq_port.server import ClientPort
 from tests.node.real_nodes import cluster_folders, free_ports
 from tools.public_api import alarm_codes
 

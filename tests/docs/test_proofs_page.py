@@ -12,7 +12,7 @@ from nacl.signing import SigningKey
 
 from bitnexus import Prepared
 from bitnexus.consensus.accounts.signatures import content_of, signed_bytes
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.node.books_thread import served
 from tests.node.cli_stage import run
 from tests.programs import require_program

@@ -4,7 +4,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from bitnexus.node.repository.repository import segment_name
+from bitnexus.node.recovery.repository.repository import segment_name
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
 from tests.programs import require_program

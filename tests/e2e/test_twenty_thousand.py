@@ -11,10 +11,10 @@ from contextlib import closing
 
 import pytest
 
+from bitnexus.cluster.cli.verify import verify_directory
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.cli.verify import verify_directory
 from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore

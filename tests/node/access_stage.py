@@ -3,11 +3,11 @@
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from bitnexus.node.access import access_entry
+from bitnexus.node.api.http.credentials import Credentials
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.http.credentials import Credentials
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import access_entry
+from bitnexus.node.protocol.rights import Right
 from tests.node.fake_ledger import FakeNode
 
 TLS = Path(__file__).parent / "tls"

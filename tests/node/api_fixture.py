@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import httpx
 import pytest_asyncio
 
-from bitnexus.node.http.server import HttpServer
+from bitnexus.node.api.http.server import HttpServer
 from tests.node.fake_ledger import FakeNode
 
 TRANSACTIONS = "/api/v1/ledger/transactions"

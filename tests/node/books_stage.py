@@ -6,11 +6,11 @@ from pathlib import Path
 
 import httpx
 
-from bitnexus.node.access import add_client
+from bitnexus.node.api.http.credentials import Credentials
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.http.credentials import Credentials
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.rights import ALL_RIGHTS, Right
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.node.real_nodes import cluster_folders, start_all
 

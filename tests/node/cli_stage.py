@@ -10,8 +10,8 @@ import pytest
 from typer.testing import CliRunner
 
 from bitnexus.cluster.cli.app import app
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.zmq_port.server import ClientPort
+from bitnexus.node.api.http.server import HttpServer
+from bitnexus.node.api.zmq_port.server import ClientPort
 from tests.node.fake_ledger import FakeNode
 from tests.node.port_stage import IDENTITY
 

@@ -8,7 +8,14 @@ from tests.node.fork_server import forking_index_processes
 from tests.node.scripted_node import SCRIPTED_URLS
 from tests.postgres_fixture import chain, database, postgres
 
-__all__ = ["chain", "database", "postgres"]
+__all__ = [
+    "chain",
+    "database",
+    "fork_server",
+    "long_timeout",
+    "no_cluster_check_of_scripted_nodes",
+    "postgres",
+]
 
 
 @pytest.fixture(autouse=True, scope="session")

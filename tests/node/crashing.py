@@ -10,7 +10,7 @@ if sys.argv[3:5] == ["node", "run"]:
     from bitnexus.node.runtime import bulk_copy, deferred_audit
     bulk_copy.MIN_BLOCKS, bulk_copy.BATCH_BLOCKS, deferred_audit.RANGE_BLOCKS = 70, 70, 50
 else:
-    from bitnexus.node.offline import chain_builder, pipeline
+    from bitnexus.cluster.offline import chain_builder, pipeline
     chain_builder._SAVE_BLOCKS, pipeline.RANGE_BYTES = 10, 2_000
 
 place, _, name = sys.argv[1].rpartition(".")

@@ -1,6 +1,6 @@
 """A CurveZMQ client without I/O that can send malformed frames on demand.
 
-It follows RFC 23, 26 and 37 and libzmq, and is independent of `node.zmq_port.curve`.
+It follows RFC 23, 26 and 37 and libzmq, and is independent of `node.api.zmq_port.curve`.
 """
 
 from dataclasses import dataclass, field

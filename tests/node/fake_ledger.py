@@ -21,7 +21,9 @@ from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.books.account_reads import AccountReader
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.outcomes import (
+from bitnexus.node.peers.history_probe import ClusterHistory
+from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.protocol.outcomes import (
     Accepted,
     BehindError,
     ClusterStatus,
@@ -36,8 +38,6 @@ from bitnexus.node.outcomes import (
     TransactionState,
     Wait,
 )
-from bitnexus.node.peers.history_probe import ClusterHistory
-from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from tests.node.fake_administration import FakeAdministration

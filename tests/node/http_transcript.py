@@ -6,7 +6,7 @@ import ssl
 from contextlib import asynccontextmanager
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.http.server import HttpServer
+from bitnexus.node.api.http.server import HttpServer
 from tests.node.access_stage import CERTIFICATE, bearer, credentials_in
 from tests.node.fake_ledger import FakeNode
 from tests.node.http_cases import HOST, KEPT, get

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from bitnexus import DeclinedError
 from bitnexus.consensus.accounts.groups import link
-from bitnexus.node.input import operations
+from bitnexus.node.protocol.input import operations
 from bitnexus.testing import AsyncMemoryLedger
 
 

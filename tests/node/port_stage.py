@@ -9,11 +9,11 @@ from typing import Any
 
 from nacl.signing import SigningKey
 
-from bitnexus.node.client_keys import parse_key
-from bitnexus.node.identity import Identity
-from bitnexus.node.zmq_port.limits import PortLimits
-from bitnexus.node.zmq_port.messages import decode_answers, encode_requests
-from bitnexus.node.zmq_port.server import ClientPort
+from bitnexus.node.api.zmq_port.limits import PortLimits
+from bitnexus.node.api.zmq_port.server import ClientPort
+from bitnexus.node.keys.identity import Identity
+from bitnexus.node.protocol.client_keys import parse_key
+from bitnexus.node.protocol.port_messages import decode_answers, encode_requests
 from tests.node.curve_client import CurveClient, greeting
 from tests.node.fake_ledger import FakeNode
 

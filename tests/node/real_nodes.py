@@ -6,7 +6,7 @@ from collections import deque
 
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.identity import create_identity
+from bitnexus.node.keys.identity import create_identity
 from bitnexus.node.runtime.node import Node
 
 MAX_RESERVED = 64

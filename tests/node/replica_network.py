@@ -19,7 +19,7 @@ from bitnexus.node.member.catchup import serve
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import Replica
-from bitnexus.node.outcomes import Wait
+from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.index.recent import Lookup, RecentIndex, ids_of
 

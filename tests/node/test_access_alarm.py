@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bitnexus.node.access import remove_client
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.runtime import members_watch
+from bitnexus.node.api.http.server import HttpServer
+from bitnexus.node.keys.access import remove_client
+from bitnexus.node.runtime.monitors import members_watch
 from tests.node.access_stage import credentials_in
 from tests.node.real_nodes import cluster_folders, start_all
 

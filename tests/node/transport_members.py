@@ -11,7 +11,7 @@ from pathlib import Path
 import zmq
 from nacl.signing import SigningKey
 
-from bitnexus.node.identity import Identity
+from bitnexus.node.keys.identity import Identity
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.resolver import look_up
 from bitnexus.node.peers.transport import Transport

@@ -12,7 +12,7 @@ from bitnexus.consensus.block import tip_after, transaction_id
 from bitnexus.consensus.decisions import SALT_BYTES, decode_stored
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.input import operations
+from bitnexus.node.protocol.input import operations
 from bitnexus.storage.chain.store import ChainStore
 from tests.storage.builders import CREATED_US, Author, make_transaction
 

@@ -9,9 +9,13 @@ from unittest.mock import AsyncMock, patch
 import psycopg
 import pytest
 
+from bitnexus.cluster.cli.verify import verify_directory
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.cli.verify import verify_directory
-from bitnexus.node.input.operations import postings_of, transfer_operation, update_operation
+from bitnexus.node.protocol.input.operations import (
+    postings_of,
+    transfer_operation,
+    update_operation,
+)
 from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare

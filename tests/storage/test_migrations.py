@@ -13,9 +13,9 @@ import msgspec
 import pytest
 
 import bitnexus.storage.chain.store
-from bitnexus.node.bootstrap import open_chain
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.identity import create_identity
+from bitnexus.node.keys.identity import create_identity
+from bitnexus.node.recovery.bootstrap import open_chain
 from bitnexus.storage.chain.rows import LAYOUT
 from bitnexus.storage.chain.salvage import check_pages
 from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY

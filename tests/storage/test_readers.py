@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from bitnexus.node.runtime.reader_alarms import ReaderAlarms
+from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
 from bitnexus.storage.lmdb.environment import Environment, Layout, create_environment
 from bitnexus.storage.lmdb.readers import LONG_S, LongReader, Reader, ReaderWatch, parse_readers
 

@@ -4,10 +4,10 @@ from contextlib import closing
 
 import pytest
 
+from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.membership.changes import Change, ChangeKind, change_transaction
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.node.offline.chain_builder import ChainBuilder, ChainEnd
 from bitnexus.storage.chain.salvage import Salvage
 from tests.storage.builders import RESERVE_BYTES
 from tests.storage.chain_folder import MIB, append, open_store, rows_of

@@ -15,7 +15,7 @@ from bitnexus.cluster.bench.figures import Growth, Measure, Workload, read_resul
 from bitnexus.cluster.bench.many_accounts import OWN_WORKLOADS
 from bitnexus.cluster.bench.plan import LEDGER, Plan
 from bitnexus.cluster.bench.run import measure
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.bench.figures import Result
 
-KEPT = sorted((Path(overload.__file__).parent / "results").glob("*.json"))
+KEPT = sorted((Path(__file__).parents[3] / "tools/bench/results").glob("*.json"))
 GROWTH = [file for file in KEPT if "growth" in file.stem][-1]
 
 

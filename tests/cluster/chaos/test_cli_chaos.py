@@ -13,7 +13,7 @@ from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
 from bitnexus.cluster.cli.chaos import ChaosOptions, _scenario, render_progress
-from bitnexus.node.cli.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import mutated_history
 from tests.node.cli_stage import run

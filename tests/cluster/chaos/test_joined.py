@@ -24,7 +24,7 @@ from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.files.folder_lock import DirectoryLock
+from bitnexus.node.system.files.folder_lock import DirectoryLock
 
 STORY = "On a cluster that others use."
 HEADER = Header(format="bitnexus-history/1", scenario="x", seed=0, started="now", nodes=("node1",))

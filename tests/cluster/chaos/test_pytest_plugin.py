@@ -23,7 +23,7 @@ from bitnexus.cluster.checker.bank_invariants import BankRule
 from bitnexus.cluster.checker.check import Rule
 from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient, NewTransaction
-from bitnexus.node.input.uuid7 import uuid7
+from bitnexus.node.protocol.input.uuid7 import uuid7
 from tests.house_rules import ROOT
 
 PLUGIN = "bitnexus.cluster.chaos.pytest_plugin"

@@ -5,8 +5,8 @@ from uuid import UUID
 import pytest
 
 from bitnexus.cluster.chaos.recording import RecordingClient
-from bitnexus.node.api.shapes import HistoryItem, HistoryPage
 from bitnexus.node.client.ledger import LedgerClient
+from bitnexus.node.protocol.shapes import HistoryItem, HistoryPage
 
 ITEM = HistoryItem(
     id=str(UUID(int=1)), user_id="ada", kind="scan", payload=1, index=7, position=0, timestamp=""

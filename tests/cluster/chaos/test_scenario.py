@@ -22,7 +22,7 @@ from bitnexus.cluster.chaos.scenario import (
     plan,
 )
 from bitnexus.cluster.cli.app import app
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 
 HEAD = 'name = "one"\nstory = "It happened once."\n'
 

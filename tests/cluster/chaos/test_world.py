@@ -15,7 +15,7 @@ import pytest
 
 from bitnexus.cluster.chaos.site import Site, SiteNode, SiteOptions
 from bitnexus.cluster.chaos.world import World
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 
 ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = """

@@ -21,12 +21,12 @@ from bitnexus.consensus.block import decode_transaction, transaction_id
 from bitnexus.consensus.decisions import ACCEPTED, SALT_BYTES, decode_stored, is_decision
 from bitnexus.consensus.messages import Forward
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.input.operations import simple_postings, transfer_operation
 from bitnexus.node.member import build_outcome
 from bitnexus.node.member.books import IndexedBooks, MemberBooks
 from bitnexus.node.member.expiries import ExpirySchedule
 from bitnexus.node.member.mempool import Mempool
 from bitnexus.node.member.replica import Replica
+from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
 from bitnexus.storage.errors import DamagedBlockError
 from tests.cluster.simulation.defects import Defect, replaced
 

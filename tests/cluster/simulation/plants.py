@@ -18,7 +18,7 @@ from bitnexus.consensus.messages import (
 )
 from bitnexus.consensus.quorum import majority_index
 from bitnexus.consensus.ready import HardState, Outgoing
-from bitnexus.node.outcomes import NodeReceipt
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import Place, ids_of
 
 # Messages sent before their state is durable

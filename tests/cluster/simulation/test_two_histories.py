@@ -15,12 +15,12 @@ from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.cluster.simulation.world import World, genesis_of, keys_of
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.proofs.signed_head import ED25519, note_of, origin_of, parse_head
-from bitnexus.node.witness.protocol import encode_submission, parse_fork
-from bitnexus.node.witness.witness import Witness
+from bitnexus.node.proofs.witness.protocol import encode_submission, parse_fork
+from bitnexus.node.proofs.witness.witness import Witness
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from tests.cluster.malicious_node import COMMITS_ALONE
 from tests.cluster.simulation.defects import Defect, replaced
 from tests.node.witness_stage import new_witness

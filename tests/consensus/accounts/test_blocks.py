@@ -22,7 +22,7 @@ from bitnexus.consensus.block import (
     encode_transaction,
 )
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.input.operations import (
+from bitnexus.node.protocol.input.operations import (
     conditional_record,
     follow_up_operation,
     open_operation,

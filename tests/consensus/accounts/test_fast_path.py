@@ -30,7 +30,8 @@ from bitnexus.consensus.compiled import LIBRARY, hash_decisions
 from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
-from bitnexus.node.input.operations import (
+from bitnexus.node.member.forward_checks import valid_operation
+from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     open_operation,
     postings_of,
@@ -38,7 +39,6 @@ from bitnexus.node.input.operations import (
     transfer_operation,
     update_operation,
 )
-from bitnexus.node.member.forward_checks import valid_operation
 from bitnexus.storage.index import records, subjects
 from bitnexus.storage.index.recent import listings_of
 from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks

@@ -5,7 +5,7 @@ import pytest
 from bitnexus.consensus.accounts.operations import Draw, decode_operation
 from bitnexus.consensus.accounts.parties import owners_of, parties_of
 from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.node.input.operations import follow_up_operation, transfer_operation
+from bitnexus.node.protocol.input.operations import follow_up_operation, transfer_operation
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.test_blocks import pay, post
 

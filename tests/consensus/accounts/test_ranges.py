@@ -16,7 +16,7 @@ from bitnexus.consensus.accounts.results import decode_account
 from bitnexus.consensus.block import InvalidBlockError, encode_transaction
 from bitnexus.consensus.membership.members import GENESIS_KIND
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.input.operations import (
+from bitnexus.node.protocol.input.operations import (
     conditional_record,
     follow_up_operation,
     lock_operation,

@@ -12,7 +12,7 @@ import pytest
 
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.node.input import operations
+from bitnexus.node.protocol.input import operations
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.signers import key_of, signed
 

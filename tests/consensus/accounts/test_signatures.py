@@ -16,7 +16,7 @@ from bitnexus.consensus.accounts.signatures import (
 )
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.consensus.payload import ENCODER, InvalidTransactionError
-from bitnexus.node.input.operations import (
+from bitnexus.node.protocol.input.operations import (
     conditional_record,
     open_operation,
     postings_of,

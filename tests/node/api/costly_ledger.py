@@ -10,15 +10,15 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.accounts import operations as limits
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
-from bitnexus.node.api.transaction_decoder import MAX_BATCH_TRANSACTIONS
-from bitnexus.node.input.account_requests import (
+from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
+from bitnexus.node.protocol.input.account_requests import (
     Booking,
     NewTransfer,
     encode_follow_up,
     encode_transfer,
 )
-from bitnexus.node.input.operations import update_operation
-from bitnexus.node.input.signing import listed_signatures, sign_all
+from bitnexus.node.protocol.input.operations import update_operation
+from bitnexus.node.protocol.input.signing import listed_signatures, sign_all
 from tests.node.api.route_cases import Case, Subjects
 from tests.node.real_nodes import free_ports
 

@@ -8,8 +8,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.access import digest_of
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import digest_of
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer, guarded, write_clients
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.http_line import until
@@ -125,7 +125,7 @@ async def test_client_revoked_during_its_upload_is_refused(
         asked.append(token)
         return digest_of(token)
 
-    monkeypatch.setattr("bitnexus.node.http.authentication.digest_of", digest)
+    monkeypatch.setattr("bitnexus.node.api.http.authentication.digest_of", digest)
     reader, writer = await asyncio.open_connection(api[0].host, api[0].port)
     body = json.dumps(TRANSACTION).encode()
     head = (

@@ -21,8 +21,8 @@ from bitnexus import (
     verify_statement,
 )
 from bitnexus.node.api import date_notice
-from bitnexus.node.input.times import time_text
 from bitnexus.node.proofs.make import ProofBuilder
+from bitnexus.node.protocol.input.times import time_text
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, served_books
 from tests.node.proofs.bank import lines

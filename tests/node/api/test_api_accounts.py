@@ -13,18 +13,18 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.account_types import DeclinedError, Transfer
-from bitnexus.node.api.account_shapes import decline_of
-from bitnexus.node.api.shapes import Problem
-from bitnexus.node.input.account_requests import NewTransfer
-from bitnexus.node.input.operations import (
+from bitnexus.node.api.zmq_port.validation import look_up, transaction_problem
+from bitnexus.node.protocol.account_shapes import decline_of
+from bitnexus.node.protocol.account_types import DeclinedError, Transfer
+from bitnexus.node.protocol.input.account_requests import NewTransfer
+from bitnexus.node.protocol.input.operations import (
     conditional_record,
     id_of_key,
     simple_postings,
     transfer_operation,
 )
+from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.calls import new_transaction
-from bitnexus.node.zmq_port.validation import look_up, transaction_problem
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of

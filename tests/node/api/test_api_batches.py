@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from bitnexus.node.http.service import MAX_CHANGE_BYTES
+from bitnexus.node.api.http.service import MAX_CHANGE_BYTES
 from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
 
 __all__ = ["stage"]

@@ -9,7 +9,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.outcomes import NodeFailedError, NoLeaderError, UnknownChangeError
+from bitnexus.node.protocol.outcomes import NodeFailedError, NoLeaderError, UnknownChangeError
 from tests.node.api_fixture import problem_of, stage
 
 __all__ = ["stage"]
@@ -156,7 +156,7 @@ async def test_a_change_in_flight_when_the_node_stops_is_unknown(stage, monkeypa
         begun.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("bitnexus.node.http.server.STOP_TIMEOUT_S", 0)
+    monkeypatch.setattr("bitnexus.node.api.http.server.STOP_TIMEOUT_S", 0)
     monkeypatch.setattr(stage.node.administration, "remove", never)
     asked = asyncio.ensure_future(call(stage, "DELETE", MEMBERS + "/node2", None))
     await begun.wait()

@@ -10,9 +10,9 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.api.serializers import verifiable_block
-from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.books import decision_reads, read_budget
-from bitnexus.node.input.account_requests import NewTransfer
+from bitnexus.node.protocol.input.account_requests import NewTransfer
+from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of

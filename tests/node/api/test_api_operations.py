@@ -7,11 +7,11 @@ import pytest_asyncio
 
 from bitnexus import DeclinedError, InvalidTransactionError, RefusedError, id_to_uuid
 from bitnexus.consensus.accounts.groups import link
-from bitnexus.node.input.operation_lists import member_id
-from bitnexus.node.input.operations import open_operation
+from bitnexus.node.api.zmq_port.validation import transaction_problem
 from bitnexus.node.member.build_outcome import queue_full
+from bitnexus.node.protocol.input.operation_lists import member_id
+from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.runtime import dry_run
-from bitnexus.node.zmq_port.validation import transaction_problem
 from tests.node.books_stage import pay, served_books
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="module")]

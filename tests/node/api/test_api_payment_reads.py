@@ -10,12 +10,12 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import DeclinedError, GroupPlace, NotFoundError
-from bitnexus.node.account_types import Transfer
+from bitnexus.cluster.offline.audit import ChainAuditor, check_served_block
 from bitnexus.node.api.serializers import verifiable_block
-from bitnexus.node.api.shapes import BlockDetail
 from bitnexus.node.books import read_budget
-from bitnexus.node.input.identifiers import id_to_uuid
-from bitnexus.node.offline.audit import ChainAuditor, check_served_block
+from bitnexus.node.protocol.account_types import Transfer
+from bitnexus.node.protocol.input.identifiers import id_to_uuid
+from bitnexus.node.protocol.shapes import BlockDetail
 from tests.node.payment_books import blocks_of, node_of, opened_ledger, payment_ledger
 
 pytestmark = pytest.mark.asyncio

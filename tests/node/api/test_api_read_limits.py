@@ -12,7 +12,7 @@ import pytest_asyncio
 
 from bitnexus.consensus.accounts import results
 from bitnexus.node.books import account_reads
-from bitnexus.node.limits.fair_scheduling import FairScheduler
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books

@@ -17,11 +17,10 @@ from bitnexus.node.api.query import parse_query
 from bitnexus.node.api.reads import HISTORY_PARAMETERS, read_block, read_history
 from bitnexus.node.api.reply import encode_json
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.api.serializers import receipt_bodies, receipt_shape, receipts_body, time_text
-from bitnexus.node.api.shapes import BatchAnswer
+from bitnexus.node.api.serializers import receipt_bodies, receipts_body, time_text
 from bitnexus.node.books import queries as reading
 from bitnexus.node.books.read_budget import RETURNED_BYTES
-from bitnexus.node.outcomes import (
+from bitnexus.node.protocol.outcomes import (
     CheckpointStatus,
     HealthSummary,
     HistoryPart,
@@ -32,6 +31,8 @@ from bitnexus.node.outcomes import (
     NodeReceipt,
     VerdictState,
 )
+from bitnexus.node.protocol.receipts import receipt_shape
+from bitnexus.node.protocol.shapes import BatchAnswer
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import Place
 from tests.node.api_fixture import TRANSACTIONS, api_stage, problem_of, stage

@@ -13,8 +13,8 @@ import pytest_asyncio
 from nacl.signing import SigningKey
 
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.input.operation_lists import MEMBER_SHAPES
-from bitnexus.node.rights import Right
+from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer
 from tests.node.books_stage import pay, served_books
 

@@ -6,10 +6,10 @@ import httpx
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.access import Users, access_entry
 from bitnexus.node.api.reads import _user_ranges
-from bitnexus.node.outcomes import UsersNotReadyError
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import Users, access_entry
+from bitnexus.node.protocol.outcomes import UsersNotReadyError
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer, guarded
 from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
 from tests.node.fake_ledger import START_US

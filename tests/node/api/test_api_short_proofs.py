@@ -11,7 +11,7 @@ import pytest
 from bitnexus import Policy, PolicyError, verify_statement
 from bitnexus.node.api import account_proofs
 from bitnexus.node.books import booking_dates
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs import make
 from tests.node.api.test_api_account_proofs import books, ledger
 from tests.node.api_fixture import problem_of

@@ -16,14 +16,14 @@ from nacl.signing import SigningKey
 from bitnexus import DeclinedError, NewTransfer, Node
 from bitnexus.consensus.accounts.operations import Signature
 from bitnexus.consensus.accounts.signatures import with_signatures
-from bitnexus.node.input.operations import id_of_key
+from bitnexus.node.api.zmq_port.validation import transaction_problem
+from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.runtime.calls import new_transaction
-from bitnexus.node.zmq_port.validation import transaction_problem
 from tests.node.api.test_api_accounts import declined, events
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, served_books
+from tests.node.protocol.test_public_keys import exported
 from tests.node.real_nodes import cluster_folders
-from tests.node.test_public_keys import exported
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

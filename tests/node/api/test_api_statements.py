@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.books import booking_dates
-from bitnexus.node.input.account_requests import NewTransfer
-from bitnexus.node.input.times import parse_moment
+from bitnexus.node.protocol.input.account_requests import NewTransfer
+from bitnexus.node.protocol.input.times import parse_moment
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
 

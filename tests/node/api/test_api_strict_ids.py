@@ -6,14 +6,14 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.access import add_client
 from bitnexus.node.api import transaction_decoder
 from bitnexus.node.api.problems import ProblemKind, fault_error
-from bitnexus.node.api.shapes import NewTransaction
 from bitnexus.node.client.ledger import AccessError, LedgerClient
-from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.input.uuid7 import uuid7
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.protocol.input.references import id_of_reference
+from bitnexus.node.protocol.input.uuid7 import uuid7
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.shapes import NewTransaction
 from tests.node.access_stage import bearer, guarded
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 

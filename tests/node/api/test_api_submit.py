@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
+from bitnexus.node.api.http.service import EARLY_REJECT_BYTES
 from bitnexus.node.api.problems import full_problem
-from bitnexus.node.http.service import EARLY_REJECT_BYTES
-from bitnexus.node.outcomes import NodeFailedError, Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
 from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
 
 __all__ = ["stage"]

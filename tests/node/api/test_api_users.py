@@ -10,10 +10,10 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.access import access_entry
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.client.ledger import AccessError, LedgerClient
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import access_entry
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer, guarded
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 

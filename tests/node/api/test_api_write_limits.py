@@ -9,8 +9,8 @@ import pytest_asyncio
 
 from bitnexus.node.api import operation_decoder
 from bitnexus.node.api.decode_limiter import READING
-from bitnexus.node.http import jobs
-from bitnexus.node.limits.fair_scheduling import FairScheduler
+from bitnexus.node.api.http import jobs
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
 from tests.node.api.test_api_read_limits import STEP_BYTES, Meter
 from tests.node.api_fixture import problem_of

@@ -7,10 +7,10 @@ import pytest
 
 from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
-from bitnexus.node.access import ApiClient, Users
 from bitnexus.node.api.account_writes import admit_transfers
 from bitnexus.node.api.operation_decoder import read_operation
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import ApiClient, Users
+from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
 
 NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0)

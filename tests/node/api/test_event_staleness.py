@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from bitnexus.node.api.events import HEARTBEAT_S, LEADER_TIMEOUT_S, EventFeed
-from bitnexus.node.outcomes import BehindError, NoLeaderError
+from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError
 from tests.node.event_consumer import Consumer, seal
 from tests.node.fake_ledger import FakeNode
 

@@ -9,7 +9,7 @@ import pytest_asyncio
 import uvloop
 
 from bitnexus.node.api.events import Event, EventEncoding, EventFeed
-from bitnexus.node.outcomes import BehindError
+from bitnexus.node.protocol.outcomes import BehindError
 from tests.node.api_fixture import api_stage, problem_of, stage
 from tests.node.event_consumer import Consumer, seal
 from tests.node.fake_ledger import FakeNode

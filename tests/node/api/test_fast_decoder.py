@@ -10,9 +10,9 @@ from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.node.api import fast_decoder
 from bitnexus.node.api.fast_decoder import decode_fast
 from bitnexus.node.api.operation_decoder import read_batch, read_operation, read_operations
-from bitnexus.node.api.problem_kinds import ProblemError
-from bitnexus.node.input import operations
-from bitnexus.node.input.operation_lists import MEMBER_SHAPES
+from bitnexus.node.protocol.input import operations
+from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
+from bitnexus.node.protocol.problem_kinds import ProblemError
 
 pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so there is no fast path")
 

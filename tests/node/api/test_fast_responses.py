@@ -9,18 +9,18 @@ from msgspec import structs
 
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.consensus.decisions import is_decision
-from bitnexus.node.access import Users
-from bitnexus.node.account_types import encode_exact
 from bitnexus.node.api.account_reads import cached_account_reply
 from bitnexus.node.api.fast_responses import posted_bodies
 from bitnexus.node.books.account_views import Original, Recorded, account_view, transfer_view
-from bitnexus.node.input.operations import (
+from bitnexus.node.keys.access import Users
+from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     open_operation,
     simple_postings,
     transfer_operation,
 )
-from bitnexus.node.outcomes import Decided, NodeReceipt
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt
 from tests.consensus.accounts.memory_books import MemoryBooks
 from tests.consensus.accounts.test_fast_path import (
     SEEDS,

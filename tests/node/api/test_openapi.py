@@ -15,8 +15,8 @@ from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Me
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.routes import BATCH_ROUTE, ROUTES, SUBMIT_ROUTE
-from bitnexus.node.input import operations
-from bitnexus.node.outcomes import Refusal, RefusalReason, UnknownChangeError
+from bitnexus.node.protocol.input import operations
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, UnknownChangeError
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.books_stage import pay, served_books
 

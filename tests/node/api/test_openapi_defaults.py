@@ -7,7 +7,7 @@ from openapi_schema_validator import OAS31Validator
 
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.input.operations import open_operation, update_operation
+from bitnexus.node.protocol.input.operations import open_operation, update_operation
 
 DOCUMENT = json.loads(make_document(ROUTES, version="1"))
 SCHEMAS = DOCUMENT["components"]["schemas"]

@@ -16,12 +16,12 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import LedgerClient
-from bitnexus.node.access import add_client
+from bitnexus.node.api.http.credentials import Credentials
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.config import NodeConfig
-from bitnexus.node.http.credentials import Credentials
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.rights import ALL_RIGHTS, Right
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.node.api import costly_ledger
 from tests.node.api.route_cases import ROUTE_OF, build_request, read_cases, send

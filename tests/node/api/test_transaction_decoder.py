@@ -17,15 +17,10 @@ from bitnexus.consensus.block import (
     transaction_ids,
 )
 from bitnexus.node.api.problems import ProblemError
-from bitnexus.node.api.transaction_decoder import (
-    MAX_BATCH_TRANSACTIONS,
-    MAX_BODY_BYTES,
-    MAX_TEXT_BYTES,
-    count_quotes,
-    read_submission,
-)
-from bitnexus.node.input import json_scanner
-from bitnexus.node.input.uuid7 import new_transaction_ids
+from bitnexus.node.api.transaction_decoder import MAX_TEXT_BYTES, count_quotes, read_submission
+from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES
+from bitnexus.node.protocol.input import json_scanner
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 from tests.node.loop_turns import turns_during
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"

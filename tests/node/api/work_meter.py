@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from bitnexus.consensus.accounts import results
-from bitnexus.node.limits.fair_scheduling import FairScheduler
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 
 _UNIT_S = 2e-7
 _TYPED_BYTES_PER_UNIT = 32

@@ -16,9 +16,9 @@ from bitnexus.node.books.account_tree import AccountTree, TreeQuery
 from bitnexus.node.books.group_sums import Period
 from bitnexus.node.books.period_reads import read_period
 from bitnexus.node.books.statements import moment_before, statement_page
-from bitnexus.node.input.times import parse_moment
-from bitnexus.node.input.uuid7 import uuid_text
 from bitnexus.node.proofs.make import DatedPeriod, StatementQuery
+from bitnexus.node.protocol.input.times import parse_moment
+from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 NAMES = ["ada", "bob", "zoë"]
 DAYS = ["0001-01-01", "1999-12-31", "2020-01-31", "2020-02-01", "2020-02-02", "9999-12-31"]

@@ -13,13 +13,13 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import DeclinedError
+from bitnexus.cluster.offline.force_recovery import plan_recovery, recover
 from bitnexus.node.books import date_reads
 from bitnexus.node.books.account_tree import AccountTree, TreeQuery
 from bitnexus.node.books.group_sums import Period
-from bitnexus.node.identity import load_identity
 from bitnexus.node.index import date_handle
 from bitnexus.node.index.date_process import DATES_DIRECTORY
-from bitnexus.node.offline.force_recovery import plan_recovery, recover
+from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.testing.node import MemoryNode
 from bitnexus.storage.chain.store import ChainStore

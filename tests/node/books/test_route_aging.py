@@ -16,19 +16,19 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.cluster.bench import old_ledger
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.books import read_budget
 from bitnexus.node.books.account_tree import AccountTree
 from bitnexus.node.books.booking_dates import DateOrders
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.config import load_config
-from bitnexus.node.http.server import HttpServer
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.sorted_runs.runs import RunReader
 from tests.node.api.route_cases import Case, Subjects, build_request, read_cases, send
 from tests.node.books.dated_history import wait_saved
+from tools.bench import old_ledger
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -29,9 +29,9 @@ from bitnexus import (
     UnknownOutcomeError,
     UsageError,
 )
-from bitnexus.node.api.problem_kinds import ProblemKind
 from bitnexus.node.api.problems import make_problem
 from bitnexus.node.client.http import HttpClient, ReadError
+from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.runtime.account_methods import AccountMethods
 from tests.node.books_thread import real_or_memory as served
 from tests.node.nowhere import NOWHERE

@@ -10,6 +10,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import Member
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client.event_stream import EventReader, StreamError
 from bitnexus.node.client.ledger import (
     LedgerClient,
@@ -18,7 +19,6 @@ from bitnexus.node.client.ledger import (
     RejectedError,
     UnavailableError,
 )
-from bitnexus.node.http.server import HttpServer
 from bitnexus.node.proofs.signed_head import origin_of, parse_head
 from bitnexus.node.proofs.verify import verify_proof
 from bitnexus.node.runtime.node import Node

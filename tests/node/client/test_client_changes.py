@@ -23,8 +23,8 @@ from bitnexus.node.client.retrying import Request
 from tests.node.api_fixture import stage
 from tests.node.client.test_client_retries import problem
 from tests.node.nowhere import NOWHERE
+from tests.node.protocol.test_public_keys import DER, PRIVATE, RAW
 from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
-from tests.node.test_public_keys import DER, PRIVATE, RAW
 
 __all__ = ["stage"]
 

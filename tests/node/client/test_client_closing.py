@@ -12,7 +12,7 @@ from bitnexus.node.client.ledger import (
     UnknownOutcomeError,
     UsageError,
 )
-from bitnexus.node.outcomes import Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.node.api_fixture import stage
 from tests.node.client.test_client_retries import problem, record
 from tests.node.nowhere import NOWHERE

@@ -23,7 +23,7 @@ from bitnexus import (
     UsageError,
     id_to_uuid,
 )
-from bitnexus.node.input.operation_lists import member_id
+from bitnexus.node.protocol.input.operation_lists import member_id
 from bitnexus.testing import AsyncMemoryLedger, MemoryLedger
 from tests.node.books_thread import real_or_memory as served
 

@@ -7,9 +7,9 @@ import httpx
 import pytest
 
 from bitnexus import ClusterMismatchError, Ledger, LedgerClient, LedgerClientError, UsageError
+from bitnexus.node.api.http.server import HttpServer
+from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.client.http import HttpClient
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.zmq_port.server import ClientPort
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -122,7 +122,7 @@ def test_pinned_client_uses_only_its_incarnation(by_ports):
 
 
 def test_node_that_ignores_the_header_is_skipped_too(monkeypatch):
-    monkeypatch.setattr("bitnexus.node.http.service._INCARNATION", b"ignored")
+    monkeypatch.setattr("bitnexus.node.api.http.service._INCARNATION", b"ignored")
     old, recovered = node_after(), node_after(FIRST)
     with serving(old, recovered) as urls, Ledger(urls, incarnation=FIRST) as ledger:
         ledger.record_transaction(**PAYMENT)

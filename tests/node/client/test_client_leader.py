@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from bitnexus import LedgerClient
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client import leader
 from bitnexus.node.client.http import ConnectError, Response
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.retrying import NodePicker
-from bitnexus.node.http.server import HttpServer
 from tests.node.real_nodes import cluster_folders, start_all
 
 pytestmark = pytest.mark.asyncio

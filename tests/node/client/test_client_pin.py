@@ -15,7 +15,7 @@ from bitnexus import (
     UsageError,
 )
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.outcomes import Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
@@ -36,7 +36,7 @@ def foreign():
 @pytest.fixture(params=["current nodes", "nodes that ignore the header"])
 def _any_version(request, monkeypatch):
     if request.param != "current nodes":
-        monkeypatch.setattr("bitnexus.node.http.service._CLUSTER_ID", b"ignored")
+        monkeypatch.setattr("bitnexus.node.api.http.service._CLUSTER_ID", b"ignored")
 
 
 @pytest.mark.usefixtures("_any_version")
@@ -126,7 +126,7 @@ def test_cluster_id_from_the_environment_applies_to_its_nodes(own, foreign, monk
 @pytest.fixture
 def _changing_cluster_ids(monkeypatch):
     """Disable the server's cache of request heads, which assumes a constant cluster id."""
-    monkeypatch.setattr("bitnexus.node.http.service._REMEMBERED", 0)
+    monkeypatch.setattr("bitnexus.node.api.http.service._REMEMBERED", 0)
 
 
 def record_one(ledger):

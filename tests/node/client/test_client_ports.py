@@ -27,9 +27,9 @@ from bitnexus.node.client.ledger import (
     UnknownOutcomeError,
 )
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink, _Connection
-from bitnexus.node.input.uuid7 import uuid7
-from bitnexus.node.outcomes import NodeFailedError, Refusal, RefusalReason
-from bitnexus.node.zmq_port.messages import LookUp, NotFoundResult
+from bitnexus.node.protocol.input.uuid7 import uuid7
+from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
+from bitnexus.node.protocol.port_messages import LookUp, NotFoundResult
 from tests.node.client.test_client_retries import ID, record
 from tests.node.port_stage import DEADLINE_S, IDENTITY, port_stage
 
@@ -301,11 +301,11 @@ async def test_malformed_answer_is_an_error(stage, monkeypatch):
     """Undecodable bytes close the connection, and an invalid response raises an error."""
     async with LedgerClient([stage.port.url], timeout_s=0.3) as ledger:
         ledger._ports._is_checked = lambda _: True
-        monkeypatch.setattr("bitnexus.node.zmq_port.connection.encode_answers", lambda _: b"?")
+        monkeypatch.setattr("bitnexus.node.api.zmq_port.connection.encode_answers", lambda _: b"?")
         with pytest.raises(UnknownOutcomeError, match="is not a ledger node"):
             await record(ledger)
         monkeypatch.undo()
-        monkeypatch.setattr("bitnexus.node.zmq_port.connection.outcome_fields", lambda _: (3,))
+        monkeypatch.setattr("bitnexus.node.api.zmq_port.connection.outcome_fields", lambda _: (3,))
         with pytest.raises(UnknownOutcomeError):
             await record(ledger)
 

@@ -18,7 +18,7 @@ from bitnexus.node.client.ledger import (
     RejectedError,
     UnknownOutcomeError,
 )
-from bitnexus.node.outcomes import NodeFailedError, Refusal, RefusalReason
+from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
 from tests.node.client.test_client_retries import (
     ID,
     committed,
@@ -46,7 +46,7 @@ def refuse_all(stage, kind, monkeypatch):
     """Make a node refuse every request permanently."""
     stage.node.fault = NodeFailedError("replaced by the problem")
     answer = make_problem(kind, "scripted")
-    monkeypatch.setattr("bitnexus.node.zmq_port.connection.error_problem", lambda _: answer)
+    monkeypatch.setattr("bitnexus.node.api.zmq_port.connection.error_problem", lambda _: answer)
 
 
 async def hang_up(stage):

@@ -9,11 +9,11 @@ import pytest
 
 from bitnexus import AccessError, Ledger, LedgerClient, PositionError, UnavailableError, UsageError
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.access import access_entry
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client.event_stream import BlockStream
 from bitnexus.node.client.retrying import Attempts
-from bitnexus.node.http.server import HttpServer
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import access_entry
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import guarded
 from tests.node.api_fixture import stage
 from tests.node.client.test_client_chain import client_of, http_apis, twins

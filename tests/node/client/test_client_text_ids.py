@@ -17,8 +17,8 @@ from bitnexus import (
     UsageError,
     id_to_uuid,
 )
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.input import identifiers
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.input import identifiers
 from bitnexus.testing import MemoryLedger
 from tests.node.books_thread import command, served
 

@@ -24,11 +24,11 @@ from bitnexus import (
     UsageError,
     verify_proof,
 )
-from bitnexus.node.api.problem_kinds import ProblemKind, make_problem
 from bitnexus.node.client.environment import split_urls
 from bitnexus.node.client.retrying import Failure, OutOfTimeError
-from bitnexus.node.outcomes import Refusal, RefusalReason
-from bitnexus.node.rights import Right
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
+from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
+from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import credentials_in
 from tests.node.api_fixture import TRANSACTIONS
 from tests.node.cli_stage import serving

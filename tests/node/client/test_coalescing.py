@@ -6,7 +6,6 @@ import uuid
 import msgspec
 import pytest
 
-from bitnexus.node.api.shapes import Fault, NewTransaction, Problem, Receipt
 from bitnexus.node.client import coalescing
 from bitnexus.node.client.coalescing import (
     MAX_REQUESTS,
@@ -21,6 +20,7 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.retrying import Attempts, Failure, NodePicker, OutOfTimeError
+from bitnexus.node.protocol.shapes import Fault, NewTransaction, Problem, Receipt
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,12 +6,12 @@ import httpx
 import pytest
 
 from bitnexus import AccessError, Ledger, Node, NodeConfig, NotFoundError, ProtocolError, UsageError
-from bitnexus.node.access import access_entry
+from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.http.credentials import Credentials
-from bitnexus.node.input.references import id_of_reference
-from bitnexus.node.rights import Right
+from bitnexus.node.keys.access import access_entry
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.input.references import id_of_reference
+from bitnexus.node.protocol.rights import Right
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -62,7 +62,7 @@ def test_key_does_not_return_another_users_transaction_with_its_id(url):
 
 def test_node_without_the_route_does_not_report_the_transaction_as_missing(monkeypatch):
     routes = [route for route in ROUTES if "-by-" not in route.path]
-    monkeypatch.setattr("bitnexus.node.http.service.ROUTES", routes)
+    monkeypatch.setattr("bitnexus.node.api.http.service.ROUTES", routes)
     with serving(FakeNode()) as (url,), Ledger(url) as ledger:
         receipt = pay(ledger)
         with pytest.raises(ProtocolError, match=r"version 0\.3"):

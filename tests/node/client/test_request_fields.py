@@ -8,7 +8,7 @@ import pytest
 
 from bitnexus import Ledger, NewTransfer, Prepared
 from bitnexus.node.api.operation_decoder import read_operation
-from bitnexus.node.input.account_requests import encode_transfer
+from bitnexus.node.protocol.input.account_requests import encode_transfer
 
 PAYMENT = {"from": "ada", "to": "shop", "amount": "5", "currency": "EUR", "key": "order-17"}
 DRAW = {"sources": ["ada", "bob"], "up_to": "5", "at_least": "2"}

@@ -14,7 +14,11 @@ from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_HOLD_S
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.client.transfer_batches import plain_batch
-from bitnexus.node.input.account_requests import NewPosting, NewTransferBatch, encode_transfer
+from bitnexus.node.protocol.input.account_requests import (
+    NewPosting,
+    NewTransferBatch,
+    encode_transfer,
+)
 
 SIMPLE = NewTransfer(source="ada", target="shop", amount="1.50", currency="EUR")
 SPLIT = NewTransfer(

@@ -13,9 +13,9 @@ import bitnexus.storage.sorted_runs.merging
 import bitnexus.storage.sorted_runs.runs
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.books.queries import QueryService
-from bitnexus.node.identity import create_identity, load_identity
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.node.index.stored import open_index
+from bitnexus.node.keys.identity import create_identity, load_identity
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, IndexUnusableError
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY
@@ -24,7 +24,7 @@ from bitnexus.storage.index.row_offsets import row_offsets_of
 from bitnexus.storage.index.store import IndexSecretMissingError, IndexStore, remove_index
 from bitnexus.storage.sorted_runs.runs import chunk_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.startup_repair.test_block_corruption import quiet
+from tests.node.recovery.startup_repair.test_block_corruption import quiet
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, drop, edit, key_of, open_store, rows_of
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.outcomes import BehindError
+from bitnexus.node.protocol.outcomes import BehindError
 from bitnexus.node.runtime.node import Node
 from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
 from tests.node.real_nodes import cluster_folders

@@ -11,7 +11,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.node.books import queries as reading
 from bitnexus.node.books.queries import QueryService, rows_of
-from bitnexus.node.outcomes import (
+from bitnexus.node.protocol.outcomes import (
     HistoryRow,
     NodeReceipt,
     ReceiptStatus,

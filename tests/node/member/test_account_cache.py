@@ -10,8 +10,8 @@ from nacl.signing import SigningKey
 from bitnexus.consensus import append_entries
 from bitnexus.consensus.accounts import tail
 from bitnexus.consensus.accounts.blocks import BlockChanges
-from bitnexus.node.input.operations import open_operation, update_operation
 from bitnexus.node.member import books
+from bitnexus.node.protocol.input.operations import open_operation, update_operation
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.store import IndexStore
 from tests.node.member.test_replica_accounts import Bank, pay

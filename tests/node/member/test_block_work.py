@@ -11,14 +11,14 @@ from bitnexus.consensus.accounts.operations import Expire, Open, encode_operatio
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.messages import Forward
-from bitnexus.node.input.operations import (
+from bitnexus.node.member import books, mempool
+from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     open_operation,
     postings_of,
     transfer_operation,
 )
-from bitnexus.node.member import books, mempool
-from bitnexus.node.outcomes import RefusalReason
+from bitnexus.node.protocol.outcomes import RefusalReason
 from bitnexus.storage.index import recent
 from tests.consensus.accounts.signers import signed
 from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts

@@ -14,7 +14,7 @@ from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import RESEND_US, SEALS_PER_PUMP
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS
-from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 

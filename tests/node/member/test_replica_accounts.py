@@ -12,7 +12,9 @@ from bitnexus.consensus.accounts.operations import decode_operation
 from bitnexus.consensus.accounts.results import count_plain, decode_decision
 from bitnexus.consensus.messages import Append, Forward
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.input.operations import (
+from bitnexus.node.member import books
+from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.protocol.input.operations import (
     conditional_record,
     follow_up_operation,
     open_operation,
@@ -20,9 +22,7 @@ from bitnexus.node.input.operations import (
     simple_postings,
     transfer_operation,
 )
-from bitnexus.node.member import books
-from bitnexus.node.member.mempool import QueueLimits
-from bitnexus.node.outcomes import Decided, NodeReceipt, RefusalReason
+from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, RefusalReason
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import ACCOUNT

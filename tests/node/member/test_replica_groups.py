@@ -11,15 +11,15 @@ from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import MAX_SIGNATURES
 from bitnexus.consensus.block import InvalidTransactionError, transaction_id, transaction_ids
 from bitnexus.consensus.messages import Append, AppendReply, Forward
-from bitnexus.node.input.operations import (
+from bitnexus.node.member import books, signature_checks
+from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     open_operation,
     postings_of,
     transfer_operation,
 )
-from bitnexus.node.member import books, signature_checks
-from bitnexus.node.member.mempool import QueueLimits
-from bitnexus.node.outcomes import Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, Wait
 from tests.consensus.accounts.signers import signed
 from tests.node.member.test_block_work import NAMES, count_per_step, ids_of
 from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts

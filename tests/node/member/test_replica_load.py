@@ -5,7 +5,7 @@ import pytest
 from bitnexus.consensus.block import MAX_BLOCK_TRANSACTIONS, transaction_id
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.pending_submissions import WAITERS_PER_ID, Submission
-from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 

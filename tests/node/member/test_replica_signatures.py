@@ -6,9 +6,9 @@ import pytest
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.messages import Append
-from bitnexus.node.input.operations import update_operation
 from bitnexus.node.member import signature_checks
-from bitnexus.node.outcomes import NodeReceipt, RefusalReason
+from bitnexus.node.protocol.input.operations import update_operation
+from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason
 from tests.consensus.accounts.signers import key_of, signed
 from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts
 from tests.node.replica_network import transaction

@@ -4,8 +4,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from bitnexus.node.input.operations import follow_up_operation
 from bitnexus.node.member.books import IndexedBooks
+from bitnexus.node.protocol.input.operations import follow_up_operation
 from bitnexus.storage.index.recent import Lookup
 from tests.node.member.test_replica_accounts import Bank, pay
 

@@ -6,7 +6,7 @@ from random import Random
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Submission, Waiter
-from bitnexus.node.outcomes import NodeReceipt, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.storage.index.recent import ids_of
 from tests.storage.builders import Author
 

@@ -9,11 +9,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
-from bitnexus.node.bootstrap import open_chain
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.identity import unused_file
-from bitnexus.node.outcomes import LostChainError, NodeFailedError
+from bitnexus.node.keys.identity import unused_file
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE, KeyReuseGuard
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.outcomes import LostChainError, NodeFailedError
+from bitnexus.node.recovery.bootstrap import open_chain
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.storage.builders import start_python

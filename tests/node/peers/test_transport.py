@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from nacl.signing import SigningKey
 
-from bitnexus.node.identity import Identity
+from bitnexus.node.keys.identity import Identity
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.transport import MAX_PAYLOAD_BYTES, TransportError
 from tests.node.transport_members import (

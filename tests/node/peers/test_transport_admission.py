@@ -8,7 +8,7 @@ import pytest
 import zmq
 from nacl.signing import SigningKey
 
-from bitnexus.node.identity import Identity, IdentityError
+from bitnexus.node.keys.identity import Identity, IdentityError
 from bitnexus.node.peers.transport import MAX_PAYLOAD_BYTES
 from bitnexus.node.peers.zap import ZapAuthenticator
 from tests.node.transport_members import (

@@ -10,9 +10,9 @@ import pytest
 import zmq
 from nacl.signing import SigningKey
 
-from bitnexus.node.identity import Identity
+from bitnexus.node.keys.identity import Identity
 from bitnexus.node.member.channel import Channel
-from bitnexus.node.peers.zmq_loop import SocketHub
+from bitnexus.node.system.aio.zmq_loop import SocketHub
 from tests.node.transport_members import (
     CLUSTER,
     DEADLINE_S,
@@ -29,7 +29,7 @@ PROJECT = Path(__file__).parents[3]
 CHILD = """
 import asyncio, sys
 from nacl.signing import SigningKey
-from bitnexus.node.identity import Identity
+from bitnexus.node.keys.identity import Identity
 from bitnexus.node.peers.transport import Transport
 
 async def main(seed, cluster, peer, address):

@@ -7,7 +7,7 @@ import pytest
 import zmq
 from structlog.testing import capture_logs
 
-from bitnexus.node.peers.zmq_loop import SocketHub
+from bitnexus.node.system.aio.zmq_loop import SocketHub
 from tests.node.transport_members import (
     NOWHERE,
     Member,

@@ -19,7 +19,8 @@ from bitnexus.consensus.accounts.blocks import BlockState, decide_block
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.consensus.block import Sealer, tip_after, transaction_id
 from bitnexus.consensus.leaves import leaves_of
-from bitnexus.node.input.operations import (
+from bitnexus.node.proofs.make import ProofBuilder, StatementQuery
+from bitnexus.node.protocol.input.operations import (
     conditional_record,
     follow_up_operation,
     id_of_key,
@@ -28,8 +29,7 @@ from bitnexus.node.input.operations import (
     transfer_operation,
     update_operation,
 )
-from bitnexus.node.outcomes import NodeReceipt
-from bitnexus.node.proofs.make import ProofBuilder, StatementQuery
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from bitnexus.storage.index.recent import Place
 from tests.browser.proof_cases import KEYS, START_US, Chain, encode
 from tests.node.fake_chain import FakeChain

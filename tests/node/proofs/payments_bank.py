@@ -10,7 +10,8 @@ from functools import partial
 from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import Draw
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.input.operations import (
+from bitnexus.node.proofs.make import DatedPeriod
+from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     lock_operation,
     open_operation,
@@ -18,7 +19,6 @@ from bitnexus.node.input.operations import (
     transfer_operation,
     update_operation,
 )
-from bitnexus.node.proofs.make import DatedPeriod
 from bitnexus.storage.index.recent import Place
 from tests.node.proofs.bank import Bank, block_vectors, pay
 from tests.storage.bank import ANN, signed

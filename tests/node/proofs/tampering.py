@@ -11,13 +11,13 @@ from bitnexus.consensus.accounts.operations import Signature, decode_operation, 
 from bitnexus.consensus.accounts.results import decode_decision, encode_result
 from bitnexus.consensus.accounts.signatures import signatures_of, signed_bytes
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.input.operations import (
+from bitnexus.node.proofs.signed_head import sign_note
+from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     open_operation,
     postings_of,
     transfer_operation,
 )
-from bitnexus.node.proofs.signed_head import sign_note
 from tests.browser.proof_cases import KEYS, encode
 from tests.node.proofs.bank import Bank, example_bank, lines, pay, signed_bank, time_of
 from tests.node.proofs.payments_bank import by_date, dated_bank, inflated_bank, payments_bank

@@ -16,7 +16,7 @@ from bitnexus import (
     verify_proof,
     verify_statement,
 )
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.proofs import bank
 from tests.node.proofs.tampering import FORGED_NAME, SHOP, edited

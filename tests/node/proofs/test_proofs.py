@@ -17,10 +17,10 @@ from nacl.signing import SigningKey, VerifyKey
 from bitnexus.consensus import block as block_module
 from bitnexus.consensus.block import MAX_TIMESTAMP_US, Sealer, encode_transaction, tip_after
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.outcomes import NodeReceipt
 from bitnexus.node.proofs.shapes import Consistency
 from bitnexus.node.proofs.signed_head import Head, HeadError, key_id, origin_of, parse_head
 from bitnexus.node.proofs.verify import ProofError, check_consistency, verify_proof
+from bitnexus.node.protocol.outcomes import NodeReceipt
 from tests.node.fake_ledger import FakeNode
 
 VECTORS = json.loads(

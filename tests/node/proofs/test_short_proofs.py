@@ -5,7 +5,7 @@ import json
 import pytest
 
 from bitnexus import ProofError, verify_statement
-from bitnexus.node.cli.errors import ExitCode
+from bitnexus.node.process.errors import ExitCode
 from tests.browser.proof_cases import VECTORS
 from tests.node.cli_stage import run
 from tests.node.proofs.bank import lines

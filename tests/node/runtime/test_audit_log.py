@@ -13,14 +13,14 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from bitnexus.node.access import ApiClient
-from bitnexus.node.http.jobs import TransferBatch
-from bitnexus.node.log import LogQueue
-from bitnexus.node.outcomes import Refusal, RefusalReason
-from bitnexus.node.rights import ALL_RIGHTS
+from bitnexus.node.api.http.jobs import TransferBatch
+from bitnexus.node.keys.access import ApiClient
+from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
+from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.runtime import audit_log
+from bitnexus.node.system.log import LogQueue
 from tests.node.books_stage import pay, served_books
-from tests.node.test_log import fill
+from tests.node.system.test_log import fill
 from tests.programs import require_program
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -13,19 +13,19 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block, genesis_of
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.messages import BlocksReply, decode_message
-from bitnexus.node.bootstrap import Bootstrap, Invitation, dump_invitation, dump_member
 from bitnexus.node.config import load_config
-from bitnexus.node.files.pending_audit import load_pending
 from bitnexus.node.peers.signatures import SignedChanges, SignReply, SignRequest, decode_signing
 from bitnexus.node.proofs.signed_head import Head, approval_text, origin_of
+from bitnexus.node.recovery.bootstrap import Bootstrap, Invitation, dump_invitation, dump_member
 from bitnexus.node.runtime import bulk_copy
 from bitnexus.node.runtime.bulk_copy import BulkCopy, ChainCopiedError
+from bitnexus.node.system.files.pending_audit import load_pending
 from bitnexus.storage.chain.store import ChainStore
+from tests.cluster.offline.test_bulk_restore import SAVE, run_until
 from tests.node.archive_stage import bytes_of, chain_of, make_folder
 from tests.node.crashing import crash
-from tests.node.offline.test_bulk_restore import SAVE, run_until
 from tests.node.real_nodes import free_ports
-from tests.node.repository.test_quiet_chain import pay, wrong_balance
+from tests.node.recovery.repository.test_quiet_chain import pay, wrong_balance
 from tests.storage.bank import Bank, stored_chain
 from tests.storage.builders import CREATED_US, make_key
 from tests.storage.membership_chain import MembershipChain

@@ -8,7 +8,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
-from bitnexus.node.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.node.runtime.calls import SubmissionTracker
 
 pytestmark = pytest.mark.asyncio

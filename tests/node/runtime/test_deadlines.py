@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from bitnexus.node.aio.deadlines import GRAIN_S, Deadlines
+from bitnexus.node.system.aio.deadlines import GRAIN_S, Deadlines
 
 
 class Loop:

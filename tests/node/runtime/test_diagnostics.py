@@ -8,8 +8,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from bitnexus.node import VERSION
 from bitnexus.node.api.health import read_metrics
-from bitnexus.node.outcomes import BehindError, NoLeaderError, RefusedError
-from bitnexus.node.runtime import members_watch
+from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError, RefusedError
+from bitnexus.node.runtime.monitors import members_watch
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.runtime.test_full_disks import AHEAD_BYTES, RESERVE_BYTES, limited, submit

@@ -9,9 +9,14 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
-from bitnexus.node.runtime import disk_space
-from bitnexus.node.runtime.disk_probe import sync_time_us
-from bitnexus.node.runtime.disk_space import CHECK_BYTES, PROBE_S, ChainDiskSpace, DiskSpaceMonitor
+from bitnexus.node.runtime.monitors import disk_space
+from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
+from bitnexus.node.runtime.monitors.disk_space import (
+    CHECK_BYTES,
+    PROBE_S,
+    ChainDiskSpace,
+    DiskSpaceMonitor,
+)
 from bitnexus.node.runtime.writer import WriterThread
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.chain.store import ChainStore

@@ -14,15 +14,15 @@ import msgspec
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.cli.errors import ExitCode
-from bitnexus.node.cli.run import exit_code_of
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
 from bitnexus.node.index.process_handle import IndexDiskFailedError, Indexer
-from bitnexus.node.input.uuid7 import new_transaction_id
-from bitnexus.node.outcomes import NodeFailedError, NodeReceipt, Refusal, RefusalReason
-from bitnexus.node.runtime.disk_space import AHEAD_BYTES, RESUME_BYTES
+from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.process.run import exit_code_of
+from bitnexus.node.protocol.input.uuid7 import new_transaction_id
+from bitnexus.node.protocol.outcomes import NodeFailedError, NodeReceipt, Refusal, RefusalReason
+from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
+from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES, RESUME_BYTES
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.startup_repair.at_start import prepare_restart
 from bitnexus.storage.errors import NoSpaceError
 from bitnexus.storage.index.store import INDEXED_BYTES, remove_index
 from tests.node.real_nodes import cluster_folders, start_all
@@ -256,12 +256,14 @@ async def test_unindexed_transactions_in_memory_are_bounded(tmp_path, monkeypatc
     remove_index(config.index_dir)
     full = msgspec.structs.replace(config, reserve_bytes=1 << 60)
     known = 1 + 4  # genesis, and the commit index at the time of the last save
-    monkeypatch.setattr("bitnexus.node.startup_repair.at_start.HELD_TRANSACTIONS", known - 1)
+    monkeypatch.setattr(
+        "bitnexus.node.recovery.startup_repair.at_start.HELD_TRANSACTIONS", known - 1
+    )
     needed_bytes = full.index_reserve_bytes + known * INDEXED_BYTES
     with pytest.raises(NoSpaceError, match=f"{needed_bytes} are needed to index {known} ") as e:
         await Node(full).start()
     assert ExitCode.DISK_FAILED is exit_code_of(e.value)
-    monkeypatch.setattr("bitnexus.node.startup_repair.at_start.HELD_TRANSACTIONS", known)
+    monkeypatch.setattr("bitnexus.node.recovery.startup_repair.at_start.HELD_TRANSACTIONS", known)
     async with Node(full) as node:
         await assert_recorded(node, [one for one in receipts if isinstance(one, NodeReceipt)])
 
@@ -275,7 +277,7 @@ async def test_index_that_is_stuck_despite_free_space_does_not_prevent_a_start(
         pass
 
     monkeypatch.setattr(Indexer, "catch_up", wait_for_nothing)
-    monkeypatch.setattr("bitnexus.node.startup_repair.at_start.HELD_TRANSACTIONS", 0)
+    monkeypatch.setattr("bitnexus.node.recovery.startup_repair.at_start.HELD_TRANSACTIONS", 0)
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         await until(lambda: node.applied_index >= 0)
 

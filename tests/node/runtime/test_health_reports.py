@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from bitnexus.node import VERSION
-from bitnexus.node.outcomes import VerdictState
+from bitnexus.node.protocol.outcomes import VerdictState
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.transport_members import until
 

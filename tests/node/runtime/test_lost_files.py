@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bitnexus.node.outcomes import NodeFailedError, RefusedError
+from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
+from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.startup_repair.at_start import prepare_restart
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.test_access_alarm import until
 

@@ -15,11 +15,10 @@ from structlog.testing import capture_logs
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, BodyDecodeLimiter
 from bitnexus.node.config import ConfigError
-from bitnexus.node.files.folder_lock import DataFolderInUseError
-from bitnexus.node.identity import create_identity
+from bitnexus.node.keys.identity import create_identity
 from bitnexus.node.member.loop_timer import IDLE_US
 from bitnexus.node.member.pending_submissions import Submission
-from bitnexus.node.outcomes import (
+from bitnexus.node.protocol.outcomes import (
     NodeFailedError,
     NoLeaderError,
     RefusalReason,
@@ -29,6 +28,7 @@ from bitnexus.node.outcomes import (
 )
 from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.system.files.folder_lock import DataFolderInUseError
 from bitnexus.storage.errors import BlockNotFoundError, StorageFailedError
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.transport_members import until

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.aio.futures import Waiters
 from bitnexus.node.member.driver import SUBMITTED_PER_PUMP
 from bitnexus.node.member.effects import Load
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.submit_queue import SubmitQueue
-from bitnexus.node.outcomes import Wait
+from bitnexus.node.protocol.outcomes import Wait
+from bitnexus.node.system.aio.futures import Waiters
 from tests.node.runtime.test_loop_timers import TURNS, SealingReplica, running
 
 SIZE_BYTES = 10

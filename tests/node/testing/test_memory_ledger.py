@@ -27,7 +27,7 @@ from bitnexus import (
     UsageError,
 )
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
-from bitnexus.node.http.read_limiter import MAX_ACTIVE_READERS
+from bitnexus.node.api.http.read_limiter import MAX_ACTIVE_READERS
 from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.expiries import EXPIRIES_PER_BLOCK
 from bitnexus.testing import AsyncMemoryLedger, MemoryLedger, NotInMemoryError

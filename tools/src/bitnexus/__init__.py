@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.payload import InvalidTransactionError as InvalidTransactionError
     from bitnexus.consensus.transaction import Transaction as Transaction
     from bitnexus.node import VERSION as VERSION
-    from bitnexus.node.account_types import (
+    from bitnexus.node.protocol.account_types import (
         Account as Account,
         CurrencySum as CurrencySum,
         DeclinedError as DeclinedError,
@@ -46,12 +46,12 @@ if TYPE_CHECKING:
         TransferStatus as TransferStatus,
         TrialBalance as TrialBalance,
     )
-    from bitnexus.node.tree_types import (
+    from bitnexus.node.protocol.tree_types import (
         TreePage as TreePage,
         TreeRow as TreeRow,
         TreeSum as TreeSum,
     )
-    from bitnexus.node.api.shapes import (
+    from bitnexus.node.protocol.shapes import (
         Backup as Backup,
         BlockDetail as BlockDetail,
         BlockPage as BlockPage,
@@ -107,22 +107,22 @@ if TYPE_CHECKING:
         NodeConfig as NodeConfig,
         load_config as load_config,
     )
-    from bitnexus.node.files.folder_lock import DataFolderInUseError as DataFolderInUseError
-    from bitnexus.node.identity import IdentityError as IdentityError
-    from bitnexus.node.input.account_requests import (
+    from bitnexus.node.system.files.folder_lock import DataFolderInUseError as DataFolderInUseError
+    from bitnexus.node.keys.identity import IdentityError as IdentityError
+    from bitnexus.node.protocol.input.account_requests import (
         NewPosting as NewPosting,
         NewTransfer as NewTransfer,
     )
-    from bitnexus.node.input.identifiers import id_to_uuid as id_to_uuid
-    from bitnexus.node.input.splits import split as split
-    from bitnexus.node.input.operation_lists import (
+    from bitnexus.node.protocol.input.identifiers import id_to_uuid as id_to_uuid
+    from bitnexus.node.protocol.input.splits import split as split
+    from bitnexus.node.protocol.input.operation_lists import (
         AsyncOperations as AsyncOperations,
         Operations as Operations,
     )
-    from bitnexus.node.input.signing import FileSigner as FileSigner, Signer as Signer
-    from bitnexus.node.json_types import NewSignature as NewSignature
-    from bitnexus.node.operation_results import OperationResult as OperationResult
-    from bitnexus.node.outcomes import (
+    from bitnexus.node.protocol.input.signing import FileSigner as FileSigner, Signer as Signer
+    from bitnexus.node.protocol.json_types import NewSignature as NewSignature
+    from bitnexus.node.protocol.operation_results import OperationResult as OperationResult
+    from bitnexus.node.protocol.outcomes import (
         BehindError as BehindError,
         ChainFormatError as ChainFormatError,
         LedgerError as LedgerError,
@@ -211,18 +211,19 @@ _NAMES: Final = {
     "consensus.payload": "InvalidTransactionError",
     "consensus.transaction": "Transaction",
     "node": "VERSION",
-    "node.account_types": "Account CurrencySum DeclinedError Entry Group GroupMember GroupPlace "
+    "node.protocol.account_types": "Account CurrencySum DeclinedError Entry Group GroupMember "
+    "GroupPlace "
     "AccountPage EntryPage PeriodLockPage TransferPage encode_exact "
     "DeclineReason EntryKind OperationKind TransferKind TransferStatus "
     "OriginalState PeriodLock Posting Requested Statement StatementRow Transfer TrialBalance",
-    "node.tree_types": "TreePage TreeRow TreeSum",
-    "node.input.account_requests": "NewPosting NewTransfer",
-    "node.input.identifiers": "id_to_uuid",
-    "node.input.splits": "split",
-    "node.input.operation_lists": "AsyncOperations Operations",
-    "node.operation_results": "OperationResult",
+    "node.protocol.tree_types": "TreePage TreeRow TreeSum",
+    "node.protocol.input.account_requests": "NewPosting NewTransfer",
+    "node.protocol.input.identifiers": "id_to_uuid",
+    "node.protocol.input.splits": "split",
+    "node.protocol.input.operation_lists": "AsyncOperations Operations",
+    "node.protocol.operation_results": "OperationResult",
     "node.runtime.account_methods": "UnknownAccountError UnknownTransferError",
-    "node.api.shapes": "Backup "
+    "node.protocol.shapes": "Backup "
     "BlockDetail BlockPage BlockSummary Checkpoint Cluster Fault FilteredBlock JobProgress "
     "ConfirmedClock "
     "HistoryItem HistoryPage MemberList MembersChanged MemberState NewTransaction Problem Receipt "
@@ -230,17 +231,17 @@ _NAMES: Final = {
     "node.client.ledger": "LedgerClient",
     "node.client.blocking": "Ledger",
     "node.client.prepared": "Prepared",
-    "node.input.signing": "FileSigner Signer",
-    "node.json_types": "NewSignature",
+    "node.protocol.input.signing": "FileSigner Signer",
+    "node.protocol.json_types": "NewSignature",
     "node.client.errors": "AccessError BatchError ChangeRefusedError ClusterMismatchError "
     "ConflictError InvalidContentError LedgerClientError LedgerFullError NoHttpError NotFoundError "
     "NotProvedError PositionError ProtocolError RejectedError UnavailableError "
     "MissingSignaturesError UnknownChangeFateError UnknownOutcomeError UsageError",
     "node.config": "ConfigError NodeConfig load_config",
-    "node.files.folder_lock": "DataFolderInUseError",
-    "node.identity": "IdentityError",
-    "node.outcomes": "BehindError ChainFormatError LedgerError LostChainError NoLeaderError "
-    "NodeFailedError RefusedError UnknownChangeError",
+    "node.system.files.folder_lock": "DataFolderInUseError",
+    "node.keys.identity": "IdentityError",
+    "node.protocol.outcomes": "BehindError ChainFormatError LedgerError LostChainError "
+    "NoLeaderError NodeFailedError RefusedError UnknownChangeError",
     "node.proofs.booking_dates": "ProvedLock",
     "node.proofs.decisions": "NetAmount OutcomeError ProvedBalance ProvedDecision verify_decision",
     "node.proofs.errors": "PaymentError PolicyError",

@@ -1,0 +1,1 @@
+"""Imports files, reconciles bank statements and writes reports, as a client of a cluster."""

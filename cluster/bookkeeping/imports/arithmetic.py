@@ -1,0 +1,122 @@
+"""Recognizes columns of amounts by the arithmetic between them, whatever their names are."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from itertools import pairwise, permutations
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bookkeeping.imports.amounts import magnitude, split_amount
+from bitnexus.cluster.bookkeeping.imports.balances import rounded
+from bitnexus.cluster.bookkeeping.imports.errors import CellError
+from bitnexus.node.protocol.amounts import EXACT
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from bitnexus.cluster.bookkeeping.imports.options import DecimalMark
+
+    Numbers = Sequence[Decimal | None]
+
+MAX_COMPARED_COLUMNS: Final = 12
+"""Columns are compared in pairs and triples, so only this many take part."""
+_MIN_STEPS: Final = 2
+_RATE_TOLERANCE: Final = Decimal("0.03")
+"""A converted amount can include a margin that the stated exchange rate omits."""
+
+
+def number(cell: str, mark: DecimalMark | None) -> Decimal | None:
+    """Return the signed value of a cell, or None. The result is evidence and is never recorded."""
+    if (written := split_amount(cell)) is None:
+        return None
+    try:
+        value = magnitude(cell, written, written.mark or mark or _grouping_mark(written.digits))
+    except CellError:
+        return None
+    return value.copy_negate() if written.sign in {"-", "DR"} else value
+
+
+def roles_by_balance(columns: Mapping[int, Numbers]) -> dict[str, int] | None:
+    """Return the amount (or debit and credit) and the balance, if only one choice adds up."""
+    amounts: list[tuple[dict[str, int], Numbers]] = [
+        ({"amount": at}, values) for at, values in columns.items()
+    ]
+    for debit, credit in permutations(columns, 2):
+        if are_exclusive(columns[debit], columns[credit]):
+            pairs = zip(columns[debit], columns[credit], strict=True)
+            net = [_size(into) if into else _size(out).copy_negate() for out, into in pairs]
+            amounts.append(({"debit": debit, "credit": credit}, net))
+    found = [
+        {**roles, "balance": at}
+        for roles, values in amounts
+        for at in columns.keys() - roles.values()
+        if _is_running(values, columns[at])
+    ]
+    return found[0] if len(found) == 1 else None
+
+
+def are_exclusive(one: Numbers, other: Numbers) -> bool:
+    """Return whether both columns have values, but never in the same row."""
+    return any(one) and any(other) and not any(map(all, zip(one, other, strict=True)))
+
+
+def repeats(values: Numbers, amounts: Sequence[Decimal]) -> bool:
+    """Return whether every value is zero or equals its row's amount, ignoring the sign."""
+    pairs = zip(values, amounts, strict=True)
+    return all(_size(value) == _size(amount) for value, amount in pairs if value)
+
+
+def is_gross_and_fee(gross: Numbers, fees: Numbers, amounts: Sequence[Decimal]) -> bool:
+    """Return whether the amounts are what remains of `gross` after `fees`."""
+    rows = [
+        (whole or Decimal(0), fee, net)
+        for whole, fee, net in zip(gross, fees, amounts, strict=True)
+    ]
+    charged = [net < whole for whole, fee, net in rows if fee]
+    return 2 * sum(charged) > len(charged) and all(
+        rounded(_size(EXACT.subtract(whole, net))) == rounded(_size(fee))
+        for whole, fee, net in rows
+    )
+
+
+def is_conversion(foreign: Numbers, rates: Numbers, amounts: Sequence[Decimal]) -> bool:
+    """Return whether the amounts result from `foreign` and a rate, in either direction."""
+    rows = [
+        (_size(one), rate, _size(own))
+        for one, rate, own in zip(foreign, rates, amounts, strict=True)
+    ]
+    return any(rates) and all(
+        _is_rate(rate, one, own) or _is_rate(rate, own, one) if rate else one in {0, own}
+        for one, rate, own in rows
+        if one or rate not in {None, 1}
+    )
+
+
+def _is_running(amounts: Numbers, balances: Numbers) -> bool:
+    """Return whether most changes of the balance equal an amount, in either row order."""
+    rows = [
+        (one, end) for one, end in zip(amounts, balances, strict=True) if one and end is not None
+    ]
+    for ordered in (rows, rows[::-1]):
+        steps = sum(
+            rounded(EXACT.add(before, amount)) == rounded(after)
+            for (_, before), (amount, after) in pairwise(ordered)
+        )
+        if steps >= _MIN_STEPS and 2 * steps > len(list(filter(None, balances))) - 1:
+            return len({amount for amount, _ in rows}) > 1  # A row number also rises by 1.
+    return False
+
+
+def _grouping_mark(digits: str) -> DecimalMark:
+    """Return the decimal mark under which an ambiguous `1.250` or `1,250` is 1250."""
+    return "comma" if "." in digits else "point"
+
+
+def _size(value: Decimal | None) -> Decimal:
+    return Decimal(0) if value is None else value.copy_abs()
+
+
+def _is_rate(rate: Decimal, source: Decimal, target: Decimal) -> bool:
+    """Return whether a rate converts `source` to `target`, allowing for the rate's rounding."""
+    rounding = Decimal("0.5").scaleb(min(-2, int(rate.as_tuple().exponent)))
+    return abs(source * rate - target) <= _RATE_TOLERANCE * target + source * rounding

@@ -1,0 +1,99 @@
+"""Queries the ledger for receipts of many ids, for histories, and for the token's rights."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.node.client.errors import NoHttpError, NotFoundError, UnavailableError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Iterable
+
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.shapes import HistoryItem, Receipt
+
+_Item = TypeVar("_Item")
+_CONCURRENT_REQUESTS: Final = 16
+PAGE_SIZE: Final = 1_000
+_MANY_USERS: Final = 200
+_LISTED_PER_USER: Final = 5
+"""Listing this many users costs a small share of the request for one user's history."""
+
+
+class Rights(msgspec.Struct, frozen=True):
+    """What the current token may do, as `GET /api/v1/access` reports it."""
+
+    may: list[str]
+    users: list[str] = []
+    """The user patterns of a scoped token. Empty means all users."""
+
+    def allows(self, user: str) -> bool:
+        """Return whether the token is valid for a user."""
+        return not self.users or any(
+            user.startswith(pattern[:-1]) if pattern.endswith("*") else user == pattern
+            for pattern in self.users
+        )
+
+
+async def read_rights(ledger: LedgerClient) -> Rights:
+    """Return the rights of the client's token. The client port does not serve histories."""
+    try:
+        return await ledger._get("/api/v1/access", Rights, {})  # noqa: SLF001 - no public method
+    except NoHttpError:
+        return Rights(["record"])
+    except NotFoundError:  # A node of version 0.1 has no tokens.
+        return Rights(["record", "read"])
+
+
+async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, Receipt]:
+    """Return the receipts for the given ids, omitting ids that are not committed."""
+    found = {}
+
+    async def look_up(identifier: bytes) -> None:
+        lookup = await ledger.receipt(UUID(bytes=identifier))
+        if lookup.receipt is not msgspec.UNSET:
+            found[identifier] = lookup.receipt
+
+    await for_each(ids, look_up)
+    return found
+
+
+async def scan_histories(
+    ledger: LedgerClient, users: Collection[str], visit: Callable[[HistoryItem], None]
+) -> None:
+    """Call `visit` with every transaction of the given users."""
+
+    async def scan(user: str) -> None:
+        async for item in ledger.transactions(user, page_size=PAGE_SIZE):
+            visit(item)
+
+    await for_each(await _without_new_users(ledger, users), scan)
+
+
+async def _without_new_users(ledger: LedgerClient, users: Collection[str]) -> Collection[str]:
+    """Omit the users that have no history, if listing the ledger's users is the cheaper query."""
+    if len(users) < _MANY_USERS:
+        return users
+    listed: list[str] = []
+    try:
+        async for name in ledger.users(page_size=PAGE_SIZE):
+            listed.append(name)
+            if len(listed) > _LISTED_PER_USER * len(users):
+                return users
+    except (NotFoundError, UnavailableError):  # an older node, or a list that is being built
+        return users
+    return [name for name in listed if name in users]
+
+
+async def for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[None]]) -> None:
+    """Call `work` with each item, a few at a time."""
+    remaining = iter(items)
+    while group := list(islice(remaining, _CONCURRENT_REQUESTS)):
+        for outcome in await asyncio.gather(*map(work, group), return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome

@@ -1,0 +1,121 @@
+"""The options that describe an import file, from the command line or from a TOML mapping file.
+
+user = "Customer"       # a column, or "=alice" for the same user in every row
+kind = "=deposit"
+amount = "Betrag"
+decimal = "comma"
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, ClassVar, Final, Literal, TypeVar
+
+import msgspec
+
+from bitnexus.cluster.bookkeeping.imports.names import USUAL_NAMES
+from bitnexus.node.config import ConfigError, read_toml
+
+CONSTANT: Final = "="
+"""The prefix of an option value that applies to every row and does not name a column."""
+NO_COLUMN: Final = "none"
+"""The option value that leaves a role unassigned."""
+
+DecimalMark = Literal["comma", "point"]
+Dates = Literal["day-first", "month-first", "year-first", "as-written"]
+
+
+class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """How to read a file. None means that the setting is detected from the file."""
+
+    moves_money: ClassVar[bool] = False
+    """Whether an open question about the amounts stops the import, rather than being a warning."""
+
+    user: str | None = None
+    kind: str | None = None
+    amount: str | None = None
+    debit: str | None = None
+    credit: str | None = None
+    sign: str | None = msgspec.field(default=None, name="sign_column")
+    fee: str | None = None
+    currency: str | None = None
+    date: str | None = None
+    memo: str | None = None
+    reference: str | None = None
+    balance: str | None = None
+    status: str | None = None
+    ignore_columns: str | None = None
+    id_from: str | None = None
+    """The field that identifies a transaction, such as an invoice number."""
+    source: str | None = None
+    encoding: str | None = None
+    decimal: DecimalMark | None = None
+    units: Literal["major", "minor"] | None = None
+    dates: Dates | None = None
+    century_start: Annotated[int, msgspec.Meta(ge=1900, le=2100)] | None = None
+    unsigned: Literal["debit", "credit"] | None = None
+    debit_values: str | None = None
+    settled_values: str | None = None
+    unsettled: Literal["skip", "record"] | None = None
+    sheet: str | None = None
+    bank_account: str | None = None
+    header_row: Annotated[int, msgspec.Meta(ge=0, le=1000)] | None = None
+    skip_rows: str | None = None
+    keep_rows: str | None = None
+    where: tuple[str, ...] | None = None
+
+    def table_options(self) -> list[str]:
+        """Return the flags that are set and that apply only to tables."""
+        names = (name for name in self.__struct_fields__ if name not in {"id_from", "encoding"})
+        return [self.flag(name) for name in names if getattr(self, name) is not None]
+
+    def flag(self, name: str) -> str:
+        """Return the command-line flag of a field."""
+        key = self.__struct_encode_fields__[self.__struct_fields__.index(name)]
+        return f"--{key.replace('_', '-')}"
+
+    def column_names(self) -> list[str]:
+        """Return the option values that select a column by its name."""
+        values = (getattr(self, role) for role in (*USUAL_NAMES, "id_from"))
+        return [
+            value
+            for value in values
+            if value and not (value.startswith(CONSTANT) or value.isdecimal() or value == NO_COLUMN)
+        ]
+
+
+class TransferOptions(FileOptions, frozen=True, kw_only=True):
+    """How to read transfers. A positive amount moves from the account `kind` to `user`."""
+
+    moves_money: ClassVar[bool] = True
+
+    user: str | None = msgspec.field(default=None, name="to")
+    kind: str | None = msgspec.field(default=None, name="from")
+    account: str | None = None
+    counter_account: str | None = None
+    fee_account: str | None = None
+
+
+_Options = TypeVar("_Options", bound=FileOptions)
+
+
+def file_options(flags: dict[str, object], mapping: Path | None, shape: type[_Options]) -> _Options:
+    """Merge command-line flags over the settings of a mapping file. Raises ConfigError."""
+    saved = shape() if mapping is None else _convert(read_toml(mapping), mapping, shape)
+    keys = dict(zip(shape.__struct_fields__, shape.__struct_encode_fields__, strict=True))
+    # An empty flag leaves the mapping file's setting in place. Without a mapping file, the empty
+    # value is kept so that the reader rejects it.
+    given = {
+        keys[name]: ",".join(value) if isinstance(value, list) and name != "where" else value
+        for name, value in flags.items()
+        if value is not None and (value != "" or mapping is None)
+    }
+    return _convert(msgspec.to_builtins(saved) | given, mapping, shape)
+
+
+def _convert(given: dict[str, object], mapping: Path | None, shape: type[_Options]) -> _Options:
+    try:
+        return msgspec.convert(given, shape)
+    except msgspec.ValidationError as error:
+        detail = str(error).replace("`", "'")
+        raise ConfigError(file=mapping or Path(), key="", detail=detail) from error

@@ -1,0 +1,79 @@
+"""Collects all open questions about a table, so that one more command can answer them."""
+
+from __future__ import annotations
+
+import re
+from contextlib import contextmanager
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.node.system.files.text import TextFileError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+_Options = TypeVar("_Options", bound=FileOptions)
+_SHOWN_ROWS: Final = 10
+_OFFERED: Final = re.compile(r"`(--[^`]+)`")
+
+
+@contextmanager
+def one_round(open_with: Callable[[_Options], object], options: _Options) -> Iterator[None]:
+    """Add the remaining questions to a question that the block raises.
+
+    The table is read again with an assumed answer until no question is left. Raises TableError.
+    """
+    try:
+        yield
+    except TextFileError as error:
+        if not error.likely:
+            raise
+        # With the right encoding, the most column names are recognized.
+        tried = (_remaining(open_with, options, {"encoding": name}) for name in error.likely)
+        texts = min((one for one in tried if one is not None), key=len, default=[])
+        raise _joined([f"{error}. Pass `--encoding NAME`.", *texts]) from error
+    except QuestionError as error:
+        texts = _remaining(open_with, options, error.assumed) or []
+        raise _joined([*str(error).split("\n"), *texts]) from error
+
+
+def _remaining(
+    open_with: Callable[[_Options], object], options: _Options, answer: Mapping[str, object]
+) -> list[str] | None:
+    """Return the questions that follow an answer, or None if the file cannot be decoded."""
+    texts: list[str] = []
+    while (assumed := msgspec.structs.replace(options, **answer)) != options:
+        options = assumed
+        try:
+            return texts + _row_questions(open_with(options))
+        except QuestionError as error:
+            answer = error.assumed
+            texts += str(error).split("\n")
+        except TextFileError:
+            return None
+        except TableError:
+            break  # The assumed answer may have caused this error.
+    return texts
+
+
+def _row_questions(opened: object) -> list[str]:
+    """Return the first row that needs each set of options."""
+    asked: dict[tuple[str, ...], str] = {}
+    outcomes = opened.read() if hasattr(opened, "read") else ()  # JSON has no questions
+    for one in outcomes:
+        if isinstance(one, Fault) and (offered := _OFFERED.findall(one.detail)):
+            asked.setdefault(tuple(offered), f"row {one.line}: {one.detail}.")
+    return list(islice(asked.values(), _SHOWN_ROWS))
+
+
+def _joined(texts: list[str]) -> TableError:
+    texts = list(dict.fromkeys(texts))
+    if len(texts) == 1:
+        return TableError(texts[0])
+    numbered = " ".join(f"({number}) {text}" for number, text in enumerate(texts, 1))
+    return TableError(f"{len(texts)} questions are open. {numbered}")

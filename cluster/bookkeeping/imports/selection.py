@@ -1,0 +1,115 @@
+"""Selects the rows of one account and one currency, and detects a table that needs a selection."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_amount
+from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
+from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
+from bitnexus.cluster.bookkeeping.imports.header import typed_name
+from bitnexus.cluster.bookkeeping.imports.names import ACCOUNT_NAMES, fold
+from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from bitnexus.cluster.bookkeeping.imports.columns import Columns
+    from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+    from bitnexus.cluster.bookkeeping.imports.rows import Row
+
+HIDDEN: Final = "hidden"
+"""Stands for the hidden rows of a sheet in `--skip-rows` and `--keep-rows`."""
+NOT_SELECTED: Final = "not selected by --where"
+_SHOWN_VALUES: Final = 8
+
+
+class RowFilter:
+    """The conditions of `--where`. The column None stands for the currency in the amount."""
+
+    def __init__(self, columns: Columns, options: FileOptions) -> None:
+        """Raises TableError if a condition names no column."""
+        self._columns, self._options = columns, options
+        self._wanted: dict[int | None, set[str]] = {}
+        for condition in options.where or ():
+            name, sign, value = condition.partition("=")
+            if not sign:
+                raise TableError(f"--where {condition}: expected COLUMN=VALUE")
+            is_role = name == "currency" and name not in map(typed_name, columns.names)
+            at = columns.roles.get(name) if is_role else columns.find("where", name)
+            self._wanted.setdefault(at, set()).add(_comparable(value))
+
+    def rejected_values(self, cells: list[str]) -> list[str]:
+        """Return the values of a row that fail their conditions."""
+        values = ((self._value(at, cells), wanted) for at, wanted in self._wanted.items())
+        return [value for value, wanted in values if _comparable(value) not in wanted]
+
+    def question(
+        self, rows: list[Row], currencies: set[str | None], *, is_confirmed: bool
+    ) -> QuestionError | None:
+        """Return a question if the rows may not all belong to the account.
+
+        `is_confirmed` is true if one running balance covers the rows.
+        """
+        columns, options = self._columns, self._options
+        if columns.is_statement and options.moves_money and len(currencies - {None}) > 1:
+            return self._choice("currencies", columns.roles.get("currency"), rows, "")
+        if is_confirmed:
+            return None
+        if columns.is_statement and (at := self._account_column(rows)) is not None:
+            ignore = f"`--ignore-columns {shlex.quote(self._name(at))}`"
+            return self._choice("accounts", at, rows, f" To read all rows, pass {ignore}.")
+        hidden = [row for row, cells in rows if isinstance(cells, HiddenRow)]
+        if hidden and not lists_hidden(options.keep_rows):
+            return QuestionError(
+                f"The sheet has hidden rows, such as row {hidden[0]}. Select rows with `--where "
+                f"COLUMN=VALUE`, or pass `--skip-rows {HIDDEN}` or `--keep-rows {HIDDEN}`.",
+                skip_rows=",".join(filter(None, [options.skip_rows, HIDDEN])),
+            )
+        return None
+
+    def _account_column(self, rows: list[Row]) -> int | None:
+        """Return the likeliest column of account numbers, if it has several values."""
+        columns = self._columns
+        places = {fold(name): at for at, name in enumerate(columns.names)}
+        for at in (places[name] for name in ACCOUNT_NAMES if name in places):
+            values = {typed_name(cells[at]) for _, cells in rows} - {""}
+            if values:
+                is_open = at in columns.unassigned() and at not in self._wanted
+                return at if is_open and len(values) > 1 else None
+        return None
+
+    def _choice(self, noun: str, at: int | None, rows: Iterable[Row], advice: str) -> QuestionError:
+        values = dict.fromkeys(filter(None, (self._value(at, cells) for _, cells in rows)))
+        conditions = [f"{self._name(at)}={value}" for value in values]
+        choices = (f"`--where {shlex.quote(one[:200])}`" for one in conditions[:_SHOWN_VALUES])
+        return QuestionError(
+            f"The file has rows of several {noun}. Select the rows of this account with "
+            f"{' or '.join(choices)}.{advice}",
+            where=tuple(dict.fromkeys([*(self._options.where or ()), *conditions[:1]])),
+        )
+
+    def _name(self, at: int | None) -> str:
+        if at is None:
+            return "currency"
+        name = self._columns.names[at]
+        return name if name.isprintable() and set(name).isdisjoint("=,") else str(at + 1)
+
+    def _value(self, at: int | None, cells: list[str]) -> str:
+        if at is not None:
+            return " ".join(cells[at].split())
+        for cell in (self._columns.value(role, cells) for role in AMOUNT_ROLES):
+            written = cell if isinstance(cell, CurrencyCell) else split_amount(cell)
+            if written and written.symbol:
+                return written.symbol
+        return self._columns.value("currency", cells)
+
+
+def lists_hidden(ranges: str | None) -> bool:
+    """Return whether the value of `--skip-rows` or `--keep-rows` includes the hidden rows."""
+    return HIDDEN in map(str.strip, (ranges or "").split(","))
+
+
+def _comparable(value: str) -> str:
+    return currency_code(value) or typed_name(value)

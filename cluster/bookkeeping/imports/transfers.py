@@ -1,0 +1,280 @@
+"""Converts the rows of a table to transfers, and finds the transfers that are already recorded.
+
+A table's `user` is the account that receives a positive amount, and its `kind` is the other
+account. A row's idempotency key contains the id that `staging` derives. A declined key stays
+declined, so each retry of a row uses that row's next key. So does a row whose import was undone.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from datetime import date
+from decimal import Decimal
+from itertools import count
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
+from bitnexus.cluster.bookkeeping.imports.matching import Match
+from bitnexus.cluster.bookkeeping.imports.series import series_key
+from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.protocol.amounts import EXACT
+from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
+from bitnexus.node.protocol.input.operations import id_of_key
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
+    from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import StatementRow, Transfer
+
+OPENING_MEMO: Final = "Opening balance"
+"""The start of the memo that marks a transfer as an opening balance."""
+MOVED_MEMO: Final = f"{OPENING_MEMO} moved to "
+"""The start of the memo of a transfer that cancels an opening balance. The new date follows."""
+MARK_KEY: Final = "bitnexus_import"
+"""The metadata key that identifies the import of a transfer, or the undo of a reversal."""
+_REDATED_DAYS: Final = 7
+"""How far a bank may move the date of an entry that keeps its id."""
+_SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
+
+
+class Row(msgspec.Struct, kw_only=True, gc=False):
+    """A row that moves `amount` from `other` to `account`, or back if `amount` is negative."""
+
+    line: int = 0
+    key: str = ""
+    id: str | None = None
+    """The value in the column `id`. See `kept_ids.py`."""
+    account: str
+    other: str
+    amount: Decimal
+    currency: str | None = None
+    date: str | None = None
+    memo: str | None = None
+    reference: str | None = None
+    metadata: dict[str, str] | None = None
+    fee: Decimal = Decimal(0)
+    """What `fee_account` receives from `other`, in addition to `amount`."""
+    fee_account: str | None = None
+
+    @classmethod
+    def of(cls, entry: ImportEntry) -> Row:
+        """Decode a row that was staged with `staged_record`."""
+        place = {"line": entry.line, "key": series_key(entry.id_bytes)}
+        return msgspec.convert(entry.as_new().payload | place, cls)
+
+    @property
+    def accounts(self) -> list[str]:
+        """The accounts that the row names."""
+        return [self.account, self.other, *filter(None, [self.fee_account])]
+
+    @property
+    def changes(self) -> dict[str, Decimal]:
+        """The amount that each account receives."""
+        changes = {self.account: self.amount}
+        for name, amount in (
+            (self.other, EXACT.add(self.amount, self.fee).copy_negate()),
+            (self.fee_account or "", self.fee),
+        ):
+            changes[name] = EXACT.add(changes.get(name, 0), amount)
+        return {name: amount for name, amount in changes.items() if amount}
+
+    @property
+    def debited(self) -> str:
+        """The account that the money leaves, or the first such account by name."""
+        if self.fee:
+            return min(name for name, amount in self.changes.items() if amount < 0)
+        return self.other if self.amount > 0 else self.account
+
+    def transfer(self, currency: str, attempt: int = 0, mark: str = "") -> NewTransfer:
+        """Return the transfer, after `attempt` earlier attempts were declined or undone."""
+        currency = self.currency or currency
+        new = NewTransfer(
+            source=self.debited,
+            target=self.account if self.amount > 0 else self.other,
+            amount=f"{self.amount.copy_abs():f}",
+            currency=currency,
+            date=self.date,
+            memo=_row_memo(self.memo) if self.key else self.memo,
+            reference=self.reference,
+            metadata={**(self.metadata or {}), MARK_KEY: mark},
+            key=self._key(attempt),
+        )
+        if not self.fee:
+            return new
+        postings = [
+            NewPosting(account=name, amount=f"{amount:f}", currency=currency)
+            for name, amount in self.changes.items()
+        ]
+        simple = dict.fromkeys(("source", "target", "amount", "currency"))
+        return msgspec.structs.replace(new, **simple, postings=postings)
+
+    def id_of(self, attempt: int = 0, debited: str | None = None) -> str:
+        """Return the id of an attempt. It depends on the debited account."""
+        return uuid_text(id_of_key("transfer", debited or self.debited, self._key(attempt)))
+
+    def equals(self, transfer: Transfer) -> bool:
+        """Return whether a recorded transfer has this row's accounts, amount and details."""
+        amounts = {one.account: one.amount for one in transfer.postings}
+        details = (self.date or transfer.date, _row_memo(self.memo), self.reference)
+        is_equal = amounts == self.changes
+        return is_equal and details == (transfer.date, _row_memo(transfer.memo), transfer.reference)
+
+    def _key(self, attempt: int) -> str:
+        return f"{self.key}:{attempt}" if attempt else self.key
+
+
+def staged_record(table: Table, record: Record, fee_account: str | None = None) -> Record:
+    """Replace a record's payload with the fields of a `Row`.
+
+    The other columns become metadata. The balance is omitted, because both parties can read it.
+    """
+    payload, columns = record.payload, table.columns
+    omitted = {*ROLE_KEYS, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
+    metadata = {name: cell for name, cell in payload.items() if cell and name not in omitted}
+    fields = {name: payload[name] for name in ROLE_KEYS if payload.get(name)}
+    if record.day is None:
+        fields.pop("date", None)
+    fields |= {"account": record.user, "other": record.kind}
+    if record.fee and fee_account not in {None, record.kind}:
+        fields |= {"fee": f"{record.fee:f}", "fee_account": fee_account}
+    return record._replace(kind="transfer", payload={**fields, "metadata": metadata or None})
+
+
+class Attempt(NamedTuple):
+    """The latest recorded attempt of a row, counted from 0."""
+
+    number: int
+    """The number of the last derived key that is spent, or -1 if only a kept id is spent."""
+    transfer: Transfer
+    is_undone: bool = False
+    """Whether `--undo` reversed the transfer. A row that was reversed otherwise stays known."""
+
+
+def mark_of(transfer: Transfer) -> str | None:
+    """Return the mark of the import that recorded a transfer, if it has one."""
+    return transfer.metadata.get(MARK_KEY) if isinstance(transfer.metadata, dict) else None
+
+
+async def read_attempt(ledger: LedgerClient, transfer_id: str, number: int) -> Attempt:
+    """Return the attempt with an id. Raises NotFoundError."""
+    transfer = await ledger.get_transfer(transfer_id)
+    reversal = transfer.ended_by and await ledger.get_transfer(transfer.ended_by)
+    return Attempt(number, transfer, bool(reversal and mark_of(reversal)))
+
+
+async def latest_attempts(ledger: LedgerClient, rows: Iterable[Row]) -> dict[int, Attempt]:
+    """Look up each row's keys in turn. Return the attempts by line, omitting new rows."""
+    found: dict[int, Attempt] = {}
+
+    async def look_up(row: Row) -> None:
+        for number in count():
+            try:
+                found[row.line] = last = await read_attempt(ledger, row.id_of(number), number)
+            except NotFoundError:
+                return
+            if last.transfer.status != "declined" and not last.is_undone:
+                return
+
+    await for_each(rows, look_up)
+    return found
+
+
+class _Posted(NamedTuple):
+    """An entry of one of the file's accounts."""
+
+    date: str
+    amount: Decimal
+    others: list[str]
+    description: str
+    is_reversed: bool
+
+
+class PostedEntries:
+    """The entries of the file's accounts in the file's period that no row accounts for yet."""
+
+    def __init__(self, *, has_unique_references: bool) -> None:
+        self._has_unique_references = has_unique_references
+        self._entries: dict[tuple[str, str], _Posted] = {}
+        """By account and transfer id."""
+        self._near: defaultdict[tuple[str, str, Decimal], list[str]] = defaultdict(list)
+        self._referenced: defaultdict[tuple[object, ...], list[str]] = defaultdict(list)
+        """By account, reference, and either the date or the amount."""
+
+    async def read(self, ledger: LedgerClient, accounts: Iterable[str], days: set[str]) -> None:
+        """Read the statements of the accounts from the first to the last of `days`."""
+        since, until = min(days, default=None), max(days, default=None)
+        if since and until and self._has_unique_references:
+            since, until = _shifted(since, -_REDATED_DAYS), _shifted(until, _REDATED_DAYS)
+
+        async def scan(name: str) -> None:
+            async for page in ledger.statement(name, since=since, until=until, page_size=PAGE_SIZE):
+                for one in page.rows:
+                    self._add(name, one)
+
+        await for_each(accounts, scan)
+
+    def take(self, account: str, transfer_id: str) -> Match | None:
+        """Account for the entry of a transfer, if there is such an entry."""
+        entry = self._entries.pop((account, transfer_id), None)
+        return entry and Match(UUID(transfer_id).bytes, entry.description)
+
+    def is_reversed(self, account: str, transfer_id: str) -> bool:
+        """Return whether the entry of a transfer exists and is reversed."""
+        entry = self._entries.get((account, transfer_id))
+        return entry is not None and entry.is_reversed
+
+    def take_near(self, row: Row, *, needs_other: bool) -> tuple[Match, bool] | None:
+        """Take an entry with the row's date and amount. Also return whether it has the row's key.
+
+        It has that key if the row was imported with another counter-account.
+        """
+        ids = self._near.get((row.account, row.date or "", row.amount), [])
+        while ids and (row.account, ids[-1]) not in self._entries:
+            ids.pop()
+        for transfer_id in reversed(ids):
+            entry = self._entries.get((row.account, transfer_id))
+            if entry is not None and (not needs_other or row.other in entry.others):
+                match = self.take(row.account, transfer_id)
+                return match and (match, transfer_id == row.id_of(debited=entry.others[0]))
+        # Some banks reuse ids, so a changed entry must have kept its date or its amount.
+        for kept in (row.date, row.amount):
+            ids = self._referenced.get((row.account, row.reference, kept), [])
+            while ids:
+                if match := self.take(row.account, ids.pop()):
+                    return match, False
+        return None
+
+    def amounts_on(self, day: str | None) -> list[Decimal]:
+        """Return the amounts of the remaining entries of a day."""
+        return [one.amount for one in self._entries.values() if one.date == day]
+
+    def _add(self, account: str, row: StatementRow) -> None:
+        if not row.amount or row.transfer is None or (row.memo or "").startswith(OPENING_MEMO):
+            return
+        parts = (row.date, f"{row.amount:f}", *row.counterparties[:1], row.memo)
+        text = f"{' | '.join(filter(None, parts)):.100} (block {row.index})"
+        posted = _Posted(row.date, row.amount, row.counterparties, text, row.status == "reversed")
+        self._entries[account, row.transfer] = posted
+        if row.status != "reversed" and row.kind != "reverse":
+            self._near[account, row.date, row.amount].append(row.transfer)
+            if row.reference and self._has_unique_references:
+                for kept in (row.date, row.amount):
+                    self._referenced[account, row.reference, kept].append(row.transfer)
+
+
+def _row_memo(memo: str | None) -> str | None:
+    """Return a row's memo in a form that does not mark an opening balance. Payers write memos."""
+    return memo[0].lower() + memo[1:] if memo and memo.startswith(OPENING_MEMO) else memo
+
+
+def _shifted(day: str, days: int) -> str:
+    ordinal = date.fromisoformat(day).toordinal() + days
+    return date.fromordinal(min(max(1, ordinal), date.max.toordinal())).isoformat()

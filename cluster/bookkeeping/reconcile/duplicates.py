@@ -1,0 +1,104 @@
+"""Finds the rows of an import that another writer has already recorded in the account."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.lookups import for_each
+from bitnexus.cluster.bookkeeping.imports.transfers import mark_of
+from bitnexus.cluster.bookkeeping.reconcile.items import (
+    DEFAULT_DAYS,
+    Window,
+    bank_line,
+    date_of,
+    day_of,
+    read_books,
+)
+from bitnexus.cluster.bookkeeping.reconcile.matcher import match
+from bitnexus.cluster.bookkeeping.reconcile.references import References
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+
+    from bitnexus.cluster.bookkeeping.imports.matching import Match as KnownRow
+    from bitnexus.cluster.bookkeeping.imports.transfers import Row
+    from bitnexus.cluster.bookkeeping.reconcile.items import Item
+    from bitnexus.cluster.bookkeeping.reconcile.matcher import Match
+    from bitnexus.node.client.ledger import LedgerClient
+
+DUPLICATE_ADVICE: Final = (
+    ". Another writer appears to record these payments. Compare the file with `bitnexus "
+    "reconcile`, whose `--bank-only` saves the missing rows, or pass `--similar record` if all "
+    "rows are new."
+)
+
+
+class Duplicates(NamedTuple):
+    """The rows that match entries of another writer."""
+
+    is_likely: bool
+    """False if at most one amount matches, which can be chance."""
+    rows: list[Fault]
+
+
+async def find_duplicates(
+    ledger: LedgerClient,
+    account: str,
+    rows: Iterable[Row],
+    days: Collection[str],
+    known: Mapping[int, KnownRow],
+) -> Duplicates:
+    """Match the rows that are not `known` with both signs. `days` has the dates of all rows."""
+    window = Window(day_of(min(days)), day_of(max(days)), DEFAULT_DAYS)
+    books = await read_books(ledger, account, window)
+    used = {uuid_text(one.identifier) for one in known.values() if one.identifier}
+    entries = [one for one in books.entries if not (one.transfer in used or one.partner)]
+    lines, counter_accounts = [], set()
+    for row in rows if entries else ():
+        if row.line not in known:
+            lines.append(bank_line(row, books.page))
+            counter_accounts.add(row.other)
+    references, books = References(lines, entries), books._replace(entries=entries)
+    imported: set[str] = set()
+
+    async def check_writer(entry: Item) -> None:
+        # Within the period, an import with other counter-accounts counts as another writer.
+        is_inside = window.first <= entry.day <= window.last
+        is_plausible = not is_inside or counter_accounts.intersection(entry.details)
+        if is_plausible and mark_of(await ledger.get_transfer(entry.transfer)):
+            imported.add(entry.transfer)
+
+    results = []
+    for sign in (1, -1):
+        matches = match(lines, books.with_sign(sign).entries, references, window.days)
+        await for_each((one for found in matches for one in found.entries), check_writer)
+        results.append(_duplicates(matches, imported, references))
+    return max(results, key=lambda one: (one.is_likely, len(one.rows)))
+
+
+async def can_be_chance(ledger: LedgerClient, row: Row, near: KnownRow) -> bool:
+    """Return whether a similar transfer is from another writer and shares no text with the row."""
+    transfer = await ledger.get_transfer(uuid_text(near.identifier or b""))
+    shared = {row.memo, row.reference} & {transfer.memo, transfer.reference}
+    return not (mark_of(transfer) or any(shared))
+
+
+def _duplicates(matches: list[Match], imported: set[str], references: References) -> Duplicates:
+    rows, has_reference = [], False
+    for found in matches:
+        entries = (one for one in found.entries if one.transfer not in imported)
+        for line, entry in zip(found.lines, entries, strict=False):
+            # With the same reference, a similar amount is the same payment less a fee.
+            if found.outcome == "matched" or 2 * abs(line.amount - entry.amount) < abs(
+                entry.amount
+            ):
+                has_reference |= (
+                    found.basis == "reference" and references.mentions[line].is_distinctive
+                )
+                detail = (
+                    f"matches transfer {entry.transfer} of {date_of(entry.day)} by {found.basis}"
+                )
+                rows.append(Fault(line.row, detail))
+    return Duplicates(has_reference or len(rows) > 1, rows)

@@ -1,0 +1,180 @@
+"""The lines of a bank statement and the entries of an account, in a comparable form.
+
+A day is a `date.toordinal()`, and an amount is an integer in the account's smallest unit.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, replace
+from datetime import date
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
+from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
+from bitnexus.node.protocol.amounts import EXACT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from decimal import Decimal
+
+    from bitnexus.cluster.bookkeeping.imports.transfers import Row
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import Statement
+
+DEFAULT_DAYS: Final = 5
+"""Covers a payment that is sent on the day before a weekend with two bank holidays."""
+
+
+class Window(NamedTuple):
+    """The period of a statement, and for how many days a payment can be in transit."""
+
+    first: int
+    last: int
+    days: int
+
+
+class Rank(IntEnum):
+    """The order in which entries are considered for a line."""
+
+    EXPECTED = 0
+    OTHER_PERIOD = 1
+    REVERSED = 2
+    """A reversed entry or its reversal. The bank has neither if the entry was a mistake."""
+
+
+@dataclass(slots=True, eq=False)
+class Item:
+    """A line of the bank or an entry of the account. Items are compared by identity."""
+
+    day: int
+    amount: int
+    reference: str = ""
+    memo: str = ""
+    details: tuple[str, ...] = ()
+    """The other cells of a line, or the counterparties of an entry."""
+    row: int = 0
+    transfer: str = ""
+    partner: str = ""
+    """The transfer that reverses this entry in full, or that this entry reverses in full."""
+    rank: Rank = Rank.EXPECTED
+
+    @property
+    def content(self) -> tuple[object, ...]:
+        """The values in which interchangeable items are equal."""
+        return self.day, self.amount, self.reference, self.memo, self.details
+
+
+class Books(NamedTuple):
+    """An account as of one block."""
+
+    page: Statement
+    entries: list[Item]
+    closing: int
+    """The balance at the end of the period."""
+
+    def with_sign(self, sign: int) -> Books:
+        """Return a copy whose amounts are multiplied by `sign`."""
+        entries = [replace(one, amount=sign * one.amount) for one in self.entries]
+        return Books(self.page, entries, sign * self.closing)
+
+
+async def read_books(
+    ledger: LedgerClient,
+    account: str,
+    window: Window,
+    *,
+    lookback: int = 0,
+    at_index: int | None = None,
+) -> Books:
+    """Read the entries that can match a line of the period, and `lookback` earlier days."""
+    since, until = window.first - window.days - lookback, window.last + window.days
+    entries: list[Item] = []
+    async for page in ledger.statement(
+        account, since=date_of(since), until=date_of(until), at_index=at_index, page_size=PAGE_SIZE
+    ):
+        entries += (
+            Item(
+                day_of(row.date),
+                units(row.amount, page.decimals),
+                row.reference or "",
+                row.memo or "",
+                tuple(row.counterparties),
+                transfer=row.transfer or "",
+                partner=row.ended_by or "",
+            )
+            for row in page.rows
+            if row.amount
+        )
+    later = total(one for one in entries if one.day > window.last)
+    rank_entries(entries, window)
+    closing = units(page.closing_balance, page.decimals) - later
+    return Books(page, _without_openings(entries), closing)
+
+
+def rank_entries(entries: list[Item], window: Window) -> None:
+    """Set each entry's rank, and link each reversed entry with its reversal."""
+    by_id = {one.transfer: one for one in entries}
+    for one in entries:
+        other = by_id.get(one.partner)
+        if other is not None and other.amount == -one.amount:
+            other.partner = one.transfer
+        else:
+            one.partner = ""
+    for one in entries:
+        if one.partner:
+            one.rank = Rank.REVERSED
+        elif not window.first <= one.day <= window.last:
+            one.rank = Rank.OTHER_PERIOD
+
+
+def _without_openings(entries: list[Item]) -> list[Item]:
+    """Omit an opening balance on the first day, and opening balances that were moved back."""
+    openings = {one for one in entries if one.memo.startswith(OPENING_MEMO) and not one.partner}
+    sums: Counter[int] = Counter()
+    for one in openings:
+        sums[one.day] += one.amount
+    return [
+        one
+        for one in entries
+        if one not in openings or (one.day > entries[0].day and sums[one.day])
+    ]
+
+
+def bank_line(row: Row, page: Statement) -> Item:
+    """Convert a dated row. Raises TableError if it does not fit the account of `page`."""
+    if row.currency not in {None, page.currency}:
+        raise TableError(
+            f"row {row.line}: the amount is in {row.currency}, but account {page.account!r} is in "
+            f"{page.currency}"
+        )
+    amount = units(row.amount, page.decimals, f"row {row.line}:")
+    details = tuple((row.metadata or {}).values())
+    return Item(
+        day_of(row.date or ""), amount, row.reference or "", row.memo or "", details, row.line
+    )
+
+
+def units(amount: Decimal, decimals: int, label: str = "the balance") -> int:
+    """Convert an amount to the smallest unit. Raises TableError instead of rounding."""
+    scaled = amount.scaleb(decimals, EXACT)
+    if scaled != int(scaled):
+        raise TableError(f"{label} {amount:f} has more than the account's {decimals} decimals")
+    return int(scaled)
+
+
+def total(items: Iterable[Item]) -> int:
+    """Return the sum of the amounts."""
+    return sum(one.amount for one in items)
+
+
+def day_of(text: str) -> int:
+    """Return the day of an ISO date."""
+    return date.fromisoformat(text).toordinal()
+
+
+def date_of(day: int) -> date:
+    """Return the date of a day, or the nearest date that exists."""
+    return date.fromordinal(min(max(1, day), date.max.toordinal()))

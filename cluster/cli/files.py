@@ -1,0 +1,106 @@
+"""File helpers for commands, with errors that name the file."""
+
+from __future__ import annotations
+
+import io
+import os
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final, cast
+
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.client_keys import parse_key
+from bitnexus.node.system.files.text import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from bitnexus.consensus.membership.members import Genesis
+
+
+CLIENT_KEY_VARIABLE: Final = "BITNEXUS_CLIENT_KEY"
+"""The path of a file with the client's secret CURVE key, readable only by its owner."""
+_OTHERS: Final = 0o077
+_LONGEST_KEY_TEXT: Final = 256
+
+
+@contextmanager
+def naming(file: Path, *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
+    """Convert an OSError to a CommandError that names the file."""
+    try:
+        yield
+    except OSError as error:
+        raise CommandError(f"{error.filename or file}: {error.strerror}", code) from error
+
+
+@contextmanager
+def reading(file: Path, what: str = "", *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
+    """Convert I/O and parse errors to CommandError. `what` prefixes a parse error's message."""
+    try:
+        with naming(file, code=code):
+            yield
+    except (ValueError, RecursionError) as error:
+        raise CommandError(f"{file}: {what}{error}", code) from error
+
+
+def read_genesis(file: Path) -> Genesis:
+    """Read a genesis file; raises CommandError."""
+    from bitnexus.consensus.membership.members import load_genesis
+
+    with reading(file, code=ExitCode.CONFIG):
+        return load_genesis(read_text(file))
+
+
+def write_new(file: Path, content: str | bytes, *, mode: int = 0o666) -> None:
+    """Create and fsync a new file. Raises CommandError if it exists, or OSError."""
+    with new_file(file, mode=mode) as stream:
+        stream.write(content.encode() if isinstance(content, str) else content)
+
+
+@contextmanager
+def new_file(file: Path, *, mode: int = 0o666) -> Iterator[BinaryIO]:
+    """Like `write_new`, but yield the open file. The file is removed if writing it fails."""
+    try:
+        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    except FileExistsError as error:
+        detail = f"{file} already exists and was not changed"
+        raise CommandError(detail, ExitCode.ALREADY_THERE) from error
+    try:
+        with os.fdopen(descriptor, "wb") as stream:
+            yield stream
+            stream.flush()
+            os.fsync(stream.fileno())
+    except BaseException:
+        file.unlink(missing_ok=True)
+        raise
+
+
+def open_scratch_file() -> BinaryIO:
+    """Return a temporary file, or a memory buffer if no temporary directory is writable.
+
+    A container with a read-only root may have no /tmp, and /tmp may be full.
+    """
+    try:
+        return cast("BinaryIO", tempfile.TemporaryFile())
+    except FileNotFoundError:  # tempfile found no writable directory
+        return io.BytesIO()
+
+
+def client_key() -> bytes | None:
+    """Return the secret CURVE key in the file that BITNEXUS_CLIENT_KEY names, or None."""
+    name = os.environ.get(CLIENT_KEY_VARIABLE, "")
+    if not name:
+        return None
+    with reading(Path(name), code=ExitCode.CONFIG), Path(name).open(encoding="utf-8") as file:
+        # Use fstat, because the path may refer to a different file by now.
+        if os.fstat(file.fileno()).st_mode & _OTHERS:
+            detail = f"{name} is accessible to other users: create a new key, with mode 600"
+            raise CommandError(detail, ExitCode.CONFIG)
+        return parse_key(file.read(_LONGEST_KEY_TEXT).strip())
+
+
+def keep_file(out: Path, document: bytes) -> None:
+    """Write a new file. Raises CommandError if it exists or cannot be written."""
+    with naming(out, code=ExitCode.FAILED):
+        write_new(out, document)

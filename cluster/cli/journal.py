@@ -1,0 +1,56 @@
+"""`bitnexus journal`: exports all accounts and transfers for hledger."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.reports.journal import Journal
+from bitnexus.cluster.cli.ledger import MAX_PAGE
+from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.cli.output import counted, print_result, progress_bar
+from bitnexus.cluster.cli.statement import OutputOption, new_output
+from bitnexus.node.process.errors import CommandError, ExitCode
+
+if TYPE_CHECKING:
+    from bitnexus.node.client.ledger import LedgerClient
+
+
+@with_options(timeout=30.0)
+def journal(
+    *,
+    output: OutputOption = None,
+    at_index: Annotated[
+        int | None, typer.Option("--at-index", metavar="N", min=0, help="As of this block.")
+    ] = None,
+    nodes: ClientOptions,
+) -> None:
+    """Export all accounts and transfers as an hledger journal, with balance assertions."""
+    if nodes.as_json and output is None:
+        raise CommandError("--json prints a summary, so it requires --output", ExitCode.USAGE)
+
+    async def work(ledger: LedgerClient) -> dict[str, int]:
+        if (await read_rights(ledger)).users:
+            detail = "a journal covers all accounts, so it needs a token without a scope"
+            raise CommandError(detail, ExitCode.NOT_ALLOWED)
+        balances = await ledger.trial_balance(at_index=at_index)
+        index, count = balances.read_index, len(balances.accounts)
+        with new_output(output) as stream, closing(Journal(balances)) as books:
+            with progress_bar("read accounts", total=count) as move:
+                for number, one in enumerate(balances.accounts, 1):
+                    async for page in ledger.statement(
+                        one.account, at_index=index, consistency="local", page_size=MAX_PAGE
+                    ):
+                        books.add(page)
+                    move(number)
+            stream.writelines(map(str.encode, books.entries()))
+        return {"accounts": count, "transfers": books.count, "read_index": index}
+
+    found = nodes.call(work)
+    if output is not None:
+        text = f"{counted(found['transfers'], 'transfer')}, {counted(found['accounts'], 'account')}"
+        text = f"wrote {output}: {text}, as of block {found['read_index']}"
+        print_result(found, text, as_json=nodes.as_json)

@@ -1,0 +1,88 @@
+"""`bitnexus lock-period`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bitnexus.cluster.cli.accounts import IdOptions
+from bitnexus.cluster.cli.far_dates import question_dates
+from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.cli.output import (
+    print_line,
+    print_note,
+    print_result,
+    print_table,
+    write_json,
+)
+from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.node.client.errors import LedgerClientError
+from bitnexus.node.process.errors import CommandError, ExitCode
+
+if TYPE_CHECKING:
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import PeriodLock
+
+
+@with_options(timeout=30.0)
+def lock_period(
+    through: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="DAY|none", help="The last booking date to lock, before today in UTC."
+        ),
+    ] = None,
+    *,
+    ids: IdOptions,
+    nodes: WriteOptions,
+) -> None:
+    """Decline every later transfer whose booking date is DAY or earlier.
+
+    An earlier day moves the lock back, and none lifts it. Without DAY, the command lists the locks,
+    newest first. The first is in force.
+    """
+    if through is None:
+        if nodes.key_files or nodes.prepare or any(ids.arguments().values()):
+            raise CommandError("specify the DAY to lock, or none", ExitCode.USAGE)
+        nodes.call(lambda ledger: _list_locks(ledger, nodes))
+        return
+    question_dates([through])
+    print_lock(nodes.write("lock_period", through.lower(), **ids.arguments()), nodes)
+
+
+async def _list_locks(ledger: LedgerClient, nodes: ClientOptions) -> None:
+    locks = [lock async for lock in ledger.period_locks()]
+    if nodes.as_json:
+        for lock in locks:
+            write_json(lock)
+    elif locks:
+        rows = [(one.through or "none", one.timestamp, str(one.index), one.id) for one in locks]
+        print_table(("through", "time", "block", "id"), rows, right="block")
+    else:
+        print_line("no period has been locked")
+
+
+def print_lock(lock: PeriodLock, nodes: ClientOptions) -> None:
+    """Print the effect of a period lock."""
+    text = f"booking dates through {lock.through} are" if lock.through else "no booking date is"
+    print_result(lock, f"{text} locked as of block {lock.index}", as_json=nodes.as_json)
+    if note := nodes.call(lambda ledger: _reopening_note(ledger, lock)):
+        print_note(note)
+
+
+async def _reopening_note(ledger: LedgerClient, lock: PeriodLock) -> str | None:
+    """Return a warning if `lock` reopened booking dates, because its day may be a typing error."""
+    try:
+        async for one in ledger.period_locks():
+            if (one.index, one.position) >= (lock.index, lock.position):
+                continue
+            if (one.through or "") <= (lock.through or ""):
+                return None
+            return (
+                f"this reopened booking dates through {one.through}. To lock them again, run "
+                f"`bitnexus lock-period {one.through}`"
+            )
+    except LedgerClientError as error:  # The lock is recorded, so the command must not fail.
+        return f"could not check whether this reopened any booking dates: {error}"
+    return None

@@ -1,0 +1,286 @@
+"""`bitnexus token` and `bitnexus client-key`: manage credentials for HTTP and ZeroMQ clients."""
+
+from __future__ import annotations
+
+import re
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from bitnexus.cluster.cli.access_copy import copy_access_file, expand_targets
+from bitnexus.cluster.cli.files import CLIENT_KEY_VARIABLE, naming, write_new
+from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE, JsonOption
+from bitnexus.cluster.cli.output import print_result, print_table, write_json
+from bitnexus.node.keys.access import (
+    MAX_BOOKING_DAYS,
+    NoClientError,
+    add_client,
+    format_time,
+    load_clients,
+    remove_client,
+)
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.client_keys import key_text
+from bitnexus.node.protocol.rights import Right
+
+token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
+
+ClientArgument = Annotated[str, typer.Argument(metavar="CLIENT", help="The client's name.")]
+FileOption = Annotated[Path, typer.Option(help="The access file of the nodes.")]
+CopyToOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="TARGET",
+        help="Replace this access file, locally or over ssh, keeping its owner and mode. May be "
+        "repeated. {host} and {name} expand to each node directory next to --file: "
+        "'root@{host}:/var/lib/bitnexus/node/access.toml'.",
+        show_default=False,
+    ),
+]
+AnyIdOption = Annotated[
+    bool,
+    typer.Option(
+        "--any-id",
+        help="With --user: accept derived ids without an idempotency key, as version 0.2 "
+        "importers send them. The token can then probe and claim other users' transaction ids.",
+    ),
+]
+ExpiresOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="WHEN",
+        help="When the token stops working: 90d, 12h, 2027-03-01 (00:00 UTC) or an RFC 3339 "
+        "time. (default: never)",
+        show_default=False,
+    ),
+]
+BookingDaysOption = Annotated[
+    int | None,
+    typer.Option(
+        metavar="DAYS",
+        min=0,
+        max=MAX_BOOKING_DAYS,
+        help="Allow only booking dates within this many days of today in UTC. 1 covers today in "
+        "every time zone. (default: any date)",
+        show_default=False,
+    ),
+]
+client_key_app = typer.Typer(no_args_is_help=True, help="Manage keys for the ZeroMQ client port.")
+
+
+@token_app.command()
+def new(
+    name: ClientArgument,
+    *,
+    may: Annotated[list[Right], typer.Option(help="A right to grant. May be repeated.")],
+    user: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ID",
+            help="Scope the token to this account or user id, or to a prefix that ends with *. "
+            "May be repeated. (default: no restriction)",
+            show_default=False,
+        ),
+    ] = None,
+    any_id: AnyIdOption = False,
+    expires: ExpiresOption = None,
+    booking_days: BookingDaysOption = None,
+    file: Annotated[
+        Path, typer.Option(help="The access file of the nodes. Created if missing.")
+    ] = Path("access.toml"),
+    copy_to: CopyToOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Create a token, print it once, and add the client to the access file.
+
+    The right pay moves money, and the right manage opens and changes accounts. Together they can
+    create money. See docs/access.md for all rights.
+
+    Example: `bitnexus token new shop --may read --may pay --user shop --booking-days 1`
+    """
+    end = None if expires is None else _parse_expiry(expires)
+    targets = _targets(file, copy_to)
+    rights = frozenset(may)
+    with naming(file, code=ExitCode.CONFIG):
+        is_new_file = not file.exists()
+        token = add_client(
+            file,
+            name,
+            rights,
+            user or (),
+            strict_ids=not any_id,
+            expires=end,
+            booking_days=booking_days,
+        )
+    document: dict[str, object] = {"client": name, "token": token}
+    lines = [f"Token for {name} (shown only once): {token}"]
+    if end is not None:
+        document["expires"] = format_time(end)
+        lines.append(f"It expires at {format_time(end)}.")
+    if booking_days is not None:
+        lines.append("Nodes before version 0.5 reject an access file with booking_days.")
+    if is_new_file:
+        lines.append(f"Created the access file {file.absolute()}, which lists only this client.")
+    if not targets:
+        lines.append(f"Copy {file} to every node, for example with `token copy --copy-to TARGET`.")
+        lines.append(f"On the client, set {TOKEN_VARIABLE} to the token.")
+    _copy_and_report(file, targets, document, lines, may_revoke=[], as_json=as_json)
+
+
+@token_app.command("list")
+def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption = False) -> None:
+    """List the clients in the access file, with their rights, users and expiry."""
+    with naming(file, code=ExitCode.CONFIG):
+        clients = list(load_clients(file).values())
+    documents, rows = [], []
+    for client in clients:
+        may = [right for right in Right if right in client.may]
+        users = None if client.users is None else client.users.patterns
+        expires = None if client.expires is None else format_time(client.expires)
+        documents.append(
+            {
+                "client": client.name,
+                "may": may,
+                "users": users,
+                "strict_ids": client.strict_ids,
+                "expires": expires,
+                "booking_days": client.booking_days,
+            }
+        )
+        scope = "all" if users is None else ", ".join(map(repr, users))
+        if client.strict_ids:
+            scope += " (strict ids)"
+        if client.booking_days is not None:
+            scope += f" (booking days: {client.booking_days})"
+        if client.is_expired(time.time()):
+            expires = f"{expires} (expired)"
+        rows.append((client.name, ", ".join(may), scope, expires or "never"))
+    if as_json:
+        write_json({"clients": documents})
+    else:
+        print_table(("client", "may", "users", "expires"), rows)
+
+
+@token_app.command()
+def remove(
+    name: ClientArgument,
+    *,
+    file: FileOption = Path("access.toml"),
+    copy_to: CopyToOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Remove a client from the access file. Its token is revoked once every node has the file."""
+    targets = _targets(file, copy_to)
+    try:
+        with naming(file, code=ExitCode.CONFIG):
+            digests = [key for key, client in load_clients(file).items() if client.name == name]
+            remove_client(file, name)
+    except NoClientError as error:
+        if not targets:
+            raise
+        detail = (
+            f"{error}. Nothing was copied. If an earlier copy failed, that node still accepts the "
+            "token: run `bitnexus token copy` with the same --file and --copy-to."
+        )
+        raise CommandError(detail, ExitCode.NOT_FOUND) from error
+    line = f"Removed {name} from {file}. Copy the file to every node to revoke the token."
+    if targets:
+        line = f"Removed {name} from {file}."
+    _copy_and_report(file, targets, {"client": name}, [line], may_revoke=digests, as_json=as_json)
+
+
+@token_app.command()
+def copy(
+    *, copy_to: CopyToOption, file: FileOption = Path("access.toml"), as_json: JsonOption = False
+) -> None:
+    """Copy the access file to the nodes, after an edit or a failed copy.
+
+    This revokes every token that the file does not contain.
+    """
+    _copy_and_report(file, _targets(file, copy_to), {}, [], may_revoke=None, as_json=as_json)
+
+
+def _parse_expiry(text: str) -> datetime:
+    """Parse the value of --expires. Raises CommandError if it is invalid or in the past."""
+    now = datetime.now(UTC)
+    try:
+        if duration := re.fullmatch(r"([0-9]+)([dh])", text):
+            end = now + timedelta(hours=int(duration[1]) * (24 if duration[2] == "d" else 1))
+        else:
+            is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", text)
+            end = datetime.fromisoformat(f"{text}T00:00Z" if is_date else text)
+        if end.tzinfo is not None:
+            if end.astimezone(UTC) <= now:
+                raise CommandError(f"--expires: {text!r} is in the past.", ExitCode.USAGE)
+            return end
+    except (ValueError, OverflowError):
+        pass
+    detail = (
+        f"--expires: {text!r} is not a valid duration or time. "
+        "Use a form such as 90d, 12h, 2027-03-01 or 2027-03-01T12:00:00Z."
+    )
+    raise CommandError(detail, ExitCode.USAGE)
+
+
+def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
+    """Check --copy-to before the access file changes, and return the target of each node."""
+    if not copy_to:
+        return []
+    # The file must exist. A new file in the wrong directory would revoke every other token.
+    with naming(file, code=ExitCode.CONFIG):
+        load_clients(file)
+    return expand_targets(file, copy_to)
+
+
+def _copy_and_report(
+    file: Path,
+    targets: list[str],
+    document: dict[str, object],
+    lines: list[str],
+    *,
+    may_revoke: list[bytes] | None,
+    as_json: bool,
+) -> None:
+    """Copy the file and print the result. A new token is printed even if a copy fails."""
+    errors = copy_access_file(file, targets, may_revoke=may_revoke)
+    copied = [target for target in targets if target not in errors]
+    document = document | {"file": str(file.absolute())}
+    if targets:
+        document |= {"copied": copied, "not_copied": errors}
+    print_result(
+        document, *lines, *(f"Copied {file} to {target}" for target in copied), as_json=as_json
+    )
+    if errors:
+        failed = ", ".join(f"{target} ({error})" for target, error in errors.items())
+        detail = (
+            f"{file} was not copied to {failed}. These nodes still accept their old tokens. "
+            "Fix the cause and run `bitnexus token copy` with the same --file and --copy-to."
+        )
+        raise CommandError(detail, ExitCode.FAILED)
+
+
+@client_key_app.command("new")
+def new_key(
+    file: Annotated[
+        Path,
+        typer.Argument(metavar="FILE", help="The file to create for the secret key."),
+    ],
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Create a key pair. Saves the secret key and prints the public key for client_keys."""
+    from nacl.public import PrivateKey
+
+    secret = PrivateKey.generate()
+    public = key_text(bytes(secret.public_key))
+    with naming(file, code=ExitCode.CONFIG):
+        write_new(file, key_text(bytes(secret)) + "\n", mode=0o600)
+    print_result(
+        {"public_key": public, "secret_key_file": str(file.absolute())},
+        f"Saved the secret key to {file}. Set {CLIENT_KEY_VARIABLE} to this path.",
+        f"The public key, for client_keys in node.toml: {public}",
+        as_json=as_json,
+    )

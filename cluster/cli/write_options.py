@@ -1,0 +1,113 @@
+"""The options of commands that write: `--sign`, `--cluster-id` and `--prepare`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
+
+import msgspec
+import typer
+
+from bitnexus.cluster.cli.files import naming, write_new
+from bitnexus.cluster.cli.node_options import ClientOptions
+from bitnexus.cluster.cli.output import counted, print_result
+from bitnexus.node.client.environment import pinned_cluster_id
+from bitnexus.node.process.errors import CommandError, ExitCode
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.client.prepared import Prepared
+    from bitnexus.node.protocol.input.signing import FileSigner
+
+
+@dataclass(frozen=True, kw_only=True)
+class SigningOptions(ClientOptions):
+    """The options of every command that writes."""
+
+    key_files: Annotated[
+        list[Path] | None,
+        typer.Option("--sign", metavar="KEYFILE", help="Sign with this key. May be repeated."),
+    ] = None
+    cluster_id: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HEX",
+            help="Sign for this cluster, and skip other nodes. (default: BITNEXUS_CLUSTER_ID)",
+        ),
+    ] = None
+
+    @property
+    def is_for_signing(self) -> bool:
+        """True if the write gets signatures. BITNEXUS_CLUSTER_ID then applies to every URL."""
+        return bool(self.key_files)
+
+    @cached_property
+    def client_arguments(self) -> dict[str, Any]:
+        """The signers and the cluster id. Each key file is read once, because it may be a pipe."""
+        signers = list(map(read_signer, self.key_files or ()))
+        is_default = self.cluster_id is None and self.is_for_signing
+        cluster_id = pinned_cluster_id() if is_default else self.cluster_id
+        return {"signer": signers, "cluster_id": cluster_id}
+
+
+@dataclass(frozen=True, kw_only=True)
+class WriteOptions(SigningOptions):
+    """The options of every command that writes one transaction."""
+
+    prepare: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Record nothing. Save the request for `bitnexus prepared sign`."
+        ),
+    ] = None
+
+    @property
+    def is_for_signing(self) -> bool:
+        """True if the write gets signatures now or later."""
+        return bool(self.key_files) or self.prepare is not None
+
+    def write(self, method: str, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 - that of `method`
+        """Call a write method of the client. With `--prepare`, save the request and exit."""
+
+        def work(ledger: LedgerClient) -> Awaitable[Any]:
+            write: Callable[..., Awaitable[Any]] = getattr(ledger, method)
+            if self.prepare is None:
+                return write(*args, **kwargs)
+            return ledger.prepare(write, *args, **kwargs)
+
+        result = self.call(work, may_be_ports=method == "record_transaction")
+        return result if self.prepare is None else self.save(result)
+
+    def save(self, prepared: Prepared) -> NoReturn:
+        """Write the file of `--prepare`, print its content and exit."""
+        assert self.prepare is not None, "the caller has checked the option"
+        with naming(self.prepare):
+            write_new(self.prepare, prepared.to_json())
+        print_prepared(prepared, saved_to=self.prepare, as_json=self.as_json)
+        raise typer.Exit
+
+
+def read_signer(file: Path) -> FileSigner:
+    """Read a key file. Raises CommandError."""
+    from bitnexus.node.protocol.input.signing import FileSigner
+
+    try:
+        with naming(file, code=ExitCode.CONFIG):
+            return FileSigner(file)
+    except ValueError as error:
+        raise CommandError(str(error), ExitCode.CONFIG) from error
+
+
+def print_prepared(
+    prepared: Prepared, *, saved_to: Path | None = None, as_json: bool, is_brief: bool = False
+) -> None:
+    """Print what a prepared write's signatures cover, and the file to which it was saved."""
+    lines = [] if is_brief else prepared.describe().split("\n")
+    if saved_to is not None:
+        signatures = counted(len(prepared.signers), "signature")
+        lines.append(f"Saved to {saved_to} with {signatures}. Nothing is recorded yet.")
+    print_result(msgspec.json.decode(prepared.to_json()), *lines, as_json=as_json)

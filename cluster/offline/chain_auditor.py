@@ -1,0 +1,264 @@
+"""Verifies blocks from any source in order, starting at genesis.
+
+No derived data is trusted. Hashes, roots, signatures, decisions and id uniqueness are recomputed
+from the blocks, and the allowed sealers follow from genesis and the membership changes.
+"""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from bitnexus.cluster.offline.replay import DuplicateIdError, Replay
+from bitnexus.consensus.accounts.ranges import RecordedChanges, records_fault
+from bitnexus.consensus.accounts.results import StatusChange, count_plain, decode_decision
+from bitnexus.consensus.block import (
+    Block,
+    InvalidBlockError,
+    Rule,
+    Tip,
+    check_content,
+    check_links,
+    check_signature,
+    tip_after,
+)
+from bitnexus.consensus.membership.changes import (
+    Change,
+    ChangeKind,
+    is_roster_change,
+    recorded_change,
+)
+from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.membership.members import Genesis, genesis_block
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.storage.index.subjects import subjects_of, update_holds
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from bitnexus.storage.chain.contract import Chain
+
+
+@dataclass(frozen=True, slots=True)
+class AuditFailure:
+    """The first error that an audit found, and the index of the affected block."""
+
+    index: int
+    what: str
+
+    def __str__(self) -> str:
+        return f"block {self.index}: {self.what}"
+
+
+@dataclass(frozen=True, slots=True)
+class MemberChange:
+    """A valid membership change, recorded in the block at `index`."""
+
+    index: int
+    kind: ChangeKind
+    member: str
+    """The name of the member that the change affects, or the new recovery key in hex."""
+    members: tuple[str, ...]
+    """The member names after the change. Learners have the suffix "(learner)"."""
+    timestamp_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The result of auditing one block. The audit ends at the first step that has a finding."""
+
+    index: int
+    transactions: int
+    finding: AuditFailure | None = None
+    change: MemberChange | None = None
+
+
+class ChainAuditor:
+    """Verifies the blocks of one chain in order, starting at genesis."""
+
+    def __init__(self, genesis: Genesis | None = None, *, replay: Replay | None = None) -> None:
+        """Require block 0 to match `genesis`, if given. `replay` must be unused."""
+        self.replay = replay or Replay()
+        self.defers = False
+        """True if the costly checks are left to a node's audit; see `deferring`."""
+        self.tip: Tip | None = None
+        self.transactions = 0
+        """The number of transactions in the verified blocks."""
+        self.term_starts: list[tuple[int, int]] = []
+        self.changes: list[MemberChange] = []
+        self._expected = None if genesis is None else genesis_block(genesis)
+        self._cluster_id = b""
+        self._roster: Roster | None = None
+
+    @classmethod
+    def deferring(cls, chain: Chain) -> ChainAuditor:
+        """Continue after `chain`, and skip the rules, ids and the signatures of ordinary blocks."""
+        auditor = cls()
+        auditor.defers, auditor.tip = True, chain.tip(chain.last_index)
+        auditor._cluster_id, auditor._roster = chain.cluster_id, roster_of(chain)
+        return auditor
+
+    @property
+    def next_index(self) -> int:
+        """The index of the next block to check."""
+        return 0 if self.tip is None else self.tip.index + 1
+
+    @property
+    def roster_changes(self) -> list[int]:
+        """The indexes of the membership changes and format switches so far."""
+        return self._members().change_indexes
+
+    def change_at(self, index: int) -> MemberChange | None:
+        """Return the membership change that the verified block at `index` made, or None."""
+        for change in reversed(self.changes):
+            if change.index <= index:
+                return change if change.index == index else None
+        return None
+
+    def check(self, block: Block) -> AuditFailure | None:
+        """Verify the next block. The auditor must not be used after it returns a failure.
+
+        Raises StorageError if the state of a long chain does not fit in the temporary directory.
+        """
+        fault = _broken_rule(check_content, block)
+        if not self.defers or is_roster_change(block):
+            fault = fault or _broken_rule(check_signature, block)
+        if (failure := self._check_place(block, fault or records_fault(block))) is not None:
+            return failure
+        try:
+            if self.defers:
+                _check_readable(block)
+            else:
+                self.replay.check(block)
+        except (InvalidBlockError, DuplicateIdError) as error:
+            return AuditFailure(self.next_index, str(error))
+        self._advance(block)
+        return None
+
+    def adopt(
+        self, blocks: Sequence[Block], changes: RecordedChanges | None = None
+    ) -> AuditFailure | None:
+        """Check the links, membership changes and ids of blocks that passed all other checks.
+
+        `changes` are the changes that `blocks` record, if the caller has read them.
+        """
+        first, failure = self.next_index, None
+        for block in blocks:
+            if (failure := self._check_place(block, None)) is not None:
+                blocks, changes = blocks[: self.next_index - first], None
+                break
+            self._advance(block)
+        try:
+            if not self.defers:
+                self.replay.adopt(blocks, changes or RecordedChanges.of(blocks))
+        except DuplicateIdError as error:
+            return AuditFailure(error.index, str(error))
+        return failure
+
+    def _check_place(self, block: Block, fault: str | None) -> AuditFailure | None:
+        """Check the next block's links, then report `fault`, then check its membership change."""
+        try:
+            if self.tip is None:
+                self._begin(block)
+            else:
+                self._check_links(self.tip, block)
+            if fault is not None:
+                return AuditFailure(self.next_index, fault)
+            if self.tip is not None:
+                self._members().verify(block)
+        except InvalidBlockError as error:
+            return AuditFailure(self.next_index, str(error))
+        return None
+
+    def _advance(self, block: Block) -> None:
+        tip = tip_after(self.tip, block)
+        if self.tip is None or self.tip.term != tip.term:
+            self.term_starts.append((tip.index, tip.term))
+        self.tip = tip
+        self.transactions += len(block.transactions)
+        self._note_change(block)
+
+    def _begin(self, block: Block) -> None:
+        roster = Roster(block)
+        if self._expected is not None and block.hash != self._expected.hash:
+            detail = f"{block.hash.hex()}, but the given genesis has {self._expected.hash.hex()}"
+            raise InvalidBlockError(Rule.CLUSTER, detail)
+        self._cluster_id = block.hash
+        self._roster = roster
+
+    def _check_links(self, tip: Tip, block: Block) -> None:
+        sealers = self._members().sealers(block)
+        check_links(tip, block, cluster_id=self._cluster_id, sealers=sealers)
+
+    def _members(self) -> Roster:
+        assert self._roster is not None, "block 0 must be checked first"
+        return self._roster
+
+    def _note_change(self, block: Block) -> None:
+        if not self._members().append(block):
+            return
+        change = recorded_change(block).change
+        latest = self._members().latest
+        self.changes.append(
+            MemberChange(
+                index=block.index,
+                kind=change.kind,
+                member=change.member.name
+                if isinstance(change, Change)
+                else change.public_key.hex(),
+                members=tuple(
+                    f"{one.name} (learner)" if one.public_key in latest.learners else one.name
+                    for one in latest.members
+                ),
+                timestamp_us=block.timestamp_us,
+            )
+        )
+
+
+def confirm_deferring(blocks: Sequence[Block]) -> list[bool]:
+    """Return whether a deferring auditor may `adopt` each block, like `confirm_range`.
+
+    One loop for each check is a quarter faster than calling `check` for each block.
+    """
+    try:
+        for check in (check_content, _check_readable):
+            for block in blocks:
+                check(block)
+    except InvalidBlockError:
+        return [False] * len(blocks)
+    return [not is_roster_change(block) and records_fault(block) is None for block in blocks]
+
+
+def _check_readable(block: Block) -> None:
+    """Raise InvalidBlockError unless a node can decode and index each of the block's decisions.
+
+    This check cannot be deferred, because a node reads the decisions before its audit does.
+    """
+    transactions = block.transactions
+    for position in range(count_plain(transactions), len(transactions)):
+        try:
+            decision = decode_decision(transactions[position])
+            if StatusChange in map(type, decision.results):
+                subjects_of(decision)
+                update_holds({}, decision.status_change)
+        except InvalidTransactionError as error:
+            raise InvalidBlockError(Rule.DECISION, f"transaction {position}: {error}") from None
+        except (ArithmeticError, struct.error):
+            detail = f"transaction {position}: the hold has an invalid amount or deadline"
+            raise InvalidBlockError(Rule.DECISION, detail) from None
+
+
+def _broken_rule(check: Callable[[Block], None], block: Block) -> str | None:
+    """Run `check` and return its error message. Skip genesis, which is compared as a whole."""
+    try:
+        if block.index > 0:
+            check(block)
+    except InvalidBlockError as error:
+        return str(error)
+    return None
+
+
+def roster_of(chain: Chain) -> Roster:
+    """Return a chain's membership history, built from the store's list of membership changes."""
+    return Roster(chain.block(0), map(chain.block, chain.change_indexes()))

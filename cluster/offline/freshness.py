@@ -1,0 +1,73 @@
+"""Checks whether a node's data directory holds everything that its cluster has committed.
+
+A backup reads only the disk, so it cannot detect blocks that the node never received. The node's
+readiness endpoint reports whether it follows a leader, and requires no token.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import time
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.offline.backup import committed_index
+from bitnexus.node.config import LOCK_FILE, ConfigError, join_address, load_config
+from bitnexus.node.peers.http_place import is_unspecified
+from bitnexus.node.peers.probe import probe
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from bitnexus.storage.chain.store import ChainStore
+
+_REQUEST_TIMEOUT_S: Final = 10.0
+_COMMIT_WAIT_S: Final = 5.0
+"""How long to wait for a commit. A healthy node writes its commit index to disk within a second."""
+_POLL_S: Final = 0.05
+
+
+def wait_until_current(chain: ChainStore, data_dir: Path) -> str | None:
+    """Wait until the disk shows the node's newest blocks as committed, and return None.
+
+    If the directory may lack committed blocks, return the reason instead. Raises StorageError.
+    """
+    if not _is_locked(data_dir / LOCK_FILE):
+        return "the node is not running"
+    if (reason := _unready_reason(data_dir)) is not None:
+        return reason
+    last_index, deadline_s = chain.last_index, time.monotonic() + _COMMIT_WAIT_S
+    while committed_index(chain, data_dir) < last_index:
+        if time.monotonic() >= deadline_s:
+            return f"the node has not recorded a commit of block {last_index}"
+        time.sleep(_POLL_S)
+    return None
+
+
+def _is_locked(file: Path) -> bool:
+    try:
+        with file.open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except FileNotFoundError:
+        return False
+    except OSError:  # If the lock file is unreadable, rely on the readiness check.
+        return True
+    return False
+
+
+def _unready_reason(data_dir: Path) -> str | None:
+    try:
+        config = load_config(data_dir)
+    except ConfigError as error:
+        return f"the node's address is unknown ({error})"
+    host = config.http_host
+    if is_unspecified(host):
+        host = "::1" if ":" in host else "127.0.0.1"
+    scheme = "http" if config.tls_certificate is None else "https"
+    address = join_address(host, config.http_port)
+    url = f"{scheme}://{address}/readyz"
+    try:
+        status = probe(scheme, address, "/readyz", timeout_s=_REQUEST_TIMEOUT_S).status
+    except OSError as error:
+        return f"the node does not respond at {url} ({error})"
+    return None if status == HTTPStatus.OK else f"the node is not ready ({url} returned {status})"

@@ -1,0 +1,403 @@
+"""The state that a server's connections share: routing, authentication and dispatch.
+
+The request line selects the route, and the header fields identify the client. Both results are
+cached by their raw bytes, because clients repeat them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import msgspec
+import structlog
+
+from bitnexus.node.api.account_reads import read_account, wants_newest
+from bitnexus.node.api.authorization import UNKNOWN_CLIENT, require_user
+from bitnexus.node.api.context import ApiContext, ApiRequest
+from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
+from bitnexus.node.api.explorer import load_explorer
+from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
+from bitnexus.node.api.http.cors import Cors
+from bitnexus.node.api.http.jobs import (
+    STOPPING,
+    STOPPING_CHANGE,
+    STOPPING_SUBMIT,
+    AccountBatch,
+    Batcher,
+    ReceiptBatch,
+    Requester,
+    SingleJob,
+    SubmitBatch,
+    TransferBatch,
+)
+from bitnexus.node.api.http.parser import (
+    HEAD_END,
+    MAX_HEAD_BYTES,
+    HeaderFields,
+    head_too_large,
+    parse_fields,
+    parse_line,
+)
+from bitnexus.node.api.http.read_limiter import ReadLimiter
+from bitnexus.node.api.http.responses import ResponseEncoder
+from bitnexus.node.api.http.routing import RouteMatch, Router
+from bitnexus.node.api.http.sources import SourceResolver
+from bitnexus.node.api.idempotency_key import IDEMPOTENCY_KEY
+from bitnexus.node.api.openapi import make_document
+from bitnexus.node.api.problems import (
+    ProblemError,
+    ProblemKind,
+    error_reply,
+    fault_error,
+    full_problem,
+    problem_reply,
+)
+from bitnexus.node.api.reads import read_id, read_receipt
+from bitnexus.node.api.reply import Reply
+from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, TRANSFER_ROUTE, is_submit
+from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
+from bitnexus.node.keys.access import ANYBODY, ApiClient
+from bitnexus.node.protocol.batch_limits import MAX_BODY_BYTES
+from bitnexus.node.protocol.problem_kinds import (
+    CLUSTER_ID_HEADER,
+    INCARNATION_HEADER,
+    INCARNATIONS_HEADER,
+)
+from bitnexus.node.system.limits.buffer_limits import ByteBudget
+from bitnexus.node.system.limits.connection_limits import ConnectionLimit
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterable, Mapping
+
+    from bitnexus.node.api.http.authentication import Authentication
+    from bitnexus.node.api.routes import Route
+    from bitnexus.node.runtime.node import Node
+
+API_VERSION: Final = "1.0.0"
+BUDGET_BYTES: Final = 64 << 20
+"""The memory budget for all large request bodies. A request that exceeds it gets a 429."""
+BUDGET_SHARE_BYTES: Final = 32 << 20
+"""The part of the memory budget that one source may use."""
+MAX_CHANGE_BYTES: Final = 16 << 10
+EARLY_REJECT_BYTES: Final = 256 << 10
+assert BUDGET_SHARE_BYTES > MAX_BODY_BYTES
+
+_REMEMBERED: Final = 1024
+"""The capacity of each cache (heads, request lines, header blocks). They use a few MiB at most."""
+_MAX_REMEMBERED_BYTES: Final = 2048
+"""The largest request head that is cached."""
+_LINE_END: Final = b"\r\n"
+_NO_BODY: Final = error_reply(fault_error(ProblemKind.INVALID_REQUEST, "body", "must be empty"))
+_CLUSTER_ID: Final = CLUSTER_ID_HEADER.encode("ascii")
+_INCARNATION: Final = INCARNATION_HEADER.encode("ascii")
+_OTHER_CLUSTER: Final = error_reply(
+    fault_error(
+        ProblemKind.CLUSTER_MISMATCH,
+        f"header.{CLUSTER_ID_HEADER}",
+        "is not the cluster id of this node. The request was not processed",
+    )
+)
+
+_log: Final = structlog.get_logger(__name__)
+
+
+class RequestContext(msgspec.Struct, frozen=True):
+    """A request's parsed header fields, and the client and settings that they determine."""
+
+    fields: HeaderFields
+    client: ApiClient
+    rejection: Reply | None
+    """The error response if the Host header is invalid or names another server."""
+    name: str | None
+    """The client's name, if it sent a valid token."""
+    has_key: bool
+    """True if the request has an `Idempotency-Key` header."""
+    cors: bytes
+    """The encoded CORS header fields for the response."""
+    mismatch: Reply | None
+    """The error response if the request names another cluster or another incarnation."""
+
+
+class RequestHead(msgspec.Struct, frozen=True):
+    """A parsed request line and its header fields."""
+
+    call: RouteMatch
+    sender: RequestContext
+    rejection: Reply | None
+    """The error response if the request is rejected regardless of its body."""
+    text: bytes
+    """The raw bytes of the head."""
+
+
+class ServedConnection(Requester, Protocol):
+    """The connection interface that the service and the server use for timeouts and shutdown."""
+
+    unread_since: float | None
+    gone: asyncio.Future[None]
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The number of response bytes buffered for the client."""
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no request is in progress."""
+
+    def check_timeouts(self, now: float) -> None:
+        """Enforce the connection's timeouts."""
+
+    def stop(self) -> asyncio.Future[None] | None:
+        """Close now if idle. Otherwise return a future that completes after the last response."""
+
+    def respond_stopping(self) -> None:
+        """Send a 503 response to a request that is still in progress."""
+
+
+class Service:
+    """Routes, authenticates and dispatches the HTTP requests of one node."""
+
+    def __init__(  # noqa: PLR0913 - the settings are keyword-only
+        self,
+        node: Node,
+        authentication: Authentication,
+        *,
+        max_connections: int,
+        sources: SourceResolver | None = None,
+        scheme: str = "http",
+        on_fault: Callable[[BaseException], None] | None = None,
+        more_metrics: Callable[[], Mapping[str, int]] = dict,
+        max_streams: int = DEFAULT_STREAMS,
+        leader_timeout_s: float = LEADER_TIMEOUT_S,
+        cors_origins: Iterable[str] = (),
+        api: ApiContext | None = None,
+    ) -> None:
+        """Create the service. Internal errors are logged, and passed to `on_fault` if it is set.
+
+        `api` replaces the default context, which loads the explorer and the OpenAPI document.
+        """
+        if api is None:
+            feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
+            api = ApiContext(node, _explorer(), _openapi_document(), feed, more_metrics)
+        self.api = api
+        self.connections: set[ServedConnection] = set()
+        self.admitted: ConnectionLimit[ServedConnection] = ConnectionLimit(max_connections)
+        self.budget = ByteBudget(BUDGET_BYTES, share_bytes=BUDGET_SHARE_BYTES)
+        self.reading = ReadLimiter(self.api.fair)
+        self.responses = ResponseEncoder()
+        self.sources = sources or SourceResolver()
+        self._authentication = authentication
+        self._cors = Cors(cors_origins)
+        self._scheme = scheme
+        self._on_fault = on_fault
+        self._batches = Batcher(self)
+        self._tasks: set[asyncio.Task[None]] = set()
+        router = Router(ROUTES)
+        remember = lru_cache(maxsize=_REMEMBERED)
+        self._find_call = remember(lambda line: router.find(parse_line(line)))
+        self._find_sender = remember(self._read_sender)
+        self._find_head = remember(self._read_head)
+
+    def forget_clients(self) -> None:
+        """Clear the cached authentication results after the access file has changed."""
+        self._find_sender.cache_clear()
+        self._find_head.cache_clear()
+
+    def read_head(self, data: bytes | bytearray) -> RequestHead | None:
+        """Parse the request head in `data`. Return None if incomplete. Raises ProblemError."""
+        end = data.find(HEAD_END, 0, MAX_HEAD_BYTES) + len(HEAD_END)
+        if end < len(HEAD_END):
+            if len(data) >= MAX_HEAD_BYTES:
+                raise head_too_large()
+            return None
+        if end > _MAX_REMEMBERED_BYTES:
+            return self._read_head(bytes(data[:end]))
+        return self._find_head(bytes(data[:end]))
+
+    def renew(self, head: RequestHead) -> RequestHead:
+        """Re-authenticate a request, because its token may be revoked while the body arrives."""
+        return self._find_head(head.text)
+
+    def refuse_while_full(self, head: RequestHead) -> None:
+        """Raise ProblemError for a large submit if the queue is full, before reading its body.
+
+        Rejecting early closes the connection, which costs more than reading a small body.
+        """
+        fields = head.sender.fields
+        is_short = not fields.is_chunked and fields.body_bytes <= EARLY_REJECT_BYTES
+        if is_submit(head.call.route) and not is_short and self.api.node.is_full:
+            raise ProblemError(full_problem())
+
+    def dispatch(self, connection: Requester, head: RequestHead, body: bytes) -> None:
+        """Dispatch a complete request whose request line and headers have passed validation."""
+        call, sender = head.call, head.sender
+        route, client = call.route, sender.client
+        assert route is not None
+        # Scoped tokens and idempotency keys need extra checks, so they are not batched.
+        is_batchable = client.users is None and not sender.has_key
+        is_single = route is SUBMIT_ROUTE or route is TRANSFER_ROUTE
+        if is_batchable and is_single and len(body) <= MAX_AT_ONCE_BYTES:
+            kind = SubmitBatch if route is SUBMIT_ROUTE else TransferBatch
+            self._batches.join(kind, connection, client, call.query, body)
+            return
+        if client.users is None and route.handler is read_receipt:
+            try:
+                item = read_id(call.path)
+            except ProblemError as error:
+                self.refuse(connection, head, error_reply(error))
+                return
+            self._batches.join(ReceiptBatch, connection, client, call.query, item)
+            return
+        if client.users is None and route.handler is read_account and wants_newest(call.query):
+            name = call.path["account"].encode()
+            self._batches.join(AccountBatch, connection, client, call.query, name)
+            return
+        stopping = STOPPING_SUBMIT if is_submit(route) else STOPPING_CHANGE
+        if route.method == "GET":
+            stopping = STOPPING
+        elif body and not route.body:
+            self.refuse(connection, head, _NO_BODY)
+            return
+        request = self._make_request(connection, head, body)
+        SingleJob(self, connection, request.source, stopping=stopping).begin(route.handler, request)
+
+    def refuse(self, connection: Requester, head: RequestHead, reply: Reply) -> None:
+        """Send an error response. It goes through fair scheduling like any other request."""
+        source = self._source(connection, head.sender)
+        SingleJob(self, connection, source).respond_soon(reply)
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task and keep a reference to it until it finishes."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def evict_excess(self) -> None:
+        """Abort the connections that must be evicted to stay within the connection limit."""
+        for connection in self.admitted.evict_excess():
+            connection.transport.abort()
+
+    def report(self, fault: Exception) -> None:
+        """Log an internal error in a request, and pass it to `on_fault`."""
+        _log.error("a request failed with an internal error", exc_info=fault)
+        if self._on_fault is not None:
+            self._on_fault(fault)
+
+    def _source(self, connection: Requester, sender: RequestContext) -> str:
+        """Return a request's scheduling key: the client name if authenticated, or the address."""
+        if sender.name is None and not connection.is_proxy:
+            return connection.source
+        forwarded = b",".join(sender.fields.values(b"x-forwarded-for"))
+        return self.sources.source(connection.host, forwarded, sender.name)
+
+    def _read_head(self, text: bytes) -> RequestHead:
+        line_end = text.find(_LINE_END)
+        call, sender = self._find_call(text[:line_end]), self._find_sender(text[line_end:])
+        return RequestHead(call, sender, self._rejection(call, sender), text)
+
+    def _rejection(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
+        """Return an error response if the request line or headers are unacceptable, or None."""
+        line, route, fields = call.line, call.route, sender.fields
+        host_error = sender.rejection
+        if line.authority is not None or line.is_http_1_0:
+            host_error = self._authentication.host_rejection(fields, line)
+        if host_error is not None:
+            return host_error
+        if sender.mismatch is not None:
+            return sender.mismatch
+        if route is None:
+            return call.rejection
+        client = sender.client
+        may = client.may if route.for_users else client.rights
+        if route.needs and route.needs.isdisjoint(may):
+            return self._authentication.rejection(client, fields, route.needs)
+        if client.users is not None and "user_id" in call.path:
+            try:
+                require_user(client, call.path["user_id"])
+            except ProblemError as error:
+                return error_reply(error)
+        if call.fault is not None or route.method == "GET":
+            return call.fault
+        return _body_rejection(route, fields)
+
+    def _read_sender(self, block: bytes) -> RequestContext:
+        fields = parse_fields(block)
+        client = self._authentication.client_of(fields)
+        name = None if client in {ANYBODY, UNKNOWN_CLIENT} else client.name
+        has_key = bool(fields.values(IDEMPOTENCY_KEY))
+        rejection = self._authentication.host_rejection(fields)
+        cors = self._cors.response_fields(fields)
+        return RequestContext(
+            fields, client, rejection, name, has_key, cors, self._mismatch(fields)
+        )
+
+    def _mismatch(self, fields: HeaderFields) -> Reply | None:
+        """Return the error response if a request names another cluster or incarnation."""
+        node = self.api.node
+        if _names_other(fields, _CLUSTER_ID, node.cluster_id):
+            return _OTHER_CLUSTER
+        if not _names_other(fields, _INCARNATION, node.incarnations[-1]):
+            return None
+        detail = "is not the incarnation of this node. The request was not processed"
+        error = fault_error(
+            ProblemKind.INCARNATION_MISMATCH, f"header.{INCARNATION_HEADER}", detail
+        )
+        listed = ", ".join(one.hex() for one in node.incarnations)
+        return problem_reply(error.problem, ((INCARNATIONS_HEADER.encode(), listed.encode()),))
+
+    def _make_request(self, connection: Requester, head: RequestHead, body: bytes) -> ApiRequest:
+        """Build the request object for a handler."""
+        call, sender = head.call, head.sender
+        line, headers = call.line, sender.fields.headers
+        if line.authority is not None:  # An absolute URL overrides the Host header.
+            others = (field for field in headers if field[0] != b"host")
+            headers = (*others, (b"host", line.authority))
+        return ApiRequest(
+            call.path,
+            call.query,
+            body,
+            client=sender.client,
+            source=self._source(connection, sender),
+            method=line.method,
+            target=line.path + (b"?" + line.query if line.query else b""),
+            headers=headers,
+            scheme=self._scheme,
+            abort=connection.transport.abort,
+        )
+
+
+def body_limit(route: Route | None) -> int:
+    """Return the maximum body size of a route, in bytes."""
+    is_large = route is not None and route.records and route.method == "POST"
+    return MAX_BODY_BYTES if is_large else MAX_CHANGE_BYTES
+
+
+def _names_other(fields: HeaderFields, name: bytes, own: bytes) -> bool:
+    return any(named.lower() != own.hex().encode("ascii") for named in fields.values(name))
+
+
+def _body_rejection(route: Route, fields: HeaderFields) -> Reply | None:
+    """Return the error response for a cross-origin request or invalid body headers, else None."""
+    headers = fields.headers
+    has_body = fields.is_chunked or bool(fields.body_bytes)
+    needs_json = bool(route.body) and (has_body or route.is_body_required)
+    try:
+        # A cross-origin page cannot send JSON without a preflight.
+        if not (is_submit(route) and needs_json):
+            refuse_other_origin(headers)
+        check_lengths(headers, limit_bytes=body_limit(route))
+        if needs_json:
+            check_type(headers)
+    except ProblemError as error:
+        return error_reply(error)
+    return None
+
+
+_explorer = cache(load_explorer)
+
+
+@cache
+def _openapi_document() -> bytes:
+    return make_document(ROUTES, version=API_VERSION)

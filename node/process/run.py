@@ -1,0 +1,259 @@
+"""Runs a node and its servers as a process.
+
+The exit code lets a supervisor decide whether a restart can help. This module does not import
+typer, so that a crashed node restarts quickly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import signal
+import sys
+import time
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import structlog
+import uvloop
+
+from bitnexus.node.api.http.credentials import Credentials
+from bitnexus.node.config import load_config, split_address
+from bitnexus.node.index.process_handle import IndexerFailedError
+from bitnexus.node.keys.identity import load_identity
+from bitnexus.node.process.errors import (
+    CommandError,
+    ExitCode,
+    exit_code_of,
+    known_errors,
+)
+from bitnexus.node.protocol.client_keys import parse_client_key
+from bitnexus.node.protocol.outcomes import LostChainError, NodeFailedError
+from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
+from bitnexus.node.runtime.bulk_copy import ChainCopiedError
+from bitnexus.node.runtime.node import Node
+from bitnexus.node.system.allocator import keep_freed_memory
+from bitnexus.node.system.files.file_systems import network_file_system
+from bitnexus.node.system.log import configure_log
+from bitnexus.storage.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.node.api.zmq_port.server import ClientPort
+    from bitnexus.node.config import NodeConfig
+
+SWITCH_INTERVAL_S: Final = 0.0005
+"""The GIL switch interval, which bounds how long another thread can delay the event loop."""
+COLLECTOR_THRESHOLDS: Final = (50_000, 50, 1_000)
+"""Thresholds that make garbage collection rare, because a full collection visits every block.
+
+With Python's defaults, 64 clients saw 4 to 7 % less throughput and a higher p99 latency.
+"""
+MOST_REPAIRS: Final = 5
+REPAIRS_WITHIN_S: Final = 3600.0
+"""The window for `MOST_REPAIRS` automatic restarts. Recurring corruption needs an operator."""
+
+_log = structlog.get_logger("node")
+
+
+@known_errors(includes_os_errors=True)
+def run_node(data_dir: Path) -> None:
+    """Run a node until SIGTERM or SIGINT. A second signal kills the process immediately."""
+    if not __debug__:
+        raise CommandError(
+            "the node needs assertions enabled: start it without -O and PYTHONOPTIMIZE",
+            ExitCode.OPTIMISED,
+        )
+    config = load_config(data_dir)
+    configure_log()
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    keep_freed_memory()
+    gc.freeze()
+    gc.set_threshold(*COLLECTOR_THRESHOLDS)
+    uvloop.run(_serve(config, Credentials(config)))
+
+
+async def _serve(
+    config: NodeConfig, credentials: Credentials, *, now_s: Callable[[], float] = time.monotonic
+) -> None:
+    """Run the node, and restart it after a bulk copy or corruption that a restart can repair."""
+    asked = _stop_asked()
+    if kind := network_file_system(config.data_dir):
+        advice = "a network file system may lose or corrupt the chain: put data_dir on a local disk"
+        _log.warning("data_dir_on_network", file_system=kind, advice=advice)
+    repairs: list[float] = []
+    cause: BaseException | None = None
+    while True:
+        try:
+            cause = await _serve_once(config, credentials, asked, cause)
+        except (IndexerFailedError, NodeFailedError, StorageError) as error:
+            cause = error.__cause__ if isinstance(error, NodeFailedError) else error
+            # The node failed during startup.
+            if (
+                cause is None
+                or not _may_repair(repairs, now_s())
+                or not prepare_restart(config, cause)
+            ):
+                raise
+        else:
+            if cause is None:
+                return
+            if isinstance(cause, ChainCopiedError):
+                continue
+            if isinstance(cause, LostChainError):  # it needs no context, and a restart cannot help
+                raise cause
+            if not _may_repair(repairs, now_s()) or not prepare_restart(config, cause):
+                code = exit_code_of(cause)
+                raise CommandError(
+                    f"the node stopped after a fatal error: {cause!r}", code
+                ) from cause
+        _log.error("node_starts_again_to_heal", error=str(cause))
+
+
+def _may_repair(repairs: list[float], now_s: float) -> bool:
+    """Record a repair attempt, and return whether it is within the rate limit."""
+    repairs[:] = [one for one in repairs if now_s - one < REPAIRS_WITHIN_S]
+    repairs.append(now_s)
+    return len(repairs) <= MOST_REPAIRS
+
+
+async def _serve_once(
+    config: NodeConfig,
+    credentials: Credentials,
+    asked: asyncio.Event,
+    restart_cause: BaseException | None = None,
+) -> BaseException | None:
+    """Run the node once. Return the fatal error, or None after a signal."""
+    node = Node(config, beside=partial(_import_rest, config))
+    node.copies_in_bulk = True
+    node.follows_copy = isinstance(restart_cause, ChainCopiedError)
+    cause = None
+    if await _start(node, asked):
+        cause = await _serve_started(node, config, credentials, asked)
+    _log.info("node_stopped", name=config.name)
+    return cause
+
+
+def _import_rest(config: NodeConfig) -> None:
+    """Import the server modules while the index process starts. Both take a third of startup."""
+    import_module("bitnexus.node.api.http.server")
+    if config.client_bind is not None:
+        import_module("bitnexus.node.api.zmq_port.server")
+    if config.postgres_dsn is not None:
+        import_module("bitnexus.node.runtime.checkpointer")
+        import_module("bitnexus.node.recovery.startup_repair.from_postgres")
+
+
+async def _start(node: Node, asked: asyncio.Event) -> bool:
+    """Start the node. If a signal arrives first, stop the node and return False.
+
+    Startup is not cancelled, because its threads would outlive the data directory's lock.
+    """
+    starting = asyncio.create_task(node.start(), name="start the node")
+    await _first_of(starting, asked)
+    if starting.done():
+        await starting
+        return True
+    _log.info("node_stopping")
+    await node.stop()
+    with suppress(NodeFailedError):  # stopped during startup
+        await starting
+    return False
+
+
+async def _serve_started(
+    node: Node, config: NodeConfig, credentials: Credentials, asked: asyncio.Event
+) -> BaseException | None:
+    """Run the servers of a started node, then stop everything. Return the fatal error, if any."""
+    from bitnexus.node.api.events import LEADER_TIMEOUT_S
+    from bitnexus.node.api.http.server import HttpServer
+
+    async with AsyncExitStack() as servers:
+        servers.push_async_callback(node.stop)
+        port = _client_port(node, config)
+        server = HttpServer(
+            node,
+            config.http_host,
+            config.http_port,
+            on_failure=node.fail,
+            more_metrics=lambda: port.metrics if port else {},
+            max_streams=config.event_streams,
+            credentials=credentials,
+            trusted_proxies=config.trusted_proxies,
+            allowed_hosts=config.allowed_hosts,
+            cors_origins=config.cors_origins,
+            # An election may need several rounds, and must not end the event streams.
+            leader_timeout_s=max(LEADER_TIMEOUT_S, 4 * config.election_timeout_max_ms / 1_000),
+        )
+        servers.push_async_callback(server.stop)
+        await server.start()
+        _log.info("node_started", name=config.name, data_dir=str(config.data_dir))
+        _log.info("http_listening", url=server.url)
+        if port is not None:
+            servers.push_async_callback(port.stop)
+            await port.start()
+            _log.info("clients_listening", url=port.url)
+        return await _until_end(node, asked)
+
+
+def _client_port(node: Node, config: NodeConfig) -> ClientPort | None:
+    """Create the ZeroMQ client port if one is configured. Raises IdentityError."""
+    if config.client_bind is None:
+        return None
+    from bitnexus.node.api.zmq_port.server import ClientPort
+
+    host, port = split_address(config.client_bind)
+    return ClientPort(
+        node,
+        host=host,
+        port=port,
+        identity=load_identity(config.identity_file),
+        client_keys=[parse_client_key(text) for text in config.client_keys],
+    )
+
+
+async def _until_end(node: Node, asked: asyncio.Event) -> BaseException | None:
+    """Wait for a signal or a failure of the node. Return the fatal error, if any."""
+    ended = asyncio.create_task(node.wait_ended(), name="wait for the node to stop")
+    await _first_of(ended, asked)
+    if not ended.done():
+        ended.cancel()
+        _log.info("node_stopping")
+        return None
+    try:
+        await ended
+    except NodeFailedError as error:
+        cause = error.__cause__ or error
+        if isinstance(cause, IndexerFailedError):  # the traceback here would not show the cause
+            _log.error("index_process_ended", error=str(cause))
+        elif not isinstance(cause, ChainCopiedError):
+            _log.critical("node_failed", error=str(cause), exc_info=cause)
+        return cause
+    return None
+
+
+async def _first_of(work: asyncio.Task[None], asked: asyncio.Event) -> None:
+    """Wait until `work` is done or a signal arrives."""
+    signalled = asyncio.create_task(asked.wait(), name="wait for a signal")
+    await asyncio.wait({work, signalled}, return_when=asyncio.FIRST_COMPLETED)
+    signalled.cancel()
+
+
+def _stop_asked() -> asyncio.Event:
+    """Return an event that the first SIGTERM or SIGINT sets. A second signal kills the process."""
+    asked = asyncio.Event()
+    loop = asyncio.get_running_loop()
+
+    def on_signal() -> None:
+        asked.set()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.remove_signal_handler(number)
+            signal.signal(number, signal.SIG_DFL)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, on_signal)
+    return asked

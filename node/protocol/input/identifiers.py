@@ -1,0 +1,141 @@
+"""Parses ids, hashes and keys in any of the forms in which the ledger returns them.
+
+HTTP and the command line return text. Proofs and the embedded node return bytes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import unicodedata
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.node.protocol.input.references import uuid8
+
+IdLike: TypeAlias = UUID | str | bytes
+"""A transaction id: a UUID, its text, or its 16 bytes. An account operation takes any text."""
+HashLike: TypeAlias = str | bytes
+"""A block hash, cluster id or public key: 64 hex digits, or 32 bytes."""
+
+MAX_TEXT_ID_BYTES: Final = 256
+_TEXT_ID_DOMAIN: Final = b"bitnexus-text-id/1\0"
+_UUID_BYTES: Final = 16
+_UUID_DIGITS: Final = 32
+_UUID_CHARACTERS: Final = 36
+_HASH_BYTES: Final = 32
+_STANDARD_UUID: Final = (
+    r"(?ai)(urn:uuid:)?(\{)?[0-9a-f]{8}(-?)([0-9a-f]{4}\3){3}[0-9a-f]{12}(?(2)\})"
+)
+_MAX_WARNINGS: Final = 10
+_warned_ids: Final[set[str]] = set()
+
+
+class IdSource(NamedTuple):
+    """The idempotency key or the text from which an id is derived. A scoped token must send it."""
+
+    key: str | None = None
+    text: str | None = None
+
+    @classmethod
+    def of(cls, given: IdLike | None, key: str | None) -> IdSource:
+        """Return the source of the id of a request with this `id` and `key`."""
+        return cls(key, given if isinstance(given, str) and _spelled_uuid(given) is None else None)
+
+
+def id_to_uuid(given: IdLike, /) -> UUID:
+    """Return the UUID under which the ledger records an id, such as "order-17".
+
+    A UUID, its text or its 16 bytes is that UUID. Any other text is hashed. Raises ValueError.
+    """
+    return UUID(bytes=id_to_bytes(given))
+
+
+def id_to_bytes(given: IdLike) -> bytes:
+    """Return the 16 bytes of `id_to_uuid`. Raises ValueError."""
+    if not isinstance(given, str):
+        if type(given) is bytes and len(given) == _UUID_BYTES:
+            return given
+        if isinstance(given, UUID | bytes):
+            return to_uuid(given).bytes
+        detail = f'must be text such as "order-17", or a UUID, not {given!r:.80}'
+        raise ValueError(detail)  # callers catch one type for every invalid id
+    if (spelled := _spelled_uuid(given)) is not None:
+        return spelled.bytes
+    try:
+        raw = given.encode()
+    except UnicodeEncodeError:
+        raise ValueError("must be valid Unicode, but has an unpaired surrogate") from None
+    if not 0 < len(raw) <= MAX_TEXT_ID_BYTES:
+        raise ValueError(f"must have 1 to {MAX_TEXT_ID_BYTES} bytes of UTF-8, not {len(raw)}")
+    if not given.isascii() and (composed := unicodedata.normalize("NFC", given)) != given:
+        raise ValueError(f"is not in Unicode's composed form (NFC): write it as {composed!a}")
+    return uuid8(hashlib.sha256(_TEXT_ID_DOMAIN + raw).digest())
+
+
+def warn_if_ambiguous(given: object) -> None:
+    """Log a warning if text is read as a UUID although it is not a standard spelling of a UUID.
+
+    Such text cannot be hashed instead, because the retry of an earlier payment would pay again.
+    A process reports only its first few ids. `warnings.warn` would fail the call under `-W error`.
+    """
+    if not isinstance(given, str) or (spelled := _spelled_uuid(given)) is None:
+        return
+    is_new = given not in _warned_ids and len(_warned_ids) < _MAX_WARNINGS
+    if is_new and not re.fullmatch(_STANDARD_UUID, given):
+        import logging
+
+        _warned_ids.add(given)
+        logging.getLogger("bitnexus").warning(
+            "The id %.80a is read as the UUID %s, so an id with the same digits and other "
+            "separators can name the same transaction. Keep this id for retries. For new "
+            'operations, add a prefix such as "order-". For new records, use a key.',
+            given,
+            spelled,
+        )
+
+
+def describe_id(given: IdLike) -> str:
+    """Format a valid id for a message: its UUID, preceded by its text if it is a text id."""
+    text, identifier = IdSource.of(given, None).text, id_to_uuid(given)
+    return str(identifier) if text is None else f"{text!r} ({identifier})"
+
+
+def to_uuid(value: object) -> UUID:
+    """Convert a transaction id to a UUID. Raises ValueError."""
+    if isinstance(value, UUID):
+        return value
+    with suppress(ValueError):
+        if isinstance(value, str):
+            return UUID(value)
+        if isinstance(value, bytes):
+            return UUID(bytes=value)
+    raise ValueError(f"must be a UUID, its text or its 16 bytes, not {value!r:.80}")
+
+
+def to_hash(value: object) -> bytes:
+    """Convert a block hash, cluster id or public key to 32 bytes. Raises ValueError."""
+    with suppress(ValueError):
+        raw = bytes.fromhex(value) if isinstance(value, str) else value
+        if isinstance(raw, bytes) and len(raw) == _HASH_BYTES:
+            return raw
+    raise ValueError(f"must be 64 hex digits or 32 bytes, not {value!r:.80}")
+
+
+def _spelled_uuid(text: str) -> UUID | None:
+    """Parse text as `UUID` does in Python 3.11. A stricter Python must not change any id."""
+    if len(text) < _UUID_DIGITS:
+        return None
+    if len(text) == _UUID_CHARACTERS:
+        try:
+            return msgspec.convert(text, UUID)  # the usual spelling, several times faster
+        except msgspec.ValidationError:
+            pass
+    digits = text.replace("urn:", "").replace("uuid:", "").strip("{}").replace("-", "")
+    if len(digits) == _UUID_DIGITS:
+        with suppress(ValueError):
+            return UUID(int=int(digits, 16))
+    return None

@@ -1,0 +1,340 @@
+"""Lists of operations of any kind: atomic groups and ordered batches.
+
+This module has their JSON bodies, the ids of a group's members, and the objects that `atomic()`
+and `batch()` return. Each member is built by the code that builds a single request.
+"""
+
+from __future__ import annotations
+
+import functools
+from abc import abstractmethod
+from contextlib import AbstractContextManager, suppress
+from hashlib import sha256
+from typing import TYPE_CHECKING, Annotated, Any, Concatenate, Final, NamedTuple, ParamSpec, Self
+
+import msgspec
+from msgspec import UNSET, Meta
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.groups import MAX_GROUP_BYTES, link
+from bitnexus.consensus.accounts.operations import (
+    MAX_BATCH_OPERATIONS,
+    MAX_GROUP_OPERATIONS,
+    decode_operation,
+    operation_bytes,
+)
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.consensus.transaction import transaction_id
+from bitnexus.node.protocol.input import account_requests as requests
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.references import uuid8
+from bitnexus.node.protocol.input.signing import attach_signatures
+from bitnexus.node.protocol.input.write_methods import WriteMethods
+from bitnexus.node.protocol.json_types import Shape
+from bitnexus.node.protocol.operation_results import raise_group_decline
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Sequence
+
+    from bitnexus.node.protocol.json_types import NewSignature
+    from bitnexus.node.protocol.operation_results import AnyResult
+
+_Parameters = ParamSpec("_Parameters")
+MAX_GROUPS: Final = 100
+"""The limit on the `groups` of one request."""
+_MEMBER_ID_DOMAIN: Final = b"bitnexus-group-member/1\0"
+_Original = Annotated[str, Meta(description="The UUID or the text id of the hold or transfer")]
+
+
+class NamedChange(requests.AccountChange, frozen=True, kw_only=True):
+    """An account and the fields to change. "none" removes a floor, a ceiling or a freeze."""
+
+    account: str
+
+
+class NamedPart(requests.Booking, frozen=True, kw_only=True):
+    """The void or the reversal of all or part of `original`."""
+
+    original: _Original
+
+
+class NamedCapture(requests.NewCapture, frozen=True, kw_only=True):
+    """The capture of all or part of the hold `original`."""
+
+    original: _Original
+
+
+class NamedIncrease(requests.NewIncrease, frozen=True, kw_only=True):
+    """An increase of the hold `original`."""
+
+    original: _Original
+
+
+MEMBER_SHAPES: Final[dict[str, type[requests.Write]]] = {
+    "open": requests.NewAccount,
+    "update": NamedChange,
+    "transfer": requests.NewTransfer,
+    "capture": NamedCapture,
+    "void": NamedPart,
+    "increase": NamedIncrease,
+    "reverse": NamedPart,
+    "lock_period": requests.NewPeriodLock,
+}
+NewOperation: Final = msgspec.defstruct(
+    "NewOperation",
+    [(kind, shape, UNSET) for kind, shape in MEMBER_SHAPES.items()],
+    namespace={"__doc__": "Exactly one of these fields, with the body of the single request."},
+    forbid_unknown_fields=True,
+)
+if TYPE_CHECKING:
+    _Operation = Any
+else:
+    _Operation = NewOperation
+
+
+class NewOperations(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Operations that are decided in order: up to 2,000 and 1 MiB, or 100 and 256 KiB if atomic."""
+
+    operations: Annotated[list[_Operation], Meta(max_length=MAX_BATCH_OPERATIONS)]
+    atomic: Annotated[
+        bool, Meta(description="If one operation is declined, then none takes effect")
+    ] = False
+    dry_run: Annotated[
+        bool, Meta(description="Decide against the current state, and record nothing")
+    ] = False
+    groups: Annotated[
+        list[list[_Operation]],
+        Meta(
+            max_length=MAX_GROUPS,
+            description="Atomic groups, each with its own outcome and in no particular order. "
+            "Their results follow those of `operations`, which may then be empty",
+        ),
+    ] = msgspec.field(default_factory=list)
+
+
+class Draft(NamedTuple):
+    """An operation of a list. `finish` gives it its final bytes, which include `signatures`."""
+
+    raw: bytes
+    source: IdSource
+    has_id: bool
+    """False if the id is random before `finish`, or is derived within the group after it."""
+    signatures: Sequence[NewSignature] = ()
+
+
+def draft_of(kind: str, new: Any) -> Draft:  # noqa: ANN401 - the shape of `kind`
+    """Encode a body of the shape `MEMBER_SHAPES[kind]`. Raises InvalidTransactionError."""
+    match kind:
+        case "open":
+            raw = requests.encode_opening(new)
+        case "update":
+            raw = requests.encode_change(new.account, new)
+        case "transfer":
+            raw = requests.encode_transfer(new)
+        case "capture" | "void" | "increase" | "reverse":
+            raw = requests.encode_follow_up(kind, new.original, new)
+        case _:
+            raw = requests.encode_lock(new)
+    has_id = (new.id, new.key) != (None, None)
+    return Draft(raw, IdSource.of(new.id, new.key), has_id, new.signatures or ())
+
+
+def finish(drafts: Sequence[Draft], *, is_atomic: bool) -> list[Draft]:
+    """Give the operations of a list their final ids and bytes. Raises InvalidTransactionError."""
+    raws = [one.raw for one in drafts]
+    check_size(raws, is_atomic=is_atomic)
+    first = first_with_id(drafts)
+    if is_atomic:
+        for position, draft in enumerate(drafts):
+            if not draft.has_id and position != first:
+                derived = member_id(transaction_id(raws[first]), position)
+                raws[position] = operation_bytes(replace(decode_operation(draft.raw), id=derived))
+        raws = link(raws)
+    finished = []
+    for position, (draft, raw) in enumerate(zip(drafts, raws, strict=True)):
+        is_known = drafts[first].has_id if is_atomic else draft.has_id
+        has_id = draft.has_id or position == first or not is_atomic
+        finished.append(Draft(_signed(raw, draft, position, has_id=is_known), draft.source, has_id))
+    check_size([one.raw for one in finished], is_atomic=is_atomic)
+    return finished
+
+
+def first_with_id(drafts: Sequence[Draft]) -> int:
+    """Return the position of the member from whose id a group derives its other ids."""
+    return next((position for position, one in enumerate(drafts) if one.has_id), 0)
+
+
+def member_id(first_id: bytes, position: int) -> bytes:
+    """Derive the id of a member that has no id of its own."""
+    return uuid8(sha256(_MEMBER_ID_DOMAIN + first_id + bytes([position])).digest())
+
+
+def check_size(raws: Sequence[bytes], *, is_atomic: bool) -> None:
+    """Raise InvalidTransactionError if a list exceeds the limits of a group or of a batch."""
+    count, size_bytes = len(raws), sum(map(len, raws))
+    if not is_atomic:
+        requests.check_batch_size("operations", count, size_bytes)
+    elif count > MAX_GROUP_OPERATIONS:
+        detail = f"has {count} items; the limit for an atomic group is {MAX_GROUP_OPERATIONS}"
+        raise InvalidTransactionError("operations", detail)
+    elif size_bytes > MAX_GROUP_BYTES:
+        detail = f"exceeds the limit of {MAX_GROUP_BYTES} encoded bytes for an atomic group"
+        raise InvalidTransactionError("operations", detail)
+
+
+def _signed(raw: bytes, draft: Draft, position: int, *, has_id: bool) -> bytes:
+    try:
+        return attach_signatures(raw, draft.signatures, has_id=has_id) if draft.signatures else raw
+    except InvalidTransactionError as error:
+        field = f"operations[{position}].{decode_operation(raw).kind}.{error.field}"
+        raise InvalidTransactionError(field, error.detail) from None
+
+
+class _Drafter(WriteMethods):
+    """Builds operations without recording them. Its coroutines never suspend."""
+
+    def __init__(self, validating: Callable[[], AbstractContextManager[None]]) -> None:
+        self.built: tuple[bytes, IdSource] = b"", IdSource()
+        self._context = validating
+
+    def _validating(self) -> AbstractContextManager[None]:
+        return self._context()
+
+    async def _decide(self, raw: bytes, source: IdSource, *_: object) -> Any:  # noqa: ANN401 - no result
+        self.built = raw, source
+
+
+def _adding(
+    write: Callable[Concatenate[WriteMethods, _Parameters], Coroutine[Any, Any, object]],
+) -> Callable[Concatenate[OperationList, _Parameters], None]:
+    """Turn a write method into a method that adds its operation to a list."""
+
+    @functools.wraps(write)
+    def add(self: OperationList, /, *args: _Parameters.args, **kwargs: _Parameters.kwargs) -> None:
+        with self.validating():
+            if self.is_closed:
+                raise InvalidTransactionError("operations", "cannot be added after the block")
+            if kwargs.get("timeout_s") is not None:
+                raise InvalidTransactionError("timeout_s", "pass it to atomic() or batch() instead")
+        drafter = _Drafter(self.validating)
+        with suppress(StopIteration):
+            write(drafter, *args, **kwargs).send(None)
+        has_id = any(kwargs.get(name) is not None for name in ("id", "transaction_id", "key"))
+        self.drafts.append(Draft(*drafter.built, has_id))
+
+    return add
+
+
+class OperationList:
+    """The operations of `atomic()` or `batch()`. Each method validates and adds one operation.
+
+    The list is submitted when its `with` block ends without an exception. `results` then has one
+    result for each operation, in order.
+    """
+
+    def __init__(
+        self,
+        validating: Callable[[], AbstractContextManager[None]],
+        *,
+        is_atomic: bool,
+        is_dry_run: bool,
+    ) -> None:
+        self.validating = validating
+        self.is_atomic = is_atomic
+        self.is_dry_run = is_dry_run
+        self.is_closed = False
+        self.drafts: list[Draft] = []
+        self._results: list[AnyResult] = []
+
+    @property
+    def results(self) -> list[AnyResult]:
+        """One result for each operation. Reading them before the block has ended is an error."""
+        with self.validating():
+            if not self.is_closed:
+                detail = "the operations are submitted only when their `with` block ends"
+                raise InvalidTransactionError("results", detail)
+        return self._results
+
+    open_account = _adding(WriteMethods.open_account)
+    update_account = _adding(WriteMethods.update_account)
+    transfer = _adding(WriteMethods.transfer)
+    capture = _adding(WriteMethods.capture)
+    void = _adding(WriteMethods.void)
+    increase = _adding(WriteMethods.increase)
+    reverse = _adding(WriteMethods.reverse)
+    lock_period = _adding(WriteMethods.lock_period)
+
+    def finished(self) -> list[Draft]:
+        """Return the operations with their final ids and bytes, before the client signs them."""
+        with self.validating():
+            return finish(self.drafts, is_atomic=self.is_atomic)
+
+    def _keep(self, results: list[AnyResult]) -> None:
+        self._results = results
+        if self.is_atomic and not self.is_dry_run:
+            raise_group_decline(results)
+
+
+class AsyncOperations(OperationList):
+    """An `OperationList` for `async with`."""
+
+    submit: Callable[[list[Draft]], Coroutine[Any, Any, list[AnyResult]]]
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error_type: object, *_: object) -> None:
+        self.is_closed = True
+        if error_type is None and self.drafts:
+            self._keep(await self.submit(self.finished()))
+
+
+class Operations(OperationList):
+    """An `OperationList` for `with`."""
+
+    submit: Callable[[list[Draft]], list[AnyResult]]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        self.is_closed = True
+        if error_type is None and self.drafts:
+            self._keep(self.submit(self.finished()))
+
+
+class ListMethods(WriteMethods):
+    """`atomic` and `batch`, shared by `LedgerClient` and `Node`."""
+
+    def atomic(self, *, dry_run: bool = False, timeout_s: float | None = None) -> AsyncOperations:
+        """Collect up to 100 operations in a block, and record all of them or none.
+
+        Give one member an `id` to make a retry safe. The other ids are derived from it. A decline
+        raises the DeclinedError of the member that failed, with its `position`. The other errors
+        are those of `transfer`. With `dry_run`, the operations are decided against the current
+        state, nothing is signed or recorded, and a decline is only a status in `results`.
+        """
+        return self._list(is_atomic=True, is_dry_run=dry_run, timeout_s=timeout_s)
+
+    def batch(self, *, dry_run: bool = False, timeout_s: float | None = None) -> AsyncOperations:
+        """Collect up to 2,000 operations in a block, and decide them separately and in order.
+
+        A decline is a status in `results`. Each operation needs its own `id` for a safe retry. The
+        errors are those of `transfers`. For `dry_run`, see `atomic`.
+        """
+        return self._list(is_atomic=False, is_dry_run=dry_run, timeout_s=timeout_s)
+
+    def _list(
+        self, *, is_atomic: bool, is_dry_run: bool, timeout_s: float | None
+    ) -> AsyncOperations:
+        operations = AsyncOperations(self._validating, is_atomic=is_atomic, is_dry_run=is_dry_run)
+        operations.submit = functools.partial(
+            self._decide_list, is_atomic=is_atomic, is_dry_run=is_dry_run, timeout_s=timeout_s
+        )
+        return operations
+
+    @abstractmethod
+    async def _decide_list(
+        self, drafts: Sequence[Draft], *, is_atomic: bool, is_dry_run: bool, timeout_s: float | None
+    ) -> list[AnyResult]:
+        """Sign and record finished operations, or decide them in a dry run."""

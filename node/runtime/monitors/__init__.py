@@ -1,0 +1,1 @@
+"""Background checks of a running node, which raise its alarms."""

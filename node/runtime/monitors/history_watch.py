@@ -1,0 +1,266 @@
+"""Finds other histories of the cluster, and stops the node if a recovery supersedes its chain.
+
+A node requests the history of each member that is silent or stopped, and of the members that
+its own recovery removed. Its backup process reads the repository
+(`node.recovery.repository.recoveries`).
+No node sends a recovery unasked, so a restored copy at another address cannot stop the original.
+The evidence is saved in the data directory, and verified again at each start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import structlog
+
+from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.node.peers.history_probe import (
+    SPLIT_BRAIN,
+    SUPERSEDED,
+    ClusterHistory,
+    fetch_history,
+    http_address,
+    request_text,
+)
+from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence
+from bitnexus.node.proofs.signed_head import is_valid_signature
+from bitnexus.node.protocol.outcomes import MemberState
+from bitnexus.node.recovery.repository.recoveries import RECOVERIES, save_evidence
+from bitnexus.node.system.aio.futures import resolver, uninterrupted
+from bitnexus.storage.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.consensus.raft import Raft
+    from bitnexus.node.config import NodeConfig
+    from bitnexus.node.proofs.recoveries import OtherRecovery
+    from bitnexus.node.protocol.outcomes import MemberHealth
+    from bitnexus.node.recovery.bootstrap import Bootstrap
+    from bitnexus.storage.chain.contract import Chain
+
+POLL_S: Final = 2.0
+REQUEST_S: Final = 1.0
+"""How long a check waits for responses. A later response counts in a later check."""
+FIRST_BACKUP_S: Final = 5.0
+"""How long the start of a node waits for its backup process to read the repository."""
+_SOCKET_TIMEOUT_S: Final = 5.0
+
+_log = structlog.get_logger("node")
+
+
+class HistoryMonitor:
+    """Compares one node's history with other histories. Use it from one asyncio loop only."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        bootstrap: Bootstrap,
+        raft: Raft,
+        chain: Chain,
+        *,
+        halt: Callable[[str], None],
+        health: Callable[[], Mapping[MemberId, MemberHealth]],
+    ) -> None:
+        """`halt` stops the node with an alarm."""
+        self._config = config
+        self._raft_log = raft.log
+        self._roster = raft.log.roster
+        self._joined_index = bootstrap.seeds_index
+        self._chain = chain
+        self._halt = halt
+        self._health = health
+        self._incarnation = bootstrap.incarnation(self._roster.incarnations)
+        self._own_key = bootstrap.identity.public_key
+        self._request_text = request_text(chain.cluster_id)
+        signature = bootstrap.identity.signing_key.sign(self._request_text.encode()).signature
+        self._query = f"?member={self._own_key.hex()}&signature={signature.hex()}"
+        self._requests: dict[str, asyncio.Future[ClusterHistory | None]] = {}
+        self._others: dict[str, str] = {}
+        """The incarnation at each address that reported another history of this cluster."""
+        self._judged: dict[str, object] = {}
+        """The last content from each source that did not stop the node."""
+        self._evidence: Sequence[bytes] = ()
+        self._superseded_by: OtherRecovery | None = None
+        self._is_saved = False
+
+    @property
+    def incarnations(self) -> tuple[bytes, ...]:
+        """The node's incarnations, oldest first. A new member may lack some until it catches up."""
+        return tuple(dict.fromkeys((*self._roster.incarnations, self._incarnation)))
+
+    @property
+    def alarm(self) -> str | None:
+        """The SPLITBRAIN alarm if another history responds while this node is in service."""
+        if not self._others or self._superseded_by is not None:
+            return None
+        other = min(self._others.values())
+        addresses = ", ".join(sorted(at for at, one in self._others.items() if one == other))
+        return (
+            f"{SPLIT_BRAIN}: this node runs incarnation {self._incarnation.hex()}, but incarnation "
+            f"{other} responds at {addresses}. Shut down the nodes of the abandoned history, and "
+            "reconcile its transfers (docs/backups.md)"
+        )
+
+    def history(self, member: bytes, signature: bytes) -> ClusterHistory:
+        """Return the response for a caller. Only a current or former member receives evidence.
+
+        A stopped node returns the evidence that stopped it, and never that of its own recovery.
+        Of two rival recoveries, the one that is checked second therefore continues.
+        """
+        roster = self._roster
+        is_known = member in roster.latest.keys or member in roster.former(roster.latest_index)
+        is_member = is_known and is_valid_signature(member, self._request_text, signature)
+        return ClusterHistory(
+            incarnations=[one.hex() for one in self.incarnations],
+            changes=list(self._evidence) if is_member else [],
+        )
+
+    async def check_first(self, backup_read: asyncio.Event | None) -> None:
+        """Check all sources once, within a bounded time. Call this before serving clients."""
+        await self.check()
+        if backup_read is not None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(backup_read.wait(), FIRST_BACKUP_S)
+            await self.check_files()
+
+    async def run(self) -> NoReturn:
+        """Check all sources periodically until cancelled."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            await self.check()
+
+    async def check(self) -> None:
+        """Check the saved evidence, and then the members that may run another history."""
+        await self.check_files()
+        if self._superseded_by is None and self._has_caught_up:
+            await self._check_members()
+        if self._superseded_by is not None and not self._is_saved:
+            try:
+                await uninterrupted(
+                    partial(save_evidence, self._config.data_dir, self._superseded_by)
+                )
+            except OSError as error:  # the next check retries
+                _log.error("recovery_not_saved", error=str(error))
+            else:
+                self._is_saved = True
+
+    async def check_files(self) -> None:
+        """Stop the node if its data directory has the evidence of a superseding recovery."""
+        if self._superseded_by is not None or not self._has_caught_up:
+            return
+        if not self._evidence and self._roster.recoveries:
+            with suppress(StorageError):  # the node repairs the block, and the next check retries
+                self._evidence = await uninterrupted(lambda: OwnHistory(self._chain).evidence())
+        for source, content in (await asyncio.to_thread(self._read_files)).items():
+            if await self._judge(source, content):
+                self._is_saved = True
+                return
+
+    @property
+    def _has_caught_up(self) -> bool:
+        """False while a new member's chain may lack a recovery, or still trust a retired key."""
+        has_joined = self._raft_log.last_index >= self._joined_index
+        return has_joined and self._roster.incarnation == self._incarnation
+
+    def _read_files(self) -> dict[str, bytes]:
+        found = {}
+        with suppress(OSError):
+            for file in sorted((self._config.data_dir / RECOVERIES).glob("*.json")):
+                with suppress(OSError):
+                    found[str(file)] = file.read_bytes()
+        return found
+
+    async def _check_members(self) -> None:
+        addresses = self._addresses()
+        for address in addresses - self._requests.keys():
+            self._requests[address] = self._request(address)
+        if waiting := [self._requests[address] for address in addresses]:
+            await asyncio.wait(waiting, timeout=REQUEST_S)
+        before = self.alarm
+        self._others = {at: one for at, one in self._others.items() if at in addresses}
+        for address in [at for at, request in self._requests.items() if request.done()]:
+            history = self._requests.pop(address).result()
+            self._others.pop(address, None)
+            if history is None or history.incarnations[0] != self._chain.cluster_id.hex():
+                continue
+            if history.changes and await self._judge(address, history.changes):
+                return
+            if history.incarnations[-1] != self._incarnation.hex():
+                self._others[address] = history.incarnations[-1]
+        if self.alarm not in {None, before}:
+            _log.error("other_history_responds", detail=self.alarm)
+
+    def _addresses(self) -> set[str]:
+        """Return the HTTP addresses at which another history may respond."""
+        roster = self._roster
+        working = {self._own_key, *(key for key, one in self._health().items() if _works(one))}
+        last_recovery = max((index for index, _, _ in roster.recoveries), default=None)
+        former = roster.former(roster.latest_index).values()
+        members = [*roster.latest.members, *(one for one, at in former if at == last_recovery)]
+        in_use = {http_address(one) for one in members if one.public_key in working}
+        return set(map(http_address, members)) - in_use
+
+    def _request(self, address: str) -> asyncio.Future[ClusterHistory | None]:
+        """Start a request on a daemon thread, because a name lookup cannot be interrupted."""
+        loop = asyncio.get_running_loop()
+        done: asyncio.Future[ClusterHistory | None] = loop.create_future()
+        # A restored cluster uses TLS even if the original did not.
+        schemes = ("https", "http") if self._config.tls_certificate else ("http", "https")
+
+        def work() -> None:
+            history = None
+            try:
+                history = fetch_history(
+                    address, schemes=schemes, timeout_s=_SOCKET_TIMEOUT_S, query=self._query
+                )
+            finally:
+                with suppress(RuntimeError):  # the loop is closed
+                    loop.call_soon_threadsafe(resolver(done), history)
+
+        try:
+            threading.Thread(target=work, name=f"history of {address}", daemon=True).start()
+        except RuntimeError:  # out of threads, which fails only this request
+            done.set_result(None)
+        return done
+
+    async def _judge(self, source: str, content: bytes | list[bytes]) -> bool:
+        """Verify an evidence file or a list of blocks. Return True if it stopped the node."""
+        state = content, self._roster.latest_index
+        if self._judged.get(source) == state:
+            return False
+
+        def verify() -> OtherRecovery | None:
+            evidence = decode_evidence(content) if isinstance(content, bytes) else content
+            return OwnHistory(self._chain).superseded_by(evidence, self._config.ignored_recoveries)
+
+        try:
+            recovery = await uninterrupted(verify)
+        except StorageError:  # the node repairs the block, and the next check retries
+            return False
+        except InvalidBlockError as error:
+            _log.warning("recovery_invalid", source=source, error=str(error))
+            recovery = None
+        if recovery is None:
+            self._judged[source] = state
+            return False
+        self._superseded_by, self._evidence = recovery, recovery.evidence
+        self._halt(
+            f"{SUPERSEDED}: this node runs incarnation {self._incarnation.hex()}, but "
+            f"{recovery.member} was recovered at block {recovery.block.index} as incarnation "
+            f"{recovery.block.hash.hex()}. This node accepts no writes. Shut it down, keep its "
+            "data, and reconcile its transfers. If that recovery was a mistake, set "
+            "ignored_recoveries (docs/backups.md)"
+        )
+        return True
+
+
+def _works(health: MemberHealth) -> bool:
+    """Return True if a member is in service in this history. A connection does not show that."""
+    is_reporting = health.state in {MemberState.IN_STEP, MemberState.BEHIND}
+    return is_reporting and not any(alarm.startswith(SUPERSEDED) for alarm in health.alarms or ())

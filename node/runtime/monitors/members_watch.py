@@ -1,0 +1,469 @@
+"""Monitors the health and lag of all members, and summarizes them as the cluster's verdict.
+
+Every second, each member sends a `Report` to all other members and tracks the time since their last
+reports. Followers therefore have the same view as the leader, and a silent member is detected on an
+idle cluster too. A pause of this process does not count as silence of the other members. Consensus
+does not depend on this module.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import structlog
+
+from bitnexus.consensus.quorum import majority_of
+from bitnexus.node.member.channel import Channel
+from bitnexus.node.peers.report import decode_report, encode_report
+from bitnexus.node.protocol.outcomes import HealthSummary, MemberHealth, MemberState, VerdictState
+from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.system.files.saved_alarms import HALTING_CODES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.node.member.replica import Replica
+    from bitnexus.node.peers.report import Report
+
+_log = structlog.get_logger("members")
+
+CHECK_INTERVAL_S: Final = 1.0
+SILENT_S: Final = 3.0
+"""The time without a report after which a connected member counts as silent."""
+GONE_S: Final = 1.5
+"""The time without a report after which a disconnected member counts as silent."""
+ALARM_S: Final = 10.0
+"""How long a problem must last to raise an alarm, so that a normal restart raises none."""
+RATE_S: Final = 10.0
+RATES: Final = 60
+STALL_MEMORY_S: Final = 30.0
+"""How long a reported stall counts against a member when a new leader is chosen."""
+_NOT_JOINED: Final = (
+    "node has not joined the cluster yet. It needs `bitnexus member add` or `bitnexus member "
+    "replace`, and a connection to the leader"
+)
+_CONDITIONS: Final = {
+    "CORRUPT": "is CORRUPT",
+    "ROLLEDBACK": "is ROLLEDBACK",
+    "NOSPACE": "has a full disk",
+    "DISKFAULT": "has a disk fault",
+    "STALLED": "has a stalled index or log",
+}
+"""Alarms that the verdict mentions, because they explain why a member lags or is unavailable."""
+
+
+@dataclass(slots=True)
+class _PeerState:
+    """The monitor's state for one other member."""
+
+    silent_s: float = 0.0
+    report: Report | None = None
+    behind_blocks: int = 0
+    is_lost: bool = False
+    stalled_s: dict[str, float] = field(default_factory=dict)
+    """The time at which the member last reported each kind of stall."""
+    clock_offset_us: int | None = None
+    """The member's `sent_us` minus the local arrival time. None after the report is echoed."""
+    access_differs_s: float = 0.0
+    """How long the member's access file has differed from the local file."""
+
+
+class MemberMonitor:
+    """Tracks the health of all members from one node. Use it from one asyncio loop only."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        *,
+        own_report: Callable[[], Report],
+        connected: Callable[[], Collection[MemberId]],
+        send: Callable[[MemberId, Channel, bytes], bool],
+        clock_us: Callable[[], int] = lambda: time.monotonic_ns() // 1_000,
+    ) -> None:
+        """`connected` returns the members to which this node is connected."""
+        self._replica = replica
+        self._raft = replica.raft
+        self._own_report = own_report
+        self._connected = connected
+        self._send = send
+        self._clock_us = clock_us
+        self._round_trips: dict[MemberId, Histogram] = {}
+        self._has_quorum = True
+        self._peers: dict[MemberId, _PeerState] = {}
+        self._committed = self._committed_before = 0
+        """The highest commit index that any member has reported: its current and previous value."""
+        self._checked_s: float | None = None
+        self._leaderless_s = 0.0
+        self._rates: deque[float] = deque(maxlen=RATES)
+        self._counted = 0
+        self._counted_s: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Start checking the members and sending reports, immediately and then every second."""
+        loop = asyncio.get_running_loop()
+        self.check(loop.time())
+        self._timer = loop.call_later(CHECK_INTERVAL_S, self.start)
+
+    def stop(self) -> None:
+        """Stop checking and reporting. Safe to call more than once."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def check(self, now_s: float) -> None:
+        """Advance the silence timers and send this member's report to the other members."""
+        passed_s = (
+            0.0 if self._checked_s is None else min(now_s - self._checked_s, 2 * CHECK_INTERVAL_S)
+        )
+        self._checked_s = now_s
+        others = [one for one in self._members if one.public_key != self._raft.member]
+        self._peers = {
+            one.public_key: self._peers.get(one.public_key) or _PeerState() for one in others
+        }
+        self._leaderless_s = 0.0 if self._raft.leader is not None else self._leaderless_s + passed_s
+        if not self._is_joining:  # members send nothing to a node that has not been added
+            for member in others:
+                self._note_silence(member, passed_s)
+            self._note_quorum()
+        self._committed_before = self._committed
+        self._committed = max(self._committed, self._raft.log.commit_index)
+        self._count(now_s)
+        report = self._own_report()
+        self._compare_access(report.access_digest, passed_s)
+        for key, peer in self._peers.items():
+            now_us = self._clock_us()
+            echo_us = 0 if peer.clock_offset_us is None else now_us + peer.clock_offset_us
+            peer.clock_offset_us = None
+            timed = msgspec.structs.replace(report, sent_us=now_us, echo_us=echo_us)
+            version = "" if peer.report is None else peer.report.version
+            self._send(key, Channel.CONTROL, encode_report(timed, receiver_version=version))
+
+    def receive(self, source: MemberId, raw: bytes) -> bool:
+        """Process a peer's message if it is a report. Return False for any other message."""
+        report = decode_report(raw)
+        if report is None:
+            return False
+        peer = self._peers.get(source)
+        if peer is not None:
+            peer.report, peer.silent_s = report, 0.0
+            # Only blocks that were committed at least a second ago count as lag.
+            peer.behind_blocks = max(0, self._committed_before - report.applied_index)
+            self._committed = max(self._committed, report.commit_index)
+            peer.stalled_s |= dict.fromkeys(report.stalls, self._checked_s or 0.0)
+            now_us = self._clock_us()
+            peer.clock_offset_us = report.sent_us - now_us if report.sent_us else None
+            if 0 < report.echo_us <= now_us:
+                round_trips = self._round_trips.setdefault(source, Histogram())
+                round_trips.observe((now_us - report.echo_us) / 1_000_000)
+        return True
+
+    def successors(self, stalls: Iterable[str]) -> list[Member]:
+        """Return the members that could take over from a leader that has the given `stalls`.
+
+        A member qualifies if its recent stalls are a proper subset of `stalls`. Leadership
+        therefore does not circulate among members that share a stall. A member with a full disk
+        does not qualify, because it would transfer leadership back.
+        """
+        since_s = (self._checked_s or 0.0) - STALL_MEMORY_S
+        return [
+            member
+            for member in self._members
+            if (peer := self._peers.get(member.public_key)) is not None
+            and not (peer.report is not None and peer.report.shortage)
+            and {name for name, at_s in peer.stalled_s.items() if at_s >= since_s} < set(stalls)
+        ]
+
+    @property
+    def round_trips(self) -> dict[str, Histogram]:
+        """The round-trip times of reports, by the name of the peer."""
+        return {
+            member.name: self._round_trips[member.public_key]
+            for member in self._members
+            if member.public_key in self._round_trips
+        }
+
+    @property
+    def leaderless_reason(self) -> str:
+        """The reason why this member has no leader, or an empty string if it has a leader."""
+        if self._raft.leader is not None:
+            return ""
+        if self._is_joining:
+            return f"this {_NOT_JOINED}"
+        return self._no_majority() or "no leader is known"
+
+    def connected_again(self, member: MemberId) -> None:
+        """Reset a reconnected member's state. It may now run a version that sends no reports."""
+        if member in self._peers:
+            self._peers[member] = _PeerState(is_lost=self._peers[member].is_lost)
+
+    @property
+    def transactions_per_second(self) -> tuple[float, ...]:
+        """The rate of applied transactions in each 10 s interval of the last ten minutes."""
+        return tuple(self._rates)
+
+    @property
+    def leaderless_s(self) -> int:
+        """The number of whole seconds without a leader."""
+        return 0 if self._raft.leader is not None else max(1, int(self._leaderless_s))
+
+    @property
+    def alarms(self) -> tuple[str, ...]:
+        """The cluster-wide alarms: silent members, outdated members and a missing leader."""
+        if self._replica.halt_reason is not None:
+            return ()  # this node has left the cluster, so a missing leader is expected
+        if self._is_joining:
+            return (f"LEADERLESS: this {_NOT_JOINED}",) if self._leaderless_s >= ALARM_S else ()
+        found = [
+            f"SILENT: no message from {member.name} for {int(peer.silent_s)} s. "
+            "Start that node or check the network connection to it"
+            for member in self._members
+            if (peer := self._peers.get(member.public_key)) is not None
+            and peer.silent_s >= ALARM_S
+            and self._is_silent(member.public_key, peer)
+        ]
+        chain_format = self._replica.format_switch.applied_format
+        found += [
+            f"FORMAT: {member.name} accepts only chain format {newest}, so it cannot follow the "
+            f"chain, which has format {chain_format}. Upgrade that node, or raise its "
+            "max_chain_format"
+            for member, newest in self.accepted_formats().items()
+            if 0 < newest < chain_format
+        ]
+        if self._raft.leader is None and self._leaderless_s >= ALARM_S:
+            found.append(
+                f"LEADERLESS: there has been no leader for {self.leaderless_s} s. Start a majority "
+                "of the members, and check the network between them"
+            )
+        return tuple(found)
+
+    def accepted_formats(self) -> dict[Member, int]:
+        """Return the newest chain format that each other member reports, or 0 if it is silent."""
+        return {
+            member: 0
+            if peer.report is None or self._is_silent(member.public_key, peer)
+            else peer.report.max_chain_format
+            for member in self._members
+            if (peer := self._peers.get(member.public_key)) is not None
+        }
+
+    @property
+    def access_alarm(self) -> str | None:
+        """The alarm for members whose access file differs from the local access file."""
+        names = [
+            member.name
+            for member in self._members
+            if (peer := self._peers.get(member.public_key)) and peer.access_differs_s >= ALARM_S
+        ]
+        if not names:
+            return None
+        return (
+            f"ACCESS: the access file differs from the copy on {', '.join(names)}, so a revoked "
+            "token may still work. Copy the current file to every node with "
+            "`bitnexus token copy --copy-to TARGET`"
+        )
+
+    def health(self) -> dict[MemberId, MemberHealth]:
+        """Return the health of every member, including this member."""
+        return {
+            member.public_key: self._own_health()
+            if member.public_key == self._raft.member
+            else self._health_of(member.public_key)
+            for member in self._members
+        }
+
+    @property
+    def is_behind(self) -> bool:
+        """True if this member has yet to apply blocks that were committed over a second ago."""
+        return self._replica.applied_index < self._committed_before
+
+    def count(self, state: MemberState) -> int:
+        """Return the number of members in `state`."""
+        return sum(one.state is state for one in self.health().values())
+
+    def verdict(self) -> HealthSummary:
+        """Summarize the cluster's health in one line, reporting the most severe problem."""
+        health = self.health()
+        named = [(member.name, health[member.public_key]) for member in self._members]
+        if self._replica.halt_reason is not None:
+            return HealthSummary(
+                VerdictState.DOWN, f"This node is out of service. {self._replica.halt_reason}"
+            )
+        if self._is_joining:
+            return HealthSummary(VerdictState.DOWN, f"This {_NOT_JOINED}")
+        if self._raft.leader is None:
+            if self._no_majority():
+                # The other members may still form a majority without this node.
+                return HealthSummary(VerdictState.DOWN, "No majority is reachable from this node")
+            return HealthSummary(VerdictState.DOWN, f"No leader for {self.leaderless_s} s")
+        if self._leader_no_space_reason():
+            return HealthSummary(VerdictState.DOWN, "Disks are full: nothing can be recorded")
+        fault = _worst(named)
+        if fault is not None:
+            return HealthSummary(VerdictState.DEGRADED, fault)
+        if len(named) == 1:
+            return HealthSummary(VerdictState.HEALTHY, "Healthy (single node)")
+        return HealthSummary(VerdictState.HEALTHY, f"All {len(named)} nodes in sync")
+
+    @property
+    def _members(self) -> tuple[Member, ...]:
+        return self._raft.log.roster.latest.members
+
+    @property
+    def _is_joining(self) -> bool:
+        """True if this node has no leader, and its chain has never listed it as a member."""
+        own, roster = self._raft.member, self._raft.log.roster
+        if self._raft.leader is not None or own in roster.latest.keys:
+            return False
+        return own not in roster.former(roster.latest_index)
+
+    def _no_majority(self) -> str:
+        """Return a message if too few voters are available for a quorum, else an empty string."""
+        voters = self._raft.log.roster.latest.voters
+        missing = [
+            f"{member.name} is {state}"
+            for member in self._members
+            if member.public_key in voters and (state := self._absence(member.public_key))
+        ]
+        available = len(voters) - len(missing)
+        if available >= majority_of(len(voters)):
+            return ""
+        return f"no majority: {available} of {len(voters)} voters available ({', '.join(missing)})"
+
+    def _absence(self, member: MemberId) -> str:
+        """Return why another member cannot vote, or an empty string."""
+        peer = self._peers.get(member)
+        if peer is None:
+            return ""
+        if self._is_silent(member, peer):
+            return "unreachable"
+        alarms = () if peer.report is None else peer.report.alarms
+        return next((code for code in HALTING_CODES for one in alarms if one.startswith(code)), "")
+
+    def _note_quorum(self) -> None:
+        """Log the loss and the recovery of the quorum, once each."""
+        if self._raft.leader is not None:
+            if not self._has_quorum:
+                _log.info("quorum_restored")
+            self._has_quorum = True
+        elif (
+            self._has_quorum and self._replica.halt_reason is None and (why := self._no_majority())
+        ):
+            self._has_quorum = False
+            _log.error("quorum_lost", reason=why)
+
+    def _compare_access(self, own_digest: bytes, passed_s: float) -> None:
+        """Track how long each member has reported a different access file."""
+        before = self.access_alarm
+        for key, peer in self._peers.items():
+            digest = b"" if peer.report is None else peer.report.access_digest
+            is_known = own_digest and digest and not self._is_silent(key, peer)
+            differs = is_known and digest != own_digest
+            peer.access_differs_s = peer.access_differs_s + passed_s if differs else 0.0
+        if (alarm := self.access_alarm) not in {None, before}:
+            _log.warning("access_files_differ", detail=alarm)
+
+    def _note_silence(self, member: Member, passed_s: float) -> None:
+        """Advance a member's silence timer, and log when it becomes silent or recovers."""
+        peer = self._peers[member.public_key]
+        peer.silent_s += passed_s
+        is_silent = self._is_silent(member.public_key, peer)
+        if peer.is_lost and not is_silent:
+            peer.is_lost = False
+            _log.info("member_heard_again", member=member.name)
+        elif not peer.is_lost and is_silent and peer.silent_s >= ALARM_S:
+            peer.is_lost = True
+            _log.error("member_silent", member=member.name, seconds=int(peer.silent_s))
+
+    def _count(self, now_s: float) -> None:
+        """Record the rate of applied transactions every `RATE_S`."""
+        applied = self._replica.transactions_applied
+        if self._counted_s is None:
+            self._counted, self._counted_s = applied, now_s
+        elif (passed_s := now_s - self._counted_s) > RATE_S - CHECK_INTERVAL_S / 2:
+            self._rates.append(round((applied - self._counted) / passed_s, 1))
+            self._counted, self._counted_s = applied, now_s
+
+    def _is_silent(self, member: MemberId, peer: _PeerState) -> bool:
+        """Return True if the member is silent, allowing for old versions that send no reports."""
+        if member not in self._connected():
+            return peer.silent_s >= GONE_S
+        return peer.report is not None and peer.silent_s >= SILENT_S
+
+    def _own_health(self) -> MemberHealth:
+        report = self._own_report()
+        behind = max(0, self._committed_before - report.applied_index)
+        state = MemberState.BEHIND if behind else MemberState.IN_STEP
+        return _health(state, 0, report, behind)
+
+    def _health_of(self, member: MemberId) -> MemberHealth:
+        peer = self._peers.get(member) or _PeerState()
+        report, silent_s = peer.report, int(peer.silent_s)
+        if self._is_silent(member, peer):
+            behind = 0 if report is None else max(0, self._committed - report.applied_index)
+            return _health(MemberState.SILENT, silent_s, report, behind)
+        if report is None:
+            return MemberHealth(MemberState.UNKNOWN)
+        state = MemberState.BEHIND if peer.behind_blocks else MemberState.IN_STEP
+        return _health(state, silent_s, report, peer.behind_blocks)
+
+    def _leader_no_space_reason(self) -> str:
+        """Return the leader's last reported NOSPACE reason, or an empty string."""
+        leader = self._raft.leader
+        if leader is None or leader == self._raft.member:
+            return self._replica.no_space_reason
+        peer = self._peers.get(leader)
+        return "" if peer is None or peer.report is None else peer.report.shortage
+
+
+def _health(
+    state: MemberState, silent_s: int, report: Report | None, behind_blocks: int
+) -> MemberHealth:
+    if report is None:
+        return MemberHealth(state, silent_s=silent_s)
+    return MemberHealth(
+        state,
+        silent_s=silent_s,
+        applied_index=report.applied_index,
+        behind_blocks=behind_blocks,
+        disk_free_bytes=report.disk_free_bytes,
+        disk_total_bytes=report.disk_total_bytes,
+        alarms=report.alarms,
+        version=report.version,
+        max_chain_format=report.max_chain_format,
+        read_replica=report.is_read_replica,
+        settings=report.settings,
+    )
+
+
+def _worst(members: Iterable[tuple[str, MemberHealth]]) -> str | None:
+    """Describe the members' most severe kind of problem, or return None if all are healthy."""
+    failing, behind, alarms, unknown = [], [], [], []
+    for name, health in members:
+        if health.state is MemberState.SILENT:
+            failing.append(f"{name} silent for {max(1, health.silent_s or 0)} s")
+        elif condition := _condition(health):
+            failing.append(f"{name} {condition}")
+        elif health.state is MemberState.BEHIND:
+            behind.append(f"{name} is {_counted(health.behind_blocks, 'block')} behind")
+        elif health.state is MemberState.UNKNOWN:
+            unknown.append(f"{name} has not reported its state (starting, or an older version)")
+        elif health.alarms:
+            alarms.append(f"{name} has {_counted(len(health.alarms), 'alarm')}")
+    return ", ".join(failing or behind or alarms or unknown) or None
+
+
+def _condition(health: MemberHealth) -> str | None:
+    alarms = health.alarms or ()
+    found = (text for code, text in _CONDITIONS.items() if any(a.startswith(code) for a in alarms))
+    return next(found, None)
+
+
+def _counted(number: int | None, thing: str) -> str:
+    return f"{number} {thing}" if number == 1 else f"{number} {thing}s"

@@ -1,0 +1,143 @@
+"""Stops a node if its backup or PostgreSQL proves that the cluster has lost committed blocks.
+
+A copy receives only committed blocks. A block that the node lacks is no proof yet, because the node
+may be behind or a deposed leader. The monitor therefore starts a linearizable read after it has
+found the block. When a majority has confirmed that read, a healthy node has applied every block
+that was committed earlier. The node seals nothing in the meantime, which does not delay a healthy
+cluster, because its current leader lacks no committed block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from bitnexus.node.system.aio.futures import resolver, uninterrupted
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.raft import Raft
+    from bitnexus.node.recovery.repository.divergence import Divergence
+    from bitnexus.node.runtime.loop import MemberLoop
+    from bitnexus.storage.chain.store import ChainStore
+
+POLL_S: Final = 1.0
+READ_S: Final = {"backup_repository": 5.0, "postgres_dsn": 1.0}
+"""How long sealing waits for a read of each copy. A backup run must first start a process."""
+_MAX_READS: Final = 3
+"""The reads per comparison. The second result can still predate the node's catch-up."""
+
+
+class ChainCopy(Protocol):
+    """A store of committed blocks outside the cluster."""
+
+    setting: str
+    """The configuration key that locates the copy."""
+
+    @property
+    def may_diverge(self) -> bool:
+        """True if another comparison is due."""
+        ...
+
+    async def find_divergence(self) -> Divergence | None:
+        """Return the first block that the chain lacks, or None if no such block can be read."""
+        ...
+
+
+class RollbackMonitor:
+    """Compares one node's chain with its copies. Use it from one asyncio loop only."""
+
+    def __init__(self, loop: MemberLoop, raft: Raft, chain: ChainStore) -> None:
+        self._loop = loop
+        self._raft = raft
+        self._chain = chain
+        self._pausing: set[ChainCopy] = set()
+        self._resumed = asyncio.Event()
+
+    @property
+    def is_starting(self) -> bool:
+        """True while the comparisons at the node's start pause sealing."""
+        return bool(self._pausing) and not self._resumed.is_set()
+
+    async def wait_compared(self) -> None:
+        """Wait for a bounded time until the comparisons that pause sealing have ended."""
+        if self._pausing:
+            timeout_s = max(READ_S[copy.setting] for copy in self._pausing)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._resumed.wait(), timeout_s)
+
+    async def run(self, copy: ChainCopy) -> None:
+        """Compare a copy now and whenever it may have diverged, until the node halts."""
+        self._pause(copy, is_paused=self._raft.alarm is None)
+        while self._raft.alarm is None:
+            await self._compare(copy)
+            self._pause(copy, is_paused=False)
+            while not copy.may_diverge:  # noqa: ASYNC110 - it depends on several components
+                await asyncio.sleep(POLL_S)
+
+    async def _compare(self, copy: ChainCopy) -> None:
+        """Halt the node if the cluster has lost a block of the copy.
+
+        A node that was only behind compares again, unless it now has the copy's last block.
+        """
+        for _ in range(_MAX_READS):
+            found = await self._read(copy)
+            if found is None or not self._is_of_members(found):
+                return
+            self._pause(copy, is_paused=True)
+            confirmed: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+            self._loop.read(resolver(confirmed))
+            await confirmed
+            if await self._is_lost(found):
+                self._loop.halt(_alarm(copy, found))
+                return
+            was_behind = await self._applied_hash(found.index) == found.hash
+            if not was_behind or await self._applied_hash(found.end_index) == found.end_hash:
+                return
+
+    async def _read(self, copy: ChainCopy) -> Divergence | None:
+        """Read a copy. If it is slow, resume sealing without its result."""
+        resume = partial(self._pause, copy, is_paused=False)
+        timer = asyncio.get_running_loop().call_later(READ_S[copy.setting], resume)
+        try:
+            return await copy.find_divergence()
+        finally:
+            timer.cancel()
+
+    def _is_of_members(self, found: Divergence) -> bool:
+        """Return True if a current member sealed the block after the last recovery."""
+        roster = self._raft.log.roster
+        recovered_at = max((index for index, _, _ in roster.recoveries), default=0)
+        return found.index > recovered_at and found.sealer in roster.latest.keys
+
+    async def _is_lost(self, found: Divergence) -> bool:
+        """Return True if the block continues an applied block, but is not applied itself."""
+        return (
+            self._is_of_members(found)
+            and await self._applied_hash(found.index - 1) == found.previous_hash
+            and await self._applied_hash(found.index) not in {None, found.hash}
+        )
+
+    async def _applied_hash(self, index: int) -> bytes | None:
+        """Return a block's hash, which is empty if it is not applied, and None if it is damaged."""
+        if index > self._loop.applied_index:
+            return b""
+        return await uninterrupted(partial(self._chain.expected_hash, index))
+
+    def _pause(self, copy: ChainCopy, *, is_paused: bool) -> None:
+        self._pausing = self._pausing | {copy} if is_paused else self._pausing - {copy}
+        self._loop.pause_sealing(is_paused=bool(self._pausing))
+        if not self._pausing:
+            self._resumed.set()
+
+
+def _alarm(copy: ChainCopy, found: Divergence) -> str:
+    return (
+        f"ROLLEDBACK: the copy at {copy.setting} has the signed block {found.index} "
+        f"({found.hash.hex()}), which this cluster has lost, and ends at block {found.end_index}. "
+        "This node accepts no writes. Stop all nodes, and recover the cluster from that copy. To "
+        "discard those blocks instead, stop all nodes, set backup_repository and postgres_dsn to "
+        "empty locations if they are set, delete alarms/ROLLEDBACK in each data directory, and "
+        "start the nodes (docs/backups.md)"
+    )

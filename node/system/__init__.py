@@ -1,0 +1,1 @@
+"""Helpers for asyncio, files, memory, logging and resource limits, without ledger concepts."""

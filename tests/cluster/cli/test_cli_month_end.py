@@ -1,0 +1,116 @@
+"""Closing a month on the command line."""
+
+import datetime as dt
+import io
+import sys
+
+import httpx
+import pytest
+
+from bitnexus.cluster.cli.far_dates import far_date_text, question_dates
+from bitnexus.node.process.errors import CommandError, ExitCode
+from tests.cluster.cli.test_cli_reports import csv_rows, sheet_rows
+from tests.node.books_thread import command, served
+
+__all__ = ["command", "served"]
+pytestmark = pytest.mark.cluster
+MARCH = "--from 2020-03-01 --at 2020-03-31"
+
+
+def test_march_is_reported_and_issued_again(command, tmp_path):
+    for name in ("bank", "shop", "shop:tips"):
+        command(f"account open {name} --currency EUR --floor none")
+    for route, day in (("bank shop 100", "02-29"), ("shop shop:tips 7", "03-31")):
+        paid = command(f"transfer {route} EUR --date 2020-{day} --json")
+        assert f"the booking date 2020-{day} is" in paid.stderr
+    index = paid.document["index"]
+    statement = "statement shop --from 2020-03-01 --to 2020-03-31 --format csv"
+    first, table = command(statement).stdout, command(f"trial-balance {MARCH}").stdout
+    assert f"as of block {index}" in first
+    assert [
+        "account opening in out balance currency",
+        "bank -100.00 0.00 0.00 -100.00 EUR",
+        "shop 100.00 7.00 7.00 100.00 EUR",
+        "shop (own) 100.00 0.00 7.00 93.00 EUR",
+        "shop:tips 0.00 7.00 0.00 7.00 EUR",
+        "",
+        "sum 0.00 7.00 7.00 0.00 EUR",
+        f"3 accounts as of block {index}, booked from 2020-03-01 through 2020-03-31",
+    ] == [" ".join(line.split()) for line in table.splitlines()]
+    command("transfer bank shop 1 EUR --date 2020-03-20")
+    command("lock-period 2020-03-31")
+    assert first != command(statement).stdout
+    assert first == command(f"{statement} --at-index {index}").stdout
+    assert table == command(f"trial-balance {MARCH} --at-index {index}").stdout
+    groups = command("trial-balance shop --json").document["groups"]
+    assert ("101.00", "94.00") == (groups[0]["balance"], groups[0]["own"]["balance"])
+    for name in ("march.csv", "march.xlsx"):
+        command(f"trial-balance {MARCH} --match shop --output {tmp_path / name}")
+    (line,) = csv_rows((tmp_path / "march.csv").read_bytes().decode("utf-8-sig"))
+    cells = f"shop,EUR,100.00,1.00,7.00,94.00,2020-03-01,2020-03-31,{line['block']},yes"
+    assert cells == ",".join(line.values())
+    (row,) = sheet_rows(tmp_path / "march.xlsx")
+    assert (94, dt.date(2020, 3, 31), int(line["block"])) == (
+        row["balance"],
+        row["to"],
+        row["block"],
+    )
+    for wrong in (
+        f"{MARCH} --by time",
+        f"-o {tmp_path}/a.pdf",
+        "--from 2021-01-01 --at 2020-01-01",
+    ):
+        command(f"trial-balance {wrong}", code=ExitCode.USAGE)
+
+
+def test_moving_the_lock_back_names_the_reopened_dates(command):
+    assert "reopened" not in command("lock-period 2020-11-30").stderr
+    for day, before in (("2020-01-30", "2020-11-30"), ("none", "2020-01-30")):
+        assert f"reopened booking dates through {before}" in command(f"lock-period {day}").stderr
+
+
+def test_an_auditors_mistakes_are_explained(served, command, tmp_path):
+    command("account open bank --currency EUR --floor none")
+    command("account open Müller --currency EUR")
+    command("transfer bank Müller 5 EUR --date 2020-03-20 --reference INV-3")
+    proof, export, report = (tmp_path / name for name in ("p.jsonl", "all.jsonl", "march.csv"))
+    statement = "statement Müller --from 2020-03-01 --to 2020-03-31"
+    proved = command(f"{statement} --proof {proof}").stdout
+    assert "no entry is missing from 2020-03-01 to 2020-03-31" in proved
+    command(f"{statement} --output {report}")
+    command(f"export --node {served.url} --output {export}")
+    proof.write_bytes(proof.read_bytes()[:500])
+    export.write_bytes(export.read_bytes().replace(b"\n", b"\r\n"))
+    for line, advice in (
+        (f"proof verify {proof}", "is truncated"),
+        (f"proof verify {report}", "a report contains no proof"),
+        (f"proof verify {export}", "verify --export"),
+        (f"proof verify {export}.proof", "verify --export"),
+        (f"verify --export {export}", "CRLF"),
+    ):
+        assert advice in command(line, code=ExitCode.VERIFY_FAILED).stderr
+    assert "not a reference" in command("proof get INV-3", code=ExitCode.NOT_FOUND).stderr
+    invalid = command("statement bank --to 2020-11-31", code=16)
+    assert "2020-11-31 does not exist" in invalid.stderr
+    url = f"{served.url}/api/v1/ledger/accounts?contains=MULLER"
+    found = httpx.get(url, auth=("any", served.tokens["admin"]), timeout=60).json()
+    assert ["Müller"] == [one["account"] for one in found["accounts"]]
+
+
+@pytest.mark.parametrize(("days", "is_far"), [(364, 0), (366, 1), (-728, 0), (-730, 1)])
+def test_far_dates(days, is_far):
+    day = dt.datetime.now(dt.UTC).date() + dt.timedelta(days=days)
+    assert is_far == bool(far_date_text(day.isoformat()))
+
+
+def test_terminal_must_confirm_a_far_date(monkeypatch):
+    class Terminal(io.StringIO):
+        def isatty(self):
+            return True
+
+    monkeypatch.setattr(sys, "stdin", Terminal("y\n\n"))
+    monkeypatch.setattr(sys, "stderr", Terminal())
+    question_dates([None, "2962-03-01"])
+    assert "years in the future. Use it anyway? [y/N]" in sys.stderr.getvalue()
+    with pytest.raises(CommandError, match="nothing was recorded"):
+        question_dates(["2962-03-01"])

@@ -1,0 +1,119 @@
+"""`bitnexus simulate`: exit codes, the summary, JSON, and the trace of a failure."""
+
+import json
+import shlex
+
+import pytest
+from typer.testing import CliRunner
+
+from bitnexus.cluster.cli.app import app
+from bitnexus.cluster.cli.simulate import SimulateOptions, parse_seeds, run_simulate
+from bitnexus.node.process.errors import CommandError, ExitCode
+from tests.cluster.simulation.defects import DEFECTS
+
+
+def options(folder, **changed):
+    """A small campaign in one process."""
+    given = {
+        "seeds": "0:2",
+        "replay": None,
+        "nodes": 3,
+        "minutes": 0.05,
+        "profile": "chaos",
+        "clients": 3,
+        "without": (),
+        "workers": 1,
+        "trace_dir": folder,
+        "as_json": False,
+    }
+    return SimulateOptions(**{**given, **changed})
+
+
+def test_a_clean_campaign_shows_what_it_did(tmp_path, capsys):
+    assert ExitCode.OK == run_simulate(options(tmp_path))
+    shown = capsys.readouterr().out
+    assert "violations  0" in shown
+    assert "leaders elected" in shown
+    assert [] == list(tmp_path.iterdir())
+
+
+def test_a_violation_is_reported_with_its_seed_and_trace(tmp_path, capsys):
+    """The command exits with 1, prints a replay command, and writes a trace of the violation."""
+    defect = next(each for each in DEFECTS if each.name == "a minority commits")
+    with defect.planted():
+        assert ExitCode.FAILED == run_simulate(options(tmp_path, as_json=True))
+    document = json.loads(capsys.readouterr().out)
+    assert 0 == document["violations"][0]["seed"]
+    assert "--replay 0" in document["violations"][0]["replay"]
+    assert "--workload mixed" in document["violations"][0]["replay"]
+    (trace,) = tmp_path.iterdir()
+    assert [str(trace)] == document["traces"]
+    lines = trace.read_text().splitlines()
+    assert "seed 0, 3 nodes" in lines[0]
+    assert any("VIOLATION" in line for line in lines[-8:]), "its words may take a few lines"
+
+
+def shrunk_replay_command(defect, campaign):
+    """Return the replay command of the shrunk run, after checking that it fails the same way."""
+    _, *options = shlex.split(campaign)
+    with defect.planted():
+        first = CliRunner().invoke(app, ["simulate", *options])
+        shrunk = json.loads(first.stdout)["shrunk"]
+        command = [*shlex.split(shrunk["replay"])[1:], *options[-2:], "--json"]
+        again = CliRunner().invoke(app, command)
+    assert (ExitCode.FAILED, ExitCode.FAILED) == (first.exit_code, again.exit_code)
+    assert [shrunk] == json.loads(again.stdout)["violations"]
+    return command
+
+
+@pytest.mark.thorough
+def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
+    """The command fails only while the defect is planted."""
+    defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
+    campaign = "simulate --workload records --seeds 4:6 --minutes 0.2 --workers 1 --json"
+    campaign += f" --trace-dir {tmp_path}"
+    command = shrunk_replay_command(defect, campaign)
+    assert command.count("--without") > 10
+    assert ExitCode.OK == CliRunner().invoke(app, command).exit_code
+
+
+def test_a_replay_writes_its_trace(tmp_path, capsys):
+    """Replaying a seed twice writes the same trace."""
+    assert ExitCode.OK == run_simulate(options(tmp_path, replay=7))
+    (trace,) = tmp_path.iterdir()
+    assert f"trace: {trace}" in capsys.readouterr().out
+    first = trace.read_text()
+    assert ExitCode.OK == run_simulate(options(tmp_path, replay=7))
+    assert first == trace.read_text()
+
+
+def test_a_scenario_is_simulated_by_its_name(tmp_path):
+    """The scenario sets the nodes, duration and faults, and a failure can be replayed."""
+    campaign = "simulate --scenario ganesan-2017 --workload records --seeds 0:2 --workers 1 --json"
+    campaign += f" --trace-dir {tmp_path}"
+    clean = CliRunner().invoke(app, shlex.split(campaign))
+    document = json.loads(clean.stdout)
+    assert ExitCode.OK == clean.exit_code
+    assert 24 < document["simulated_s"] < 34
+    assert document["faults"].items() >= {"disk-full": 6, "crash-loop": 2}.items()
+    defect = next(each for each in DEFECTS if each.name == "a full disk is acknowledged")
+    assert "--scenario" in shrunk_replay_command(defect, campaign)
+    (trace,) = {file.name for file in tmp_path.iterdir()}
+    assert trace.startswith("simulation-ganesan-2017-")
+
+
+def test_an_unknown_scenario_is_an_input_error(tmp_path):
+    wrong = CliRunner().invoke(app, ["simulate", "--scenario", "githup-2018", "--seeds", "0"])
+    assert ExitCode.INPUT == wrong.exit_code
+
+
+@pytest.mark.parametrize(("text", "seeds"), [("3:6", [3, 4, 5]), ("9", [9])])
+def test_seeds_are_a_range_or_one(text, seeds):
+    assert seeds == parse_seeds(text)
+
+
+@pytest.mark.parametrize("text", ["", "a:b", "5:5", "1:2:3"])
+def test_wrong_seeds_are_refused(text):
+    with pytest.raises(CommandError) as caught:
+        parse_seeds(text)
+    assert ExitCode.USAGE == caught.value.exit_code

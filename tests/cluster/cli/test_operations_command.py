@@ -1,0 +1,69 @@
+"""`bitnexus operations` against a real cluster."""
+
+import json
+
+import pytest
+
+from bitnexus.node.process.errors import ExitCode
+from tests.node.books_stage import pay
+from tests.node.books_thread import command, served
+from tests.node.cli_stage import run
+
+__all__ = ["command", "served"]
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def order(served, tmp_path):
+    """Write a file that pays a shop twice, and return its path and the shop's balance so far."""
+    _, ada, shop = served.open()
+
+    def write(amount, encoding="utf-8", **options):
+        payments = pay(ada, shop, "1", id=f"{ada}:order"), pay(ada, shop, amount)
+        body = {"operations": [{"transfer": one} for one in payments], **options}
+        (file := tmp_path / "order.json").write_text(json.dumps(body), encoding=encoding)
+        return file
+
+    with served.ledger() as ledger:
+        yield write, lambda: ledger.account(shop).balance
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_group_is_previewed_and_recorded_once(command, order, encoding):
+    write, balance = order
+    preview = command(f"operations {write('100', atomic=True)} --dry-run", 29)
+    assert "insufficient funds (99.00 EUR available)" in preview.stdout
+    assert "Nothing was recorded" in preview.stdout
+    file = write("2", encoding, atomic=True)
+    first, again = (json.loads(command(f"operations {file} --json").stdout) for _ in range(2))
+    assert (first, balance()) == (again, 3)
+
+
+def test_a_dash_reads_standard_input(served, order):
+    write, balance = order
+    environment = {"BITNEXUS_NODES": served.url, "BITNEXUS_TOKEN": served.tokens["admin"]}
+    result = run("operations", "-", env=environment, stdin=write("2", "utf-8-sig").read_bytes())
+    assert (0, 3) == (result.code, balance())
+
+
+def test_a_batch_reports_each_failure(command, order):
+    write, balance = order
+    assert "1 of 2 operations declined" in command(f"operations {write('100')}", 29).stderr
+    assert "failed" in command(f"operations {write('1')}", ExitCode.NOT_ALLOWED, "eve").stdout
+    assert (
+        "$.operations[1].transfer.amount"
+        in command(f"operations {write('x')}", ExitCode.INPUT).stderr
+    )
+    assert balance() == 1
+
+
+def test_a_group_is_prepared_signed_and_submitted(command, order, tmp_path):
+    write, balance = order
+    key, prepared = tmp_path / "key.pem", tmp_path / "prepared.json"
+    command(f"key new {key}")
+    command(f"operations {write('2')} --prepare {prepared}", ExitCode.USAGE)
+    command(f"operations {write('2', atomic=True)} --prepare {prepared}")
+    assert "atomic group of 2" in command(f"prepared sign {prepared} {key} --yes").stdout
+    assert balance() == 0
+    assert command(f"prepared submit {prepared}").stdout.count("posted") == 2
+    assert balance() == 3

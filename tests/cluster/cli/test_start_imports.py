@@ -1,0 +1,106 @@
+"""The imports of a node before it serves, which delay every restart."""
+
+import asyncio
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bitnexus.node.runtime.node import Node
+from tests.node.nowhere import NOWHERE
+from tests.node.real_nodes import cluster_folders
+
+ROOT = Path(__file__).parents[3]
+SUBMIT_TO_NOWHERE = f"""
+import sys, bitnexus.cluster.cli.main as command
+sys.argv[1:] = ["submit", "--user", "u", "--kind", "k", "--payload", '{{"amount": "1.00"}}']
+sys.argv += ["--node", "http://{NOWHERE}", "--timeout", "0.01"]
+try: command.main()
+except SystemExit: pass
+"""
+HELP = """
+import sys, bitnexus.cluster.cli.main as command
+sys.argv[1:] = ["--help"]
+try: command.main()
+except SystemExit: pass
+"""
+STATUS_OF_NOWHERE = """
+import sys, bitnexus.cluster.cli.main as command
+sys.argv[1:] = ["status", "--node", "nowhere"]
+try: command.main()
+except SystemExit: pass
+"""
+
+
+@pytest.mark.parametrize(
+    ("module", "later"),
+    [
+        # The index process starts first, and the servers' imports load concurrently.
+        ("bitnexus.node.__main__", {"httptools", "httpx", "psycopg", "rich.console", "typer"}),
+        ("bitnexus.node.index.process", {"asyncio", "psycopg", "structlog", "zmq"}),
+    ],
+)
+def test_a_start_imports_no_more_than_it_needs(module, later):
+    """Each of these imports would add 5 to 17% to the startup time."""
+    program = f"import sys, {module}; print(*sys.modules)"
+    imported = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True
+    )
+    assert later.isdisjoint(imported.stdout.split())
+
+
+@pytest.mark.parametrize(
+    ("program", "later"),
+    [
+        # The client imports asyncio and TLS only at its first call.
+        (
+            "from bitnexus import Ledger, LedgerClient, NewTransaction, UnknownOutcomeError",
+            {
+                *("asyncio", "ssl", "httpx", "nacl", "zmq", "http.client", "random"),
+                *(
+                    "dataclasses",
+                    "urllib.parse",
+                    "bitnexus.consensus.block",
+                    "bitnexus.node.protocol.totals",
+                ),
+                *("bitnexus.node.proofs.shapes", "bitnexus.node.client.changes"),
+            },
+        ),
+        (SUBMIT_TO_NOWHERE, {"nacl", "ctypes", "bitnexus.consensus.block", "bitnexus.storage"}),
+        (HELP, {"bitnexus.cluster.cli.node_options", "asyncio", "pydantic"}),
+        ("import bitnexus.cluster.cli.status", {"httpx", "nacl", "rich", "pydantic"}),
+        (
+            STATUS_OF_NOWHERE,
+            {"bitnexus.cluster.cli.accounts", "httpx", "nacl", "rich", "pydantic"},
+        ),
+    ],
+)
+def test_a_call_of_the_ledger_imports_no_more_than_it_needs(program, later):
+    """Each of these imports takes longer than most commands do."""
+    imported = subprocess.run(
+        [sys.executable, "-c", f"{program}\nimport sys; print(*sys.modules)"],
+        cwd=ROOT,
+        check=True,
+        capture_output=True,
+        text=True,
+    )
+    assert set() == later & set(imported.stdout.split())
+
+
+@pytest.mark.asyncio
+async def test_the_rest_is_imported_while_the_index_process_starts(tmp_path, monkeypatch):
+    """The imports must not precede it, although an existing chain is verified first."""
+    order = []
+    start_process = asyncio.create_subprocess_exec
+
+    async def note(*command, **options):
+        order.append("index process")
+        return await start_process(*command, **options)
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", note)
+    (config,) = cluster_folders(tmp_path, 1)
+    for _ in range(2):
+        async with Node(config, beside=lambda: order.append("the rest")):
+            pass
+    assert ["index process", "the rest"] * 2 == order

@@ -1,0 +1,183 @@
+"""Chain format 3 in exports and in a real PostgreSQL."""
+
+import asyncio
+import re
+from datetime import date, datetime
+from decimal import Decimal
+from types import SimpleNamespace
+
+import msgspec
+import psycopg
+import pytest
+from psycopg.rows import namedtuple_row
+
+from bitnexus.cluster.offline.export import What
+from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
+from bitnexus.cluster.offline.export_proof import proof_path
+from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
+from bitnexus.storage.postgres.compare import compare
+from bitnexus.storage.postgres.read import stored_blocks
+from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
+from tests.cluster.offline.test_export_accounts import format_of, lines_in, write
+from tests.node.payment_books import blocks_of, payment_ledger
+from tests.postgres_fixture import database, postgres
+from tests.storage.bank import Bank
+from tests.storage.builders import ROOT
+from tests.storage.test_checkpoint_schema import as_node
+
+__all__ = ["database", "postgres"]
+
+
+@pytest.fixture(scope="module")
+def books():
+    async def read():
+        async with await payment_ledger() as ledger:
+            blocks = await blocks_of(ledger)
+            ids = [t.id for one in blocks for t in (await ledger.block(one.index)).transfers]
+            transfers = [await ledger.get_transfer(one) for one in ids]
+            accounts = [one async for one in ledger.accounts()]
+            return SimpleNamespace(blocks=blocks, transfers=transfers, accounts=accounts)
+
+    return asyncio.run(read())
+
+
+def switched_chain():
+    """Return a chain with operations of format 2 before and after the switch to format 3."""
+    bank = Bank()
+    bank.trade_signed()
+    bank.seal(version=3)
+    bank.decide(bank.transfer("bank", "ada", "1"))
+    return bank.chain
+
+
+@pytest.mark.parametrize("what", list(What))
+def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
+    write(books.blocks, file := tmp_path / "export.jsonl", what)
+    assert "bitnexus-export/3" == format_of(file)
+    assert (
+        books.blocks[-1].hash == audit_export(file, cluster_id=books.blocks[0].hash).chain.last.hash
+    )
+    lines = lines_in(file)
+    decisions = [
+        one for line in lines for one in line.get("decisions", [line.get("decision")]) if one
+    ]
+    order = next(one for one in decisions if "draw" in one["terms"].get("options", ()))
+    assert "itemized" == order["verdict"]
+    assert ["-10", "-20", "30"] == [one["amount"] for one in order["results"][-1]["postings"]]
+    (shop,) = decisions[-3]["results"]
+    assert ("400.00", "debits") == (shop["ceiling"], shop["frozen"])
+    proof = proof_path(file)
+    proof.write_bytes(proof.read_bytes().replace(b"export/3", b"export/2"))
+    with pytest.raises(ExportFaultError, match="cannot hold a format switch to 3"):
+        audit_export(file, cluster_id=books.blocks[0].hash)
+
+
+def test_a_resumed_export_keeps_its_lines_and_raises_its_format(tmp_path):
+    blocks, file = switched_chain(), tmp_path / "export.jsonl"
+    write(blocks[:-2], file, What.BLOCKS, secret=bytes(32))
+    assert "bitnexus-export/2" == format_of(file)
+    write(blocks, file, What.BLOCKS, secret=bytes(32))
+    assert "bitnexus-export/3" == format_of(file)
+    assert blocks[-1].hash == audit_export(file, cluster_id=blocks[0].hash).chain.last.hash
+    assert not re.search("options|remainder|ceiling", file.read_text())
+
+
+async def copy(dsn, blocks, first=0):
+    async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
+        await store.ensure_schema()
+        await store.append(blocks[first:])
+        return await installed_version(store.connection)
+
+
+async def checked(dsn, blocks):
+    """Return the first difference from the chain, and the blocks that a restore reads."""
+
+    async def committed_blocks(first, _max_bytes):
+        return blocks[first:]
+
+    chain, last = SimpleNamespace(committed_blocks=committed_blocks), blocks[-1].index
+    async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
+        found = await compare(store, chain, through=last)
+        restored = stored_blocks(store, through=last, on_change=lambda _: None)
+        return found.difference, [one async for one in restored]
+
+
+def select(dsn, query):
+    with psycopg.connect(dsn, row_factory=namedtuple_row) as connection:
+        return connection.execute(query).fetchall()
+
+
+@pytest.mark.postgres
+def test_the_views_agree_with_the_node(books, database):
+    assert 4 == asyncio.run(copy(database, books.blocks))
+    assert (None, books.blocks) == asyncio.run(checked(database, books.blocks))
+    rows = select(database, "SELECT * FROM bitnexus.transfers ORDER BY block_index, position")
+    for row, one in zip(rows, books.transfers, strict=True):
+        assert (one.id, one.status, one.memo, one.reference) == (
+            str(row.id),
+            row.status,
+            row.memo,
+            row.reference,
+        )
+        assert one.ended_by == (row.ended_by and str(row.ended_by))
+        assert (one.expires_at and datetime.fromisoformat(one.expires_at)) == row.deadline
+        assert (one.group.size if one.group else None) == row.group_size
+        assert (msgspec.to_builtins(one.requested) if one.requested else None) == row.requested
+        for shown, stored in ((one.postings, row.postings), (one.remaining, row.remaining)):
+            expected = [(line.account, line.amount) for line in shown]
+            assert expected == [(line["account"], Decimal(line["amount"])) for line in stored]
+    query = "SELECT account, ceiling, frozen, metadata FROM bitnexus.accounts ORDER BY account"
+    expected = [(one.account, one.ceiling, one.frozen, one.metadata) for one in books.accounts]
+    assert expected == select(database, query)
+    locks = select(database, "SELECT through FROM bitnexus.period_locks ORDER BY block_index")
+    assert [(date(2020, 3, 31),), (None,), (date(2020, 2, 29),)] == locks
+    assert 6 == len(select(database, "SELECT id FROM bitnexus.transfers WHERE reference = 'r'"))
+    section = (ROOT / "docs/postgresql.md").read_text().partition("\n## Payment rules\n")[2]
+    queries = re.findall(r"```sql\n(.*?)```", section.partition("\n## ")[0], re.DOTALL)
+    assert queries
+    assert [] == [query for query in queries if not select(database, query)]
+
+
+@pytest.mark.postgres
+def test_a_change_of_any_new_column_is_found(books, database):
+    asyncio.run(copy(database, books.blocks))
+    columns = "amounts requested original_status original_remaining group_position group_size"
+    changes = [("decisions", name) for name in (*columns.split(), "through")]
+    changes += [("entries", name) for name in ("ceiling", "frozen", "metadata_id")]
+    for table, column in changes:
+        with psycopg.connect(database, autocommit=True) as connection:
+            connection.execute(f"CREATE TEMP TABLE kept AS TABLE bitnexus.{table}")
+            connection.execute(f"UPDATE bitnexus.{table} SET {column} = NULL")  # noqa: S608 - constants
+            difference, restored = asyncio.run(checked(database, books.blocks))
+            assert (table, column, books.blocks) == (difference.table, difference.column, restored)
+            connection.execute(
+                f"TRUNCATE bitnexus.{table}; INSERT INTO bitnexus.{table} TABLE kept"
+            )
+
+
+@pytest.mark.postgres
+def test_the_schema_stays_at_version_3_until_the_switch(database):
+    blocks = switched_chain()
+    assert 3 == asyncio.run(copy(database, blocks[:-2]))
+    query = "SELECT * FROM bitnexus.transfers ORDER BY block_index, position"
+    before = select(database, query)
+    assert 4 == asyncio.run(copy(database, blocks, len(blocks) - 2))
+    assert before == [row[: len(before[0])] for row in select(database, query)[:-1]]
+    assert (None, blocks) == asyncio.run(checked(database, blocks))
+
+
+@pytest.mark.postgres
+@pytest.mark.asyncio
+@pytest.mark.parametrize("grants_again", [False, True])
+async def test_an_append_only_role_continues_after_the_owner_migrates(database, grants_again):
+    blocks = switched_chain()
+    async with as_node(database) as dsn:
+        await prepare(database, role=None, chain_format=2)
+        await copy(dsn, blocks[:-2])
+        with pytest.raises(CheckpointSchemaError, match="prepare --chain-format 3"):
+            await copy(dsn, blocks, len(blocks) - 2)
+        role = "a node's" if grants_again else None
+        assert 4 == await prepare(database, role=role, chain_format=3)
+        await copy(dsn, blocks, len(blocks) - 2)
+        assert (None, blocks) == await checked(dsn, blocks)
+        assert [] == select(dsn, "SELECT * FROM bitnexus.period_locks")

@@ -1,0 +1,140 @@
+"""The relay's position, lag and filters, against nodes in this process."""
+
+import asyncio
+import json
+import shutil
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from bitnexus import DeclinedError, LedgerClient
+from bitnexus.cluster.relay.relay import Relay
+from bitnexus.node.api.http.server import HttpServer
+from bitnexus.node.client.errors import PositionError
+from bitnexus.node.runtime.node import Node
+from tests.node.books_stage import served_books
+from tests.node.real_nodes import cluster_folders
+from tests.stream_server import stream_server
+
+pytestmark = pytest.mark.asyncio
+
+
+class Receiver:
+    """Stands in for the sender. A delivery ends when the test asks for the next webhook."""
+
+    def __init__(self):
+        self.queue, self.is_waiting = asyncio.Queue(), False
+
+    async def deliver(self, webhook):
+        self.queue.put_nowait(json.loads(webhook.body)["data"])
+        await self.queue.join()
+
+    async def next(self):
+        if self.is_waiting:
+            self.queue.task_done()
+        self.is_waiting = True
+        return await self.queue.get()
+
+
+@asynccontextmanager
+async def running(ledger, file, warn=print, timeout_s=30, **options):
+    receiver = Receiver()
+    relay = Relay(ledger, receiver, file, **options)
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(relay.run(timeout_s, warn))
+        yield relay, receiver
+        task.cancel()
+
+
+@asynccontextmanager
+async def served(config):
+    async with Node(config) as node:
+        server = HttpServer(node, "127.0.0.1", 0)
+        await server.start()
+        try:
+            async with LedgerClient(server.url) as ledger:
+                yield ledger
+        finally:
+            await server.stop()
+
+
+async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
+    (config,), file = cluster_folders(tmp_path, 1), tmp_path / "position"
+    async with served(config) as ledger:
+        await ledger.open_account("kept", currency="EUR")
+    shutil.copytree(config.data_dir, tmp_path / "backup")
+    async with served(config) as ledger, running(ledger, file) as (_, receiver):
+        await ledger.open_account("lost", currency="EUR")
+        assert ["kept", "lost"] == [(await receiver.next())["account"] for _ in range(2)]
+    shutil.rmtree(config.data_dir)
+    (tmp_path / "backup").rename(config.data_dir)
+    async with served(config) as ledger:
+        await ledger.open_account("new", currency="EUR")
+        with pytest.raises(PositionError, match="restored from a backup"):
+            await asyncio.wait_for(Relay(ledger, Receiver(), file).run(30, print), 30)
+
+
+async def test_lag_counts_from_the_oldest_undelivered_webhook(tmp_path):
+    async with served(cluster_folders(tmp_path, 1)[0]) as ledger:
+        opened = [await ledger.open_account(name, currency="EUR") for name in "abcd"]
+        first = opened[1].read_index
+        status = await Relay(ledger, Receiver(), tmp_path / "position", from_index=first).status()
+        assert (3, None) == (status.lag_blocks, status.lag_s)
+        async with running(ledger, tmp_path / "position", from_index=first) as (relay, receiver):
+            assert ["b", "c"] == [(await receiver.next())["account"] for _ in range(2)]
+            status = await relay.status()
+            assert (first + 1, 1, 2) == (status.index, status.delivered, status.lag_blocks)
+            assert status.lag_s > 0
+            await receiver.next()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(receiver.next(), 0.1)
+            status = await relay.status()
+            assert (3, 0, 0) == (status.delivered, status.lag_blocks, status.lag_s)
+
+
+async def test_relay_outlasts_an_unreachable_cluster(tmp_path):
+    warnings = asyncio.Queue()
+    async with stream_server(lambda _, out: out.close()) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with (
+            LedgerClient(url, timeout_s=0.1) as ledger,
+            running(ledger, tmp_path / "position", warnings.put_nowait, 0.1) as (relay, _),
+        ):
+            for _ in range(2):
+                assert "the event stream is unavailable" in await warnings.get()
+            status = await relay.status()
+    assert (None, None) == (status.lag_blocks, status.lag_s)
+
+
+async def test_scope_and_prefix_select_the_webhooks(tmp_path):
+    async with served_books(tmp_path) as books:
+        _, ada, shop = await books.open()
+        await books.node.transfer(ada, shop, "3", "EUR")
+        url = str(books.http.base_url.join("/"))
+        for token, prefix, payer_balance in (("shop", "", None), ("admin", "shop", "97.00")):
+            async with (
+                LedgerClient(url, token=books.tokens[token]) as ledger,
+                running(ledger, tmp_path / token, prefix=prefix) as (relay, receiver),
+            ):
+                opening, payment = await receiver.next(), await receiver.next()
+                assert (await relay.status()).lag_blocks >= 1
+            assert (shop, "open") == (opening["account"], opening["kind"])
+            assert [payer_balance, "3.00"] == [one["balance"] for one in payment["postings"]]
+
+
+async def test_declined_follow_up_of_an_unknown_transfer_reaches_only_unrestricted_relays(tmp_path):
+    async with served_books(tmp_path) as books:
+        _, ada, shop = await books.open()
+        first = (await books.node.transfer(ada, shop, "1", "EUR")).index + 1
+        with pytest.raises(DeclinedError):
+            await books.node.void("no-such-hold")
+        await books.node.transfer(ada, shop, "1", "EUR")
+        url, reasons = str(books.http.base_url.join("/")), []
+        for token, prefix in (("admin", ""), ("admin", "shop"), ("shop", "")):
+            file = tmp_path / f"{token}-{prefix}"
+            async with (
+                LedgerClient(url, token=books.tokens[token]) as ledger,
+                running(ledger, file, prefix=prefix, from_index=first) as (_, receiver),
+            ):
+                reasons.append((await receiver.next())["reason"])
+    assert ["unknown_transfer", None, None] == reasons

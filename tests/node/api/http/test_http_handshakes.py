@@ -1,0 +1,166 @@
+"""Clients that send arbitrary bytes, or disconnect, before the TLS handshake is complete."""
+
+import asyncio
+import logging
+import ssl
+
+import pytest
+import uvloop
+
+from bitnexus.node.api.http import handshakes
+from tests.node.access_stage import CERTIFICATE, guarded
+from tests.node.http_line import until
+
+LIVE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+LAST = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+
+on_both_loops = pytest.mark.parametrize("run", [uvloop.run, asyncio.run], ids=["uvloop", "asyncio"])
+"""Nodes run on uvloop, but an embedded API may run on either event loop."""
+
+
+class Client:
+    """A TLS client that controls which bytes are sent together."""
+
+    def __init__(self):
+        self._heard, self._said = ssl.MemoryBIO(), ssl.MemoryBIO()
+        context = ssl.create_default_context(cafile=CERTIFICATE)
+        self._tls = context.wrap_bio(self._heard, self._said, server_hostname="localhost")
+
+    async def open(self, server):
+        """Connect without sending anything."""
+        self.reader, self.writer = await asyncio.open_connection(server.host, server.port)
+        return self
+
+    def first_flight(self):
+        """Return the first flight of the handshake."""
+        with pytest.raises(ssl.SSLWantReadError):
+            self._tls.do_handshake()
+        return self._said.read()
+
+    async def last_flight(self):
+        """Return the last flight of the handshake, once the server has responded to the first."""
+        while True:
+            await self._listen()
+            try:
+                self._tls.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+            return self._said.read()
+
+    def encrypted(self, data):
+        """Return application data as TLS records."""
+        self._tls.write(data)
+        return self._said.read()
+
+    async def read(self):
+        """Read until the server sends close_notify."""
+        heard = []
+        while not heard or heard[-1]:
+            try:
+                heard.append(self._tls.read(65_536))
+            except ssl.SSLWantReadError:
+                await self._listen()
+        return b"".join(heard)
+
+    async def _listen(self):
+        heard = await self.reader.read(65_536)
+        assert heard
+        self._heard.write(heard)
+
+
+async def stalled_clients(server):
+    """Return clients that have stalled at different points of the handshake."""
+    clients = []
+    for place in (0, 1, 100, None):
+        client = await Client().open(server)
+        client.writer.write(client.first_flight()[:place])
+        clients.append(client)
+    for place in (0, 1, -1, None):
+        client = await Client().open(server)
+        client.writer.write(client.first_flight())
+        client.writer.write((await client.last_flight())[:place])
+        clients.append(client)
+    return clients
+
+
+@on_both_loops
+def test_requests_may_arrive_with_the_last_handshake_flight(run, tmp_path):
+    """The packet holds more requests than the server reads at once."""
+    count, large = 200, LIVE[:-2] + b"X: %b\r\n\r\n" % (b"x" * 4_000)
+
+    async def ask():
+        async with guarded(tmp_path, CERTIFICATE) as (server, _):
+            client = await Client().open(server)
+            client.writer.write(client.first_flight())
+            said = await client.last_flight()
+            client.writer.write(said + client.encrypted(large * count + LAST))
+            assert count + 1 == (await client.read()).count(b"HTTP/1.1 200 ")
+            client.writer.close()
+
+    run(ask())
+
+
+@on_both_loops
+@pytest.mark.parametrize("last", [b"", bytes(400)], ids=["", "garbage"])
+def test_disconnect_during_a_handshake_leaks_nothing(run, last, tmp_path, caplog, monkeypatch):
+    """No task or connection remains, and nothing is logged, because clients could flood the log."""
+    monkeypatch.setattr(handshakes, "HANDSHAKE_S", 1_000.0)  # longer than the test waits
+
+    async def go():
+        async with guarded(tmp_path, CERTIFICATE) as (server, _):
+            for client in await stalled_clients(server):
+                client.writer.write(last)
+                client.writer.close()
+            arriving, there = server._acceptor._arriving, server.connections
+            await until(lambda: not arriving and not there)
+
+    with caplog.at_level(logging.WARNING):
+        run(go())
+    assert [] == caplog.messages
+
+
+@on_both_loops
+def test_shutdown_aborts_pending_handshakes(run, tmp_path):
+
+    async def stop():
+        async with guarded(tmp_path, CERTIFICATE) as (server, _):
+            clients = await stalled_clients(server)
+        for client in clients:
+            try:
+                while await client.reader.read(65_536):
+                    pass
+            except ConnectionResetError:
+                pass
+            client.writer.close()
+        assert {asyncio.current_task()} == asyncio.all_tasks()
+
+    run(stop())
+
+
+@pytest.mark.asyncio
+async def test_each_handshake_runs_in_its_own_iteration(tmp_path):
+    """This includes handshakes that send one byte early and the rest simultaneously."""
+    turn, seen = 0, []
+
+    def count():
+        nonlocal turn
+        turn += 1
+        counting[0] = asyncio.get_running_loop().call_soon(count)
+
+    counting = [asyncio.get_running_loop().call_soon(count)]
+    async with guarded(tmp_path, CERTIFICATE) as (server, credentials):
+        credentials.tls.sni_callback = lambda *_: seen.append(turn)
+        said = Client().first_flight()
+        clients = [await Client().open(server) for _ in range(20)]
+        for client in clients:
+            client.writer.write(said[:1])
+        connect = server._acceptor and server._acceptor._connect
+        stalled_clients = connect.__self__._admitted._sources
+        await until(lambda: 20 == sum(not one.is_idle for one in stalled_clients))
+        for client in clients:
+            client.writer.write(said[1:])
+        for client in clients:
+            assert await client.reader.read(1)
+            client.writer.transport.abort()
+        counting[0].cancel()
+    assert 20 == len(seen) == len(set(seen))

@@ -1,0 +1,34 @@
+"""Fixtures for the tests of backup repositories."""
+
+import pytest
+
+from bitnexus.node.recovery.repository import writer
+from tests.node.archive_stage import make_folder
+from tests.s3_fixture import s3, s3_port
+from tests.storage.membership_chain import MembershipChain
+
+__all__ = ["s3", "s3_port"]
+
+
+@pytest.fixture(autouse=True)
+def small_segments(monkeypatch):
+    """Make segments of about three blocks."""
+    monkeypatch.setattr(writer, "SEGMENT_BYTES", 1_000)
+
+
+@pytest.fixture
+def member_chain():
+    member_chain = MembershipChain(3)
+    for _ in range(30):
+        member_chain.record()
+    return member_chain
+
+
+@pytest.fixture
+def node_at(tmp_path, member_chain):
+    """Return a function that creates a data directory whose commit index is its argument."""
+
+    def make(committed):
+        return make_folder(tmp_path / f"node{committed}", member_chain.blocks, committed=committed)
+
+    return make

@@ -1,0 +1,129 @@
+"""A backup run carries a recovery through the repository, if its chain continues the repository."""
+
+from functools import reduce
+
+import pytest
+
+from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.node.recovery.repository.errors import OtherChainError, RepositoryError
+from bitnexus.node.recovery.repository.process import main
+from bitnexus.node.recovery.repository.recoveries import evidence_name
+from bitnexus.node.recovery.repository.repository import open_repository
+from tests.node.archive_stage import chain_of, make_folder
+from tests.node.cli_stage import run
+from tests.node.recovery.repository.stage import contents
+
+
+@pytest.fixture
+def old(node_at):
+    return node_at(30)
+
+
+@pytest.fixture
+def recovered(old, member_chain, tmp_path):
+    """A node that was recovered from the first 30 blocks of `old`."""
+    del member_chain.blocks[30:]
+    member_chain.tip = reduce(tip_after, member_chain.blocks, None)
+    member_chain.change(ChangeKind.RECOVER, 1)
+    return make_folder(tmp_path / "recovered", member_chain.blocks, committed=30, number=1)
+
+
+def backup_run(node, location, through=30):
+    main(node / "chain", location, through, may_write=True)
+
+
+def test_old_node_saves_the_valid_recovery_among_garbage(s3, old, recovered, member_chain):
+    backup_run(old, s3.location, through=29)
+    backup_run(recovered, s3.location)
+    open_repository(s3.location).objects.create(evidence_name(bytes(32)), b"garbage")
+    with pytest.raises(OtherChainError):
+        backup_run(old, s3.location)
+    assert [old / evidence_name(member_chain.tip.hash)] == list(old.glob("recoveries/*"))
+    backup_run(recovered, s3.location)
+    assert [] == list(recovered.glob("recoveries/*"))
+
+
+def test_damaged_evidence_is_reported_until_it_is_moved_away(recovered, member_chain, tmp_path):
+    location = tmp_path / "repository"
+    backup_run(recovered, str(location))
+    file = location / evidence_name(member_chain.tip.hash)
+    evidence = file.read_bytes()
+    file.write_bytes(evidence[:-9])
+    with pytest.raises(RepositoryError, match=f"{file.name} is damaged"):
+        backup_run(recovered, str(location))
+    file.unlink()
+    backup_run(recovered, str(location))
+    assert evidence == file.read_bytes()
+
+
+def test_too_many_evidence_objects_are_reported_after_the_backup(old, tmp_path):
+    location = tmp_path / "repository"
+    backup_run(old, str(location), through=20)
+    (location / "recoveries").mkdir()
+    for number in range(100):
+        (location / evidence_name(bytes([number]) * 32)).write_text("garbage")
+    backup_run(old, str(location), through=29)
+    (location / evidence_name(b"\xff" * 32)).write_text("garbage")
+    with pytest.raises(RepositoryError, match="more than 100 objects"):
+        backup_run(old, str(location))
+    assert list(location.glob("segments/*/*-block-30.zst"))
+
+
+def test_copy_that_cannot_continue_the_repository_publishes_nothing(old, recovered, tmp_path):
+    location = str(tmp_path / "repository")
+    backup_run(old, location)
+    before = contents(location)
+    with pytest.raises(OtherChainError):
+        backup_run(recovered, location)
+    assert before == contents(location)
+
+
+def test_plan_of_a_recovery_warns_that_it_stops_the_users_of_the_repository(old, monkeypatch):
+    monkeypatch.setattr("bitnexus.cluster.cli.recover.responding_members", lambda *_: ())
+    with (old / "node.toml").open("a") as file:
+        file.write('backup_repository = "backups"\n')
+    plan = run("node", "recover", "--unsafe", "--data-dir", old).stdout
+    assert f"old members that back up to {old}/backups will stop" in plan
+
+
+@pytest.fixture
+def recover(member_chain, tmp_path, monkeypatch):
+    """Return a function that runs `node recover` on a survivor that has blocks 0 to 25."""
+    monkeypatch.setattr("bitnexus.cluster.cli.recover.responding_members", lambda *_: ())
+    survivor = make_folder(tmp_path / "survivor", member_chain.blocks[:26], committed=20)
+    with (survivor / "node.toml").open("a") as file:
+        file.write('backup_repository = "../backups"\n')
+    return lambda *options: run("node", "recover", "--unsafe", "--data-dir", survivor, *options)
+
+
+def test_recovery_refuses_to_discard_blocks_of_its_repository(old, recover, tmp_path):
+    repository, survivor = tmp_path / "backups", tmp_path / "survivor"
+    backup_run(old, str(repository))
+    plan, refused = recover(), recover("--yes")
+    assert (0, 9, 26) == (plan.code, refused.code, len(chain_of(survivor)))
+    assert "ends at block 30, and has committed blocks" in plan.stderr
+    (survivor / "chain").rename(tmp_path / "chain")
+    assert 0 == recover("--yes", "--from-backup", repository).code
+    assert chain_of(old) == chain_of(survivor)[:31]
+
+
+@pytest.mark.parametrize("through", [10, 23, 25])
+def test_recovery_accepts_a_repository_without_newer_blocks(old, recover, tmp_path, through):
+    backup_run(old, str(tmp_path / "backups"), through)
+    result = recover("--yes")
+    assert (0, "") == (result.code, result.stderr)
+
+
+def test_recovery_refuses_an_uncommitted_block_that_the_repository_contradicts(
+    member_chain, recover, tmp_path
+):
+    del member_chain.blocks[25:]
+    member_chain.tip = reduce(tip_after, member_chain.blocks, None)
+    member_chain.record()
+    backup_run(
+        make_folder(tmp_path / "other", member_chain.blocks, committed=25),
+        str(tmp_path / "backups"),
+        25,
+    )
+    assert 9 == recover("--yes").code

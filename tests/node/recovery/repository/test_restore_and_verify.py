@@ -1,0 +1,160 @@
+"""Restores from a repository, up to a block or a time, and its verification as a stream."""
+
+import shutil
+
+import msgspec
+import pytest
+
+from bitnexus.consensus.block import assemble_block
+from bitnexus.node.api.serializers import time_text
+from bitnexus.node.recovery.repository.repository import open_repository, segment_name, zstd
+from tests.node.archive_stage import bytes_of, chain_of
+from tests.node.cli_stage import run
+from tests.node.recovery.repository.stage import back_up, restored, try_backup, try_restore
+from tests.storage.membership_chain import MembershipChain
+
+
+@pytest.fixture
+def node(node_at):
+    return node_at(30)
+
+
+@pytest.fixture
+def location(node, node_at, tmp_path):
+    """A repository with blocks 0 to 30. One segment starts with block 11."""
+    location = tmp_path / "repository"
+    back_up(node_at(10), location)
+    back_up(node, location)
+    return location
+
+
+@pytest.fixture
+def lost(node, location, monkeypatch):
+    """A voter's directory without its chain. No other member responds."""
+    monkeypatch.setattr("bitnexus.cluster.cli.recover.responding_members", lambda *_: ())
+    shutil.rmtree(node / "chain")
+    return node
+
+
+def recover(node, location, *options):
+    return run(
+        "node", "recover", "--unsafe", "--data-dir", node, "--from-backup", location, *options
+    )
+
+
+@pytest.mark.parametrize("index", [0, 10, 11, 12, 30])
+def test_until_includes_that_block_or_time(location, member_chain, tmp_path, index):
+    expected, time = (
+        bytes_of(member_chain.blocks[: index + 1]),
+        member_chain.blocks[index].timestamp_us,
+    )
+    assert expected == restored(location, tmp_path / "by-block", "--until", index)
+    assert expected == restored(location, tmp_path / "by-time", "--until", time_text(time))
+
+
+@pytest.mark.parametrize(
+    ("until", "code"),
+    [("31", 17), ("1999-01-01T00:00:00+02:00", 17), ("2030-01-01T00:00", 2), ("-1", 2), ("x", 2)],
+)
+def test_an_invalid_until_creates_nothing(location, tmp_path, until, code):
+    assert code == try_restore(location, tmp_path / "new", f"--until={until}").code
+    assert not (tmp_path / "new").exists()
+
+
+def test_until_a_time_in_a_lost_segment_fails(location, member_chain, tmp_path):
+    (location / segment_name(11)).unlink()
+    until = time_text(member_chain.blocks[11].timestamp_us)
+    assert 19 == try_restore(location, tmp_path / "new", "--until", until).code
+
+
+def test_the_recovered_cluster_continues_its_repository(lost, location, member_chain, tmp_path):
+    before = {path.name for path in lost.iterdir()}
+    assert 30 == recover(lost, location, "--json").document["last_index"]
+    assert before | {"lock"} == {path.name for path in lost.iterdir()}
+    assert 0 == recover(lost, location, "--yes").code
+    assert bytes_of(member_chain.blocks) == chain_of(lost)[:-1]
+    assert 1 == back_up(lost, location)["new_blocks"]
+    assert "BREAK AT BLOCK 31" in run("verify", "--repository", location).stdout
+
+
+def test_a_recovery_to_an_earlier_time_needs_a_new_repository(
+    lost, location, member_chain, tmp_path
+):
+    plan = recover(
+        lost, location, "--until", time_text(member_chain.blocks[12].timestamp_us)
+    ).stdout
+    assert f"--from-backup {location} --until 12" in plan
+    assert 0 == recover(lost, location, "--until", 12, "--yes").code
+    assert bytes_of(member_chain.blocks[:13]) == chain_of(lost)[:-1]
+    assert 9 == try_backup(lost, location).code
+    assert 9 == run("verify", "--repository", location, "--backup-of", lost).code
+    assert 14 == back_up(lost, tmp_path / "second")["new_blocks"]
+
+
+def test_until_does_not_let_postgres_restore_the_later_blocks(lost, location, tmp_path):
+    with (lost / "node.toml").open("a") as file:
+        file.write(f'postgres_dsn = "host={tmp_path}"\n')
+    result = recover(lost, location, "--until", 12, "--yes")
+    assert (2, True) == (result.code, "--ignore-postgres" in result.error)
+
+
+def test_verify_reports_the_blocks_and_checks_the_cluster(location, member_chain):
+    result = run(
+        "verify",
+        "--repository",
+        location,
+        "--json",
+        "--cluster-id",
+        member_chain.genesis.hash.hex(),
+    )
+    (verdict,) = result.document["verdicts"]
+    assert (0, 30, 31) == (result.code, verdict["through"], verdict["transactions"])
+    assert 9 == run("verify", "--repository", location, "--cluster-id", "0" * 64).code
+    assert 7 == run("verify", "--repository", location / "nothing").code
+
+
+def test_a_manifest_cannot_claim_another_cluster(location, member_chain, tmp_path):
+    claimed, manifest = MembershipChain(4).genesis.hash.hex(), location / "manifest.json"
+    manifest.write_text(manifest.read_text().replace(member_chain.genesis.hash.hex(), claimed))
+    assert 19 == run("verify", "--repository", location, "--cluster-id", claimed).code
+    assert 19 == try_restore(location, tmp_path / "new", "--cluster-id", claimed).code
+
+
+def packed(blocks):
+    return zstd.compress(msgspec.msgpack.encode(bytes_of(blocks)))
+
+
+def forged(blocks):
+    return [
+        assemble_block(blocks[0].header, blocks[0].signature, blocks[1].transactions),
+        *blocks[1:],
+    ]
+
+
+DAMAGE = {
+    "missing": lambda _content, _blocks: None,
+    "empty": lambda _content, _blocks: b"",
+    "truncated": lambda content, _blocks: content[:-1],
+    "flipped": lambda content, _blocks: content[:90] + bytes([content[90] ^ 1]) + content[91:],
+    "too large": lambda _content, _blocks: zstd.compress(bytes(64 << 20)),
+    "no blocks": lambda _content, _blocks: packed([]),
+    "misplaced": lambda _content, blocks: packed(blocks[1:]),
+    "forged": lambda _content, blocks: packed(forged(blocks)),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_damage_is_located_and_earlier_blocks_stay_usable(location, member_chain, tmp_path, damage):
+    file = location / segment_name(11)
+    blocks = member_chain.blocks[11 : open_repository(str(location)).last_of(11).index + 1]
+    content = DAMAGE[damage](file.read_bytes(), blocks)
+    file.unlink()
+    if content is not None:
+        file.write_bytes(content)
+    for result in (
+        run("verify", "--repository", location),
+        try_restore(location, tmp_path / "new"),
+    ):
+        assert (19, True) == (result.code, "block 11: " in result.error), result
+    assert not (tmp_path / "new").exists()
+    assert bytes_of(member_chain.blocks[:11]) == restored(location, tmp_path / "new", "--until", 10)

@@ -1,0 +1,116 @@
+"""Blocks that no member still has are restored from PostgreSQL."""
+
+import shutil
+
+import msgspec
+import psycopg
+import pytest
+
+from bitnexus.node.recovery.startup_repair import at_start
+from bitnexus.node.recovery.startup_repair import from_postgres as archive
+from bitnexus.node.runtime import damage as repairs
+from bitnexus.node.runtime.node import Node
+from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.postgres.read import stored_block
+from tests.node.real_nodes import cluster_folders
+from tests.node.recovery.startup_repair.test_block_corruption import (
+    damage,
+    quiet,
+    record,
+    rows_of,
+    until,
+)
+
+pytestmark = pytest.mark.postgres
+
+
+async def archived(tmp_path, dsn):
+    """The stopped only member of a cluster, with recorded and checkpointed blocks."""
+    config = quiet(cluster_folders(tmp_path, 1)[0])
+    config = msgspec.structs.replace(config, postgres_dsn=dsn)
+    async with Node(config) as node:
+        indexes = await record(node, 6)
+        await until(lambda: node.metrics["checkpointed_index"] >= indexes[-1])
+    return config, indexes
+
+
+@pytest.mark.asyncio
+async def test_running_node_restores_a_damaged_block_from_postgresql(tmp_path, database):
+    config, indexes = await archived(tmp_path, database)
+    before = rows_of(config)
+    damage(config, "bodies", indexes[1:2])
+    damage(config, "headers", indexes[3:4])
+    async with Node(config) as node:
+        for bad in (indexes[1], indexes[3]):
+            with pytest.raises(DamagedBlockError):
+                await node.block(bad)
+        await until(lambda: node.metrics["blocks_repaired_total"] == 2)
+        assert node.alarms == ()
+    for name, rows in before.items():
+        assert dict(rows).items() <= dict(rows_of(config)[name]).items(), name
+
+
+@pytest.mark.asyncio
+async def test_startup_restores_the_blocks_it_needs_from_postgresql(
+    tmp_path, database, monkeypatch
+):
+    """An index rebuild needs every block before the node can participate."""
+    config, indexes = await archived(tmp_path, database)
+    damage(config, "bodies", indexes[1:3])
+    shutil.rmtree(config.index_dir)
+    monkeypatch.setattr(at_start, "ARCHIVE_S", 0.0)
+    async with Node(config) as node:
+        await node.read_barrier(timeout_s=10)
+        rows = await node.history("ada", after=None, limit=99, newest_first=False)
+        assert indexes == [row.place.index for row in rows]
+
+
+@pytest.mark.asyncio
+async def test_a_forged_row_in_postgresql_repairs_nothing(tmp_path, database, monkeypatch):
+    """Only the identical block is accepted, from any source."""
+    asked = []
+
+    async def note(store, index):
+        asked.append(index)
+        return await stored_block(store, index)
+
+    monkeypatch.setattr(archive, "stored_block", note)
+    monkeypatch.setattr(repairs, "ARCHIVE_PAUSE_S", 0.01)
+    monkeypatch.setattr(repairs, "ARCHIVE_RETRY_S", 0.0)
+    config, indexes = await archived(tmp_path, database)
+    bad = indexes[2]
+    damage(config, "bodies", [bad])
+    with psycopg.connect(database) as connection:
+        connection.execute(
+            "UPDATE bitnexus.transactions SET raw = set_byte(raw, 30, 0) WHERE block_index = %s",
+            (bad,),
+        )
+    async with Node(config) as node:
+        with pytest.raises(DamagedBlockError):
+            await node.block(bad)
+        await until(lambda: len(asked) > 2)
+        assert any("PostgreSQL" in alarm for alarm in node.alarms)
+        with pytest.raises(DamagedBlockError):
+            await node.block(bad)
+
+
+@pytest.mark.asyncio
+async def test_a_forged_row_in_postgresql_hides_no_other_block(tmp_path, database):
+    """The intact blocks after the forged block are still restored."""
+    config, indexes = await archived(tmp_path, database)
+    bad, sound = indexes[1], indexes[4]
+    damage(config, "bodies", [bad, sound])
+    with psycopg.connect(database) as connection:
+        connection.execute(
+            "UPDATE bitnexus.blocks SET hash = set_byte(hash, 3, get_byte(hash, 3) # 1) "
+            "WHERE index = %s",
+            (bad,),
+        )
+    async with Node(config) as node:
+        for index in (bad, sound):
+            with pytest.raises(DamagedBlockError):
+                await node.block(index)
+        await until(lambda: node.metrics["blocks_repaired_total"] == 1)
+        assert sound == (await node.block(sound)).index
+        with pytest.raises(DamagedBlockError):
+            await node.block(bad)

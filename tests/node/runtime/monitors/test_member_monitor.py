@@ -1,0 +1,292 @@
+"""A member's view of the cluster in virtual time: silent and lagging members, and the verdict."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+
+from bitnexus.consensus.membership.changes import Membership
+from bitnexus.consensus.membership.members import Member
+from bitnexus.consensus.messages import InvalidMessageError, decode_message
+from bitnexus.node.peers.report import MAX_ALARMS, Report, decode_report, encode_report
+from bitnexus.node.protocol.outcomes import MemberState
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+
+REPORT = Report(0, 0, 5, 9, "", (), "0.3.0")
+IDS = (b"a" * 32, b"b" * 32, b"c" * 32)
+A, B, C = IDS
+
+
+class Stage:
+    """Member a with two peers, a fake core and fake connections."""
+
+    def __init__(self):
+        members = tuple(Member(f"node{n}", key, "h:1", "h:2") for n, key in enumerate(IDS, 1))
+        roster = SimpleNamespace(latest=Membership(members), latest_index=0, former=lambda _: {})
+        log = SimpleNamespace(commit_index=0, roster=roster)
+        self.raft = SimpleNamespace(member=A, leader=A, log=log)
+        self.replica = SimpleNamespace(
+            raft=self.raft, halt_reason=None, no_space_reason="", transactions_applied=0
+        )
+        self.replica.format_switch = SimpleNamespace(applied_format=1)
+        self.own = REPORT
+        self.connected = {B, C}
+        self.sent = []
+        self.now_s = 100.0
+        self.watch = MemberMonitor(
+            self.replica,
+            own_report=lambda: self.own,
+            connected=lambda: self.connected,
+            send=lambda member, _lane, raw: self.sent.append((member, raw)) is None,
+            clock_us=lambda: round(self.now_s * 1_000_000),
+        )
+        self.watch.check(self.now_s)
+
+    def pass_time(self, seconds, **reports):
+        """Run a check every second, each followed by reports from the given members."""
+        for _ in range(seconds):
+            self.now_s += 1
+            self.watch.check(self.now_s)
+            for name, report in reports.items():
+                self.watch.receive(name.encode() * 32, encode_report(report))
+
+    @property
+    def words(self):
+        verdict = self.watch.verdict()
+        return f"{verdict.state}: {verdict.text}"
+
+
+def test_members_that_report_are_in_sync():
+    stage = Stage()
+    assert stage.words.startswith("degraded: node2 has not reported its state")
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    assert "healthy: All 3 nodes in sync" == stage.words
+    assert [B, C, B, C] == [member for member, _ in stage.sent]
+    assert {REPORT} == {
+        msgspec.structs.replace(decode_report(raw), sent_us=0) for _, raw in stage.sent
+    }
+
+
+def test_silent_member_is_named_and_raises_an_alarm():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.pass_time(2, c=REPORT)
+    assert "healthy: All 3 nodes in sync" == stage.words
+    stage.pass_time(1, c=REPORT)
+    assert ("degraded: node2 silent for 3 s", ()) == (stage.words, stage.watch.alarms)
+    stage.pass_time(37, c=REPORT)
+    assert "degraded: node2 silent for 40 s" == stage.words
+    (alarm,) = stage.watch.alarms
+    assert alarm.startswith("SILENT: no message from node2 for 40 s")
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    assert ("healthy: All 3 nodes in sync", ()) == (stage.words, stage.watch.alarms)
+
+
+def test_a_broken_connection_shortens_the_wait():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.connected.remove(B)
+    stage.pass_time(2, c=REPORT)
+    assert "degraded: node2 silent for 2 s" == stage.words
+
+
+def test_different_access_file_raises_an_alarm_until_it_is_copied():
+    stage = Stage()
+    old, new = (msgspec.structs.replace(REPORT, access_digest=one) for one in (b"old", b"new"))
+    stage.own = new
+    stage.pass_time(10, b=old, c=REPORT)  # node3 runs 0.2 or has no access file
+    assert stage.watch.access_alarm is None
+    with capture_logs() as logs:
+        stage.pass_time(5, b=old, c=REPORT)
+    assert ["access_files_differ"] == [line["event"] for line in logs]
+    assert "differs from the copy on node2, so" in stage.watch.access_alarm
+    assert "token copy --copy-to" in stage.watch.access_alarm
+    stage.pass_time(2, b=new, c=REPORT)
+    assert stage.watch.access_alarm is None
+
+
+def test_own_stall_does_not_make_other_members_silent():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.now_s += 3_600
+    stage.watch.check(stage.now_s)
+    assert "healthy: All 3 nodes in sync" == stage.words
+
+
+def test_verdict_without_a_leader_reports_whether_a_majority_is_reachable():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.raft.leader = None
+    stage.pass_time(5, b=REPORT, c=REPORT)
+    assert ("down: No leader for 5 s", ()) == (stage.words, stage.watch.alarms)
+    stage.pass_time(5)
+    assert "down: No majority is reachable from this node" == stage.words
+    assert stage.watch.alarms[-1].startswith("LEADERLESS: there has been no leader for 10 s")
+
+
+def test_member_that_lacks_blocks_older_than_a_second_is_behind():
+    stage = Stage()
+    report = msgspec.structs.replace(REPORT, commit_index=200, applied_index=200)
+    slow = msgspec.structs.replace(report, applied_index=80)
+    stage.own = report
+    stage.raft.log.commit_index = 200
+    stage.pass_time(1, b=report, c=slow)
+    assert "healthy: All 3 nodes in sync" == stage.words  # it may have been committed just now
+    stage.pass_time(1, b=report, c=slow)
+    assert "degraded: node3 is 120 blocks behind" == stage.words
+    assert 120 == stage.watch.health()[C].behind_blocks
+
+
+def test_follower_detects_its_own_lag_from_the_reports_of_others():
+    stage = Stage()
+    ahead = msgspec.structs.replace(REPORT, commit_index=1, applied_index=1)
+    stage.pass_time(3, b=ahead, c=ahead)
+    assert "degraded: node1 is 1 block behind" == stage.words
+
+
+def test_alarms_and_full_disks_of_other_members_are_reported():
+    stage = Stage()
+    ill = msgspec.structs.replace(REPORT, alarms=("CLOCK: off", "DAMAGED: block 7"))
+    stage.pass_time(1, b=ill, c=REPORT)
+    assert "degraded: node2 has 2 alarms" == stage.words
+    stage.raft.leader = B
+    stage.pass_time(1, b=msgspec.structs.replace(ill, shortage="NOSPACE: full"), c=REPORT)
+    assert "down: Disks are full: nothing can be recorded" == stage.words
+
+
+def test_an_older_version_is_unknown_and_not_silent():
+    """This also holds if the member was downgraded after it had sent reports."""
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.watch.connected_again(B)
+    stage.pass_time(60, c=REPORT)
+    assert MemberState.UNKNOWN is stage.watch.health()[B].state
+    assert stage.words.startswith("degraded: node2 has not reported its state")
+
+
+def test_rates_are_means_of_ten_seconds():
+    stage = Stage()
+    for rate in (50, 0, 7):
+        for _ in range(10):
+            stage.replica.transactions_applied += rate
+            stage.pass_time(1)
+    assert (50, 0, 7) == stage.watch.transactions_per_second
+    stage.pass_time(700)
+    assert 60 == len(stage.watch.transactions_per_second)
+
+
+def test_the_core_and_older_members_drop_a_report():
+    """A 0.2 member passes every incoming message to `decode_message`."""
+    with pytest.raises(InvalidMessageError):
+        decode_message(encode_report(REPORT))
+
+
+def test_a_report_has_its_tag_where_version_0_2_expects_it():
+    stage = Stage()
+    stage.own = msgspec.structs.replace(REPORT, settings={"backup_interval_s": 5})
+    old, new = (msgspec.structs.replace(REPORT, version=one) for one in ("0.2.0", "0.3.0"))
+    stage.pass_time(2, b=old, c=new)
+    sent = dict(stage.sent)
+    assert b"\xa6Report" == sent[B][1:8]
+    assert {"backup_interval_s": 5} == decode_report(sent[C]).settings
+
+
+def test_message_that_is_no_report_is_left_to_the_core():
+    later = msgspec.msgpack.encode(["Report", *msgspec.structs.astuple(REPORT), "new field"])
+    assert REPORT == decode_report(later)
+    wrong = msgspec.msgpack.encode(["Report", -1, 0, 5, 9, "", [], ""])
+    for raw in (b"", b"\x93", wrong, encode_report(REPORT)[:-1]):
+        assert decode_report(raw) is None
+
+
+def test_a_report_stays_small():
+    raw = encode_report(msgspec.structs.replace(REPORT, alarms=("x" * 10_000,) * 100))
+    report = decode_report(raw)
+    assert [500] * MAX_ALARMS == [len(alarm) for alarm in report.alarms]
+
+
+def report(**fields):
+    return msgspec.structs.replace(REPORT, **fields)
+
+
+@pytest.mark.parametrize(
+    ("alarm", "text"),
+    [
+        ("CORRUPT: block 4 differs", "node2 is CORRUPT"),
+        ("NOSPACE: 0 bytes are free", "node2 has a full disk"),
+        ("STALLED: the index process", "node2 has a stalled index or log"),
+    ],
+)
+def test_verdict_names_the_cause_for_which_a_member_is_behind(alarm, text):
+    stage = Stage()
+    stage.own = report(commit_index=9, applied_index=9)
+    stage.pass_time(3, b=report(alarms=(alarm,)), c=stage.own)
+    assert f"degraded: {text}" == stage.words
+
+
+def test_corrupt_node_reports_only_its_corruption():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.raft.leader, stage.replica.halt_reason = None, "CORRUPT: block 4 differs"
+    with capture_logs() as logs:
+        stage.pass_time(20)
+    assert "down: This node is out of service. CORRUPT: block 4 differs" == stage.words
+    assert () == stage.watch.alarms
+    assert "quorum_lost" not in [line["event"] for line in logs]
+
+
+def test_node_that_waits_to_be_added_does_not_report_a_lost_quorum():
+    stage = Stage()
+    stage.raft.member, stage.raft.leader, stage.connected = b"n" * 32, None, set()
+    with capture_logs() as logs:
+        stage.pass_time(20)
+    assert stage.words.startswith("down: This node has not joined the cluster yet")
+    assert "`bitnexus member add`" in stage.watch.leaderless_reason
+    (alarm,) = stage.watch.alarms
+    assert alarm.startswith("LEADERLESS: this node has not joined")
+    assert [] == logs
+    stage.raft.log.roster.former = lambda _: {stage.raft.member: None}  # removed, uncommitted
+    assert "has not joined" not in stage.words
+
+
+def test_loss_and_return_of_the_quorum_are_logged_once():
+    stage = Stage()
+    stage.pass_time(1, b=REPORT, c=REPORT)
+    stage.raft.leader = None
+    why = "no majority: 1 of 3 voters available (node2 is CORRUPT, node3 is unreachable)"
+    with capture_logs() as logs:
+        stage.pass_time(8, b=report(alarms=("CORRUPT: block 4 differs",)))
+        assert why == stage.watch.leaderless_reason
+        stage.raft.leader = C
+        stage.pass_time(3, b=REPORT, c=REPORT)
+    assert [("quorum_lost", why), ("quorum_restored", None)] == [
+        (line["event"], line.get("reason")) for line in logs
+    ]
+
+
+def test_successor_has_fewer_stalls_than_the_leader_and_free_space():
+    stage = Stage()
+
+    def successors(*stalls):
+        return [member.name for member in stage.watch.successors(stalls)]
+
+    stage.pass_time(1, b=report(stalls=("log",)), c=report(shortage="NOSPACE: full"))
+    assert ([], ["node2"]) == (successors("log"), successors("log", "index"))
+    stage.pass_time(20, b=REPORT, c=REPORT)
+    assert ["node3"] == successors("log")  # the stall of node2 may be intermittent
+    stage.pass_time(20, b=REPORT, c=REPORT)
+    assert ["node2", "node3"] == successors("log")
+
+
+def test_round_trip_excludes_the_hold_time_and_the_clock_offset():
+    here, there = Stage(), Stage()
+    there.now_s += 5_000  # it receives as member a too, so the sender is called b on both sides
+    there.now_s += 0.02
+    there.watch.receive(B, here.sent[0][1])
+    there.pass_time(1)
+    here.now_s += 0.02 + 1 + 0.01
+    here.watch.receive(B, there.sent[-2][1])
+    (name, histogram), *others = here.watch.round_trips.items()
+    assert ("node2", 1, []) == (name, sum(histogram.counts), others)
+    assert 0.03 == pytest.approx(histogram.sum_s)

@@ -1,0 +1,62 @@
+"""The soak test's verdict on planted series, and short runs with real processes."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tools.bench import soak
+from tools.bench.soak_verdict import find_growth
+
+LEAKED_MIB = 100 * 128 * 60 / 2**20
+"""A minute's leak at 100 bytes per call."""
+
+
+def cache_mib(minute, generation=13):
+    """A node whose cache has two generations of 32 MiB."""
+    return 100 + 32 * (minute >= generation) + 32 * (minute % generation) / generation
+
+
+@pytest.mark.parametrize(
+    ("column", "series", "grows"),
+    [
+        ("node1 MiB", cache_mib, False),
+        ("node1 MiB", lambda minute: cache_mib(minute, generation=19), False),
+        ("node1 MiB", lambda minute: cache_mib(minute) + minute * LEAKED_MIB, True),
+        ("relay MiB", lambda minute: 40 + minute / 4, True),
+        ("node1 fds", lambda minute: 90 if minute == 50 else 60, False),
+        ("node1 fds", lambda minute: 60 + minute // 6, True),
+        ("pay p99", lambda minute: 900 if minute > 55 else 30, False),
+        ("pay p99", lambda minute: 5 * minute, True),
+        ("report p50", lambda minute: 20 + minute, True),
+        ("end min", lambda minute: minute, False),
+    ],
+)
+def test_growth_is_distinguished_from_a_filling_cache_and_from_spikes(column, series, grows):
+    findings = find_growth([{column: series(minute)} for minute in range(60)])
+    assert [one.partition(" did not")[0] for one in findings] == [column] * grows
+
+
+@pytest.mark.asyncio
+async def test_every_alarm_is_a_finding_except_the_disk_forecast():
+    alarms, copy = ["DISKFILLS: in 19 h", "NOSPACE: full"], Mock(index=1)
+    view = Mock(node="node1", alarms=alarms, applied_index=1, backup=copy, checkpoint=copy)
+    run = soak._Soak(None, [Mock(cluster=AsyncMock(return_value=view))], soak._Receiver(), 0)
+    await run._lags()
+    assert {"node1 raised NOSPACE: full"} == run._alarms
+
+
+@pytest.mark.thorough
+@pytest.mark.cluster
+@pytest.mark.postgres
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("loses_webhook", [False, True])
+def test_a_short_run_passes_unless_a_webhook_is_lost(loses_webhook, monkeypatch, tmp_path, capsys):
+    receiver = soak._Receiver()
+    receiver.received -= loses_webhook
+    monkeypatch.setattr(soak, "_Receiver", lambda: receiver)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    code = soak.main(["--minutes", "0.1"])
+    output = capsys.readouterr().out
+    assert code == loses_webhook, output
+    assert "Verified the nodes" in output
+    assert ("delivered 3308 of 3309 webhooks" in output) == loses_webhook

@@ -1,0 +1,386 @@
+"""Detects CPU regressions on the submit path: `python -m tools.bench.guard [--renew]`.
+
+The production path, from the leader's HTTP connections through three replicas to the responses,
+runs in many short rounds that alternate with a standard-library reference loop. The result is the
+ratio of the two minimum CPU times, which depends less on the machine than a time does.
+
+A single submit is measured in function calls instead, because its cost is mostly Python code that
+runs once with cold caches. Both values are compared with the baseline for this Python version in
+`guard.json`. `--renew` updates the baseline.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import hashlib
+import json
+import sys
+import time
+import uuid
+from collections import deque
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import TYPE_CHECKING, Final, cast
+from urllib.parse import quote, urlsplit
+
+import msgspec
+import uvloop
+from nacl.signing import SigningKey
+
+from bitnexus.cluster.bench.stage import SUBMIT_PATH, single_body, transaction
+from bitnexus.cluster.bench.timings import no_collection
+from bitnexus.consensus.block import Sealer
+from bitnexus.consensus.leadership import RaftConfig
+from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
+from bitnexus.consensus.messages import decode_message, encode_message
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.api.http.authentication import Authentication
+from bitnexus.node.api.http.connection import HttpConnection
+from bitnexus.node.api.http.service import Service
+from bitnexus.node.config import NodeConfig
+from bitnexus.node.member.admission import Admission
+from bitnexus.node.member.driver import Driver
+from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.member.replica import Replica
+from bitnexus.node.runtime.calls import SubmissionTracker
+from bitnexus.storage.chain.memory import MemoryChain
+from bitnexus.storage.index.recent import Lookup, RecentIndex
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from types import FrameType
+
+    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.messages import AnyMessage, MemberId
+    from bitnexus.consensus.ready import Save
+    from bitnexus.node.member.channel import Channel
+    from bitnexus.node.member.effects import Effects
+    from bitnexus.node.member.pending_submissions import Submission
+    from bitnexus.node.runtime.node import Node
+    from bitnexus.storage.index.recent import Place
+
+BASELINE: Final = Path(__file__).with_name("guard.json")
+MARGIN: Final = 0.20
+ROUNDS: Final = 200
+"""Each round takes only milliseconds, so some rounds run uninterrupted even on a busy machine."""
+CLIENTS: Final = 64
+"""Concurrent submits per round."""
+LOOP_ITERATIONS: Final = 2
+"""Event-loop iterations from a request to its response."""
+REFERENCE_STEPS: Final = 60
+SINGLE_SUBMITS: Final = 32
+VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
+_DOCUMENT: Final = transaction()
+_BODY: Final = single_body()
+_REQUEST: Final = (
+    b"POST %b HTTP/1.1\r\nHost: 127.0.0.1:8001\r\nContent-Type: application/json\r\n"
+    b"Content-Length: %d\r\n\r\n%b" % (SUBMIT_PATH.encode(), len(_BODY), _BODY)
+)
+_CREATED: Final = b"HTTP/1.1 201 "
+_NO_BASELINE: Final = 2
+_USAGE: Final = 2
+SIZE: Final = 3
+_START_US: Final = 1_700_000_000_000_000
+_TICK_US: Final = 10_000
+_QUEUE_WAIT_US: Final = 1_000_000
+_ELECTION_TICKS: Final = 1_000
+
+
+class Front:
+    """Stands in for the `Node` behind the HTTP API, and submits to the in-process leader."""
+
+    def __init__(self) -> None:
+        self.members = Members()
+        self.begin_submit = SubmissionTracker(
+            offer=self._offer, expire=self.members.leader.replica.expire
+        ).begin
+        self.config = NodeConfig(data_dir=Path(), name="guard", http_port=0)
+        self.is_full = False
+        self.arriving = self.decoding = self.applied_index = 0
+        self.applied_blocks = None
+        self.cluster_id = self.members.leader.replica.raft.appends.cluster_id
+        self.incarnations = (self.cluster_id,)
+
+    def _offer(self, submission: Submission) -> None:
+        if not self.members.events:
+            asyncio.get_running_loop().call_soon(self.members.settle)
+        self.members.leader.driver.submit(submission)
+
+
+class Sink:
+    """A fake transport that collects the responses written to it."""
+
+    def __init__(self) -> None:
+        self.responses: list[bytes] = []
+
+    def write(self, data: bytes) -> None:
+        self.responses.append(data)
+
+    def get_extra_info(self, _name: str) -> None:
+        """Return None, because there is no real peer."""
+
+    def is_closing(self) -> bool:
+        return False
+
+
+async def connections_to(front: Front) -> list[HttpConnection]:
+    """Create the server side of CLIENTS connections."""
+    service = Service(cast("Node", front), Authentication("127.0.0.1"), max_connections=CLIENTS)
+    service.responses.set_time(time.time())
+    connections = [HttpConnection(service) for _ in range(CLIENTS)]
+    for connection in connections:
+        connection.connection_made(cast("asyncio.Transport", Sink()))
+    return connections
+
+
+async def submit_round(connections: Sequence[HttpConnection]) -> None:
+    """Submit one transaction on each connection and assert that all are committed."""
+    for connection in connections:
+        connection.data_received(_REQUEST)
+    for _ in range(LOOP_ITERATIONS):
+        await asyncio.sleep(0)
+    for connection in connections:
+        responses = cast("Sink", connection.transport).responses
+        assert [response.startswith(_CREATED) for response in responses] == [True], responses
+        responses.clear()
+
+
+def reference_round(steps: int = REFERENCE_STEPS) -> None:
+    """Run a standard-library workload that resembles a submit: parsing, hashing and dict lookups.
+
+    It executes many different lines of Python, so CPU cache contention slows it as much as a
+    submit.
+    """
+    table: dict[uuid.UUID, tuple[str, object]] = {}
+    for step in range(steps):
+        text = json.dumps(_DOCUMENT, indent=1)  # an indent selects the pure-Python encoder
+        digest = hashlib.sha256(text.encode() + step.to_bytes(8, "big")).digest()
+        identifier = uuid.UUID(bytes=digest[:16])
+        path = quote(urlsplit(f"http://127.0.0.1:8001/receipts/{identifier}").path)
+        table[identifier] = path, json.loads(text)
+        if len(table) > CLIENTS:
+            table.pop(next(iter(table)))
+
+
+class NothingIndexed:
+    """An empty index store, so that all lookups are served from memory."""
+
+    def places(self, ids: Sequence[bytes]) -> list[Place | None]:
+        return [None] * len(ids)
+
+    def history(
+        self,
+        user_id: str,
+        *,
+        after: Place | None,
+        limit: int,
+        newest_first: bool,
+        kind: str | None = None,
+    ) -> list[Place]:
+        del user_id, after, limit, newest_first, kind
+        return []
+
+    def open_holds(self, *, after: bytes, limit: int) -> list[bytes]:
+        del after, limit
+        return []
+
+
+class MemoryHost:
+    """The `Host` of one member, with a chain in memory and the event queue of `Members`."""
+
+    has_apply_waiters = False
+
+    def __init__(self, members: Members, key: SigningKey, genesis: Block, random: Random) -> None:
+        self._members = members
+        self._chain = MemoryChain(genesis)
+        self.member = bytes(key.verify_key)
+        raft = Raft(
+            config=RaftConfig(),
+            member=self.member,
+            cluster_id=genesis.hash,
+            sealer=Sealer(key, genesis.hash, random),
+            chain=self._chain,
+            hard_state=self._chain.hard_state,
+            applied_index=0,
+            random=random,
+        )
+        recent = RecentIndex()
+        lookup = Lookup(NothingIndexed(), recent)
+        self.replica = Replica(raft=raft, recent=recent, lookup=lookup, limits=QueueLimits())
+        self.driver = Driver(self.replica, self, Admission(wait_us=_QUEUE_WAIT_US))
+
+    def now_us(self) -> int:
+        return self._members.now_us
+
+    def wall_us(self) -> int:
+        return _START_US + self._members.now_us
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        self._members.events.append(callback)
+
+    def call_later(self, delay_us: int, callback: Callable[[], None]) -> MemoryHost:
+        """Return a timer that never fires, because time advances only during the election."""
+        del delay_us, callback
+        return self
+
+    def cancel(self) -> None:
+        """Cancel a timer of `call_later`."""
+
+    def send(self, target: MemberId, channel: Channel, message: AnyMessage) -> None:
+        del channel
+        receive = self._members.hosts[target].driver.receive
+        self.call_soon(partial(receive, self.member, decode_message(encode_message(message))))
+
+    def save(self, save: Save) -> None:
+        self._chain.save(
+            hard_state=save.hard_state, truncate_from=save.truncate_from, blocks=save.blocks
+        )
+        self.call_soon(partial(self.driver.saved, save))
+
+    def on_pumped(self, effects: Effects, *, has_applied: bool) -> None:
+        """Do nothing: healthy members with fresh ids request no reads or repairs."""
+
+
+class Members:
+    """Three members in this process: the production drivers and replicas, without sockets or disks.
+
+    The clock stops after the election, so a transaction costs the same CPU time in every run.
+    """
+
+    def __init__(self, *, seed: int = 1) -> None:
+        random = Random(seed)
+        keys = [SigningKey(random.randbytes(32)) for _ in range(SIZE)]
+        members = tuple(
+            Member(
+                name=f"node{number}",
+                public_key=bytes(key.verify_key),
+                peer=f"127.0.0.1:{7000 + number}",
+                http=f"127.0.0.1:{8000 + number}",
+            )
+            for number, key in enumerate(keys, start=1)
+        )
+        genesis = genesis_block(Genesis(name="bench", created_us=_START_US, members=members))
+        self.now_us = 0
+        self.events: deque[Callable[[], None]] = deque()
+        self.hosts = {bytes(key.verify_key): MemoryHost(self, key, genesis, random) for key in keys}
+        self.leader = self._elect()
+
+    def settle(self) -> None:
+        while self.events:
+            self.events.popleft()()
+
+    def forget_applied(self) -> None:
+        """Drop the applied transactions from memory, as a node does after it has indexed them."""
+        for host in self.hosts.values():
+            host.replica.flushed(host.replica.applied_index)
+
+    def _elect(self) -> MemoryHost:
+        for _ in range(_ELECTION_TICKS):
+            self.now_us += _TICK_US
+            for host in self.hosts.values():
+                host.driver.start()
+                self.settle()
+                if host.replica.raft.leadership is not None and host.replica.applied_index > 0:
+                    return host
+        raise AssertionError("the members did not elect a leader")
+
+
+def measure_ratio(rounds: int = ROUNDS) -> float:
+    """Return the minimum CPU time of a submit round divided by that of a reference round."""
+    submits, references = [], []
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        front = Front()
+        connections = runner.run(connections_to(front))
+        gc.collect()
+        with no_collection():
+            for _ in range(rounds):
+                references.append(_cpu_ns_of(reference_round))
+                submits.append(_cpu_ns_of(lambda: runner.run(submit_round(connections))))
+                front.members.forget_applied()
+    return min(submits) / min(references)
+
+
+def count_calls(submits: int = SINGLE_SUBMITS) -> int:
+    """Return the number of Python and C function calls for a single submit, over all members."""
+    calls = 0
+
+    def count(_frame: FrameType, event: str, _argument: object) -> None:
+        nonlocal calls
+        calls += event in {"call", "c_call"}
+
+    async def submit_alone(connections: Sequence[HttpConnection]) -> None:
+        await submit_round(connections)  # warm up
+        sys.setprofile(count)
+        try:
+            for _ in range(submits):
+                await submit_round(connections)
+        finally:
+            sys.setprofile(None)
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        connections = runner.run(connections_to(Front()))
+        runner.run(submit_alone(connections[:1]))
+    return round(calls / submits)
+
+
+class Costs(msgspec.Struct, frozen=True):
+    """The cost of submits on one Python version."""
+
+    ratio: float
+    """CPU time of a round of concurrent submits, relative to the reference round."""
+    calls: int
+    """Function calls for a single submit."""
+
+
+def is_regression(cost: float, baseline: float) -> bool:
+    return cost > baseline * (1 + MARGIN)
+
+
+def read_baselines() -> dict[str, Costs]:
+    return msgspec.json.decode(BASELINE.read_bytes(), type=dict[str, Costs])
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Compare with the baseline, or update it. Return 1 for a regression."""
+    if list(arguments) not in ([], ["--renew"]):
+        return _say(__doc__, 0 if list(arguments) in (["-h"], ["--help"]) else _USAGE)
+    costs = Costs(round(measure_ratio(), 3), count_calls())
+    baselines = read_baselines()
+    if list(arguments) == ["--renew"]:
+        kept = dict(sorted((baselines | {VERSION: costs}).items()))
+        BASELINE.write_bytes(msgspec.json.format(msgspec.json.encode(kept), indent=2) + b"\n")
+        return _say(
+            f"new baseline for Python {VERSION}: ratio {costs.ratio}, {costs.calls} calls", 0
+        )
+    if VERSION not in baselines:
+        return _say(f"there is no baseline for Python {VERSION}: use --renew", _NO_BASELINE)
+    baseline = baselines[VERSION]
+    return max(
+        _judge("concurrent submits cost {} times the reference loop", costs.ratio, baseline.ratio),
+        _judge("a single submit makes {} function calls", costs.calls, baseline.calls),
+    )
+
+
+def _judge(template: str, cost: float, baseline: float) -> int:
+    percent = 100 * (cost / baseline - 1)
+    line = f"{template.format(cost)}, {percent:+.1f} % from the baseline of {baseline}"
+    if is_regression(cost, baseline):
+        return _say(f"{line}: exceeds the {100 * MARGIN:.0f} % margin", 1)
+    return _say(line, 0)
+
+
+def _cpu_ns_of(work: Callable[[], None]) -> int:
+    started = time.process_time_ns()
+    work()
+    return time.process_time_ns() - started
+
+
+def _say(line: str, code: int) -> int:
+    sys.stdout.write(f"{line}\n")
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
