@@ -2,15 +2,15 @@
 -- including conditional and signed records. bitnexus.decisions has the signers, and joins
 -- USING (block_index, position).
 
--- A user's latest records.
+-- Latest records of a user
 SELECT block_index, position, kind, payload FROM bitnexus.transactions
 WHERE user_id = 'alice' ORDER BY block_index DESC, position DESC LIMIT 50;
 
--- One record by its id.
+-- Record by id
 SELECT block_index, position, user_id, kind, payload FROM bitnexus.transactions
 WHERE id = '01980000-0000-7000-8000-000000000000';
 
--- A user's records in one month.
+-- Records of a user in a month
 SELECT (SELECT sealed_at FROM bitnexus.blocks WHERE index = block_index), kind, payload
 FROM bitnexus.transactions
 WHERE user_id = 'alice'
@@ -18,18 +18,19 @@ WHERE user_id = 'alice'
   AND block_index < (SELECT bitnexus.block_at('2026-02-01 00:00+00'))
 ORDER BY block_index, position;
 
--- All logins in that month.
+-- Logins in a month
 SELECT user_id, payload FROM bitnexus.transactions
 WHERE kind = 'login'
   AND block_index >= (SELECT bitnexus.block_at('2026-01-01 00:00+00'))
   AND block_index < (SELECT bitnexus.block_at('2026-02-01 00:00+00'));
 
--- The blocks of one hour.
+-- Blocks of one hour
 SELECT index, sealed_at, transaction_count FROM bitnexus.blocks
 WHERE index >= (SELECT bitnexus.block_at('2026-01-15 12:00+00'))
   AND index < (SELECT bitnexus.block_at('2026-01-15 13:00+00')) ORDER BY index;
 
--- A user's totals, by the rules in docs/records.md. left_out counts the records without a valid amount.
+-- Totals of a user
+-- The rules are in docs/records.md. left_out counts the records without a valid amount.
 -- This query reads the user's whole history.
 SELECT kind, currency, sum(amount), count(amount) AS transactions, count(*) - count(amount) AS left_out
 FROM bitnexus.transactions,

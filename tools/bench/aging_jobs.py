@@ -89,18 +89,18 @@ _COMMANDS: Final = {
     "bulk/export": "export --output out",
 }
 _MANUAL: Final = Path(__file__).resolve().parents[2] / "docs"
+QUERY_FILES: Final = ("postgresql.md", "examples/records.sql")
 _SQL_NAMES: Final = {"'ada'": f"'{FEES}'", "'shop'": f"'{FEES}'", "'alice'": f"'{USER}'"}
 _TIMEOUT_S: Final = 600
 
 
 def all_jobs() -> dict[str, Callable[[Subject], Cost]]:
-    """Return the jobs by name. A query is named after its file and line in the manual."""
+    """Return the jobs by name. A query of the manual is named after its first comment line."""
     queries = {}
-    for file in (_MANUAL / "postgresql.md", _MANUAL / "examples/records.sql"):
-        text = file.read_text(encoding="utf-8")
-        for found in re.finditer(r"(?ms)^SELECT .*?;$", text):
-            line = text.count("\n", 0, found.start()) + 1
-            queries[f"sql/{file.name}:{line}"] = partial(_query, found[0])
+    for file in QUERY_FILES:
+        text = (_MANUAL / file).read_text(encoding="utf-8")
+        for found in re.finditer(r"(?m)^-- (.*)\n(?:--.*\n)*(SELECT (?s:.*?);)$", text):
+            queries[f"sql/{found[1].lower().replace(' ', '-')}"] = partial(_query, found[2])
     return {
         **{name: partial(_requests, one) for name, one in REQUESTS.items()},
         **{name: partial(_command, one) for name, one in _COMMANDS.items()},
