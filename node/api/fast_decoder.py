@@ -146,7 +146,7 @@ def _encode(new: _Transfer | _Void, new_ids: Iterator[bytes], original: bytes | 
             if amount[-1] == "0":  # the usual way in which an amount is not canonical
                 amount = canonical_amount(amount)
             postings = (scope, f"-{amount}", currency), (new.target, amount, currency)
-        elif new.postings and scope is new.target is amount is currency is None:
+        elif new.postings and (scope, new.target, amount, currency) == (None, None, None, None):
             postings = lines = [
                 (one.account, canonical_amount(one.amount), one.currency) for one in new.postings
             ]
