@@ -109,7 +109,7 @@ async def _disclosed_account(
     named = [*owners, *(posting.account for posting in decision.postings)]
     account = next((name for name in owners if scope is None or name in scope), None)
     if allowed:
-        named += await node.books.parties(decision)
+        named += await node.books.transfers.parties(decision)
         if (account := next((name for name in allowed if name in named), None)) is None:
             detail = f"{allowed[0]!r:.300} is not an account of this operation"
             raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)

@@ -175,7 +175,7 @@ async def read_account(api: ApiContext, request: ApiRequest) -> Reply:
     async with api.lookups.take(request.source):
         account = await books.account(name, index=index)
         if account is None:
-            is_later = at is not None and await books.state(name, newest) is not None
+            is_later = at is not None and await books.decisions.state(name, newest) is not None
             raise no_account_error(name, index, f". It was opened later. {ADVICE}" * is_later)
     notice = await date_notice(api, request, [name], (None, at), newest)
     return Reply(_OK, encode_exact(replace(account, notice=notice)))
@@ -285,7 +285,7 @@ async def read_entries(api: ApiContext, request: ApiRequest) -> Reply:
     name, index = wanted.account, wanted.index
     async with _slot(api, request, by_date=by_date):
         entries, key = await api.node.books.entries(wanted)
-    if not entries and await api.node.books.state(name, index) is None:
+    if not entries and await api.node.books.decisions.state(name, index) is None:
         raise no_account_error(name, index)
     following = key and (_pinned_cursor(wanted, key) if by_date else encode_cursor(key.place, name))
     notice = await _period_notice(api, request, wanted)
@@ -354,7 +354,7 @@ async def read_transfer(api: ApiContext, request: ApiRequest) -> Reply:
     identifier = read_id(request.path)
     await barrier(api.node, request.query)
     async with api.lookups.take(request.source):
-        transfer = await api.node.books.transfer(identifier, request.client.users)
+        transfer = await api.node.books.transfers.get(identifier, request.client.users)
     if transfer is None:
         raise _not_found("transfer", identifier)
     return Reply(_OK, encode_exact(transfer))
@@ -366,7 +366,7 @@ async def read_follow_ups(api: ApiContext, request: ApiRequest) -> Reply:
     after = read_cursor(query.text("after"), identifier.hex())
     index = await pass_barrier(api, request)
     async with _slot(api, request, by_date=False):
-        found = await api.node.books.follow_ups(
+        found = await api.node.books.transfers.follow_ups(
             identifier, after=after, limit=query.integer("limit"), scope=request.client.users
         )
     if found is None:
@@ -382,7 +382,7 @@ async def read_group(api: ApiContext, request: ApiRequest) -> Reply:
     identifier = read_id(request.path)
     await barrier(api.node, request.query)
     async with _slot(api, request, by_date=False):
-        group = await api.node.books.group(identifier, request.client.users)
+        group = await api.node.books.transfers.group(identifier, request.client.users)
     if group is None:
         raise _not_found("member of a group", identifier)
     return Reply(_OK, encode_exact(group))
@@ -410,7 +410,7 @@ async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     index = await pass_barrier(api, request)
     async with _slot(api, request, by_date=False):
         while True:
-            transfers, key = await api.node.books.transfers(
+            transfers, key = await api.node.books.transfers.by_reference(
                 readings[0], after=key, limit=query.integer("limit"), scope=request.client.users
             )
             if transfers or key is not None or not (readings := readings[1:]):
@@ -449,9 +449,9 @@ async def read_activity(api: ApiContext, request: ApiRequest) -> Reply:
     end, books = Place(index + 1, 0), api.node.books
     is_declined = {"accepted": False, "declined": True}.get(query.choice("outcome"))
     async with _slot(api, request, by_date=False):
-        read = partial(books.latest, is_declined=is_declined, accounts=accounts)
+        read = partial(books.transfers.latest, is_declined=is_declined, accounts=accounts)
         if query.text("under") is not None:
-            read = partial(books.activity, await _names_under(api, request))
+            read = partial(books.activity.page, await _names_under(api, request))
         transfers, place = await read(
             min(after or end, end),
             limit=query.integer("limit"),
@@ -482,10 +482,10 @@ async def read_holds(api: ApiContext, request: ApiRequest) -> Reply:
     after = read_cursor(query.text("after"), name)
     index = await pass_barrier(api, request)
     async with _slot(api, request, by_date=False):
-        holds, place = await api.node.books.holds(
+        holds, place = await api.node.books.holds.outgoing(
             name, index, before=after, limit=query.integer("limit"), scope=request.client.users
         )
-    if not holds and await api.node.books.state(name, index) is None:
+    if not holds and await api.node.books.decisions.state(name, index) is None:
         raise no_account_error(name, index)
     following = None if place is None else encode_cursor(place, name)
     return Reply(_OK, encode_exact(TransferPage(transfers=holds, next=following, read_index=index)))
@@ -499,10 +499,10 @@ async def read_incoming_holds(api: ApiContext, request: ApiRequest) -> Reply:
     index = await pass_barrier(api, request, None if cursor is None else int(cursor[1]))
     limit, scope = request.query.integer("limit"), request.client.users
     async with _slot(api, request, by_date=False):
-        holds, key = await api.node.books.incoming_holds(
+        holds, key = await api.node.books.holds.incoming(
             name, index, after=after, limit=limit, scope=scope
         )
-    if not holds and await api.node.books.state(name, index) is None:
+    if not holds and await api.node.books.decisions.state(name, index) is None:
         raise no_account_error(name, index)
     following = key and f"{index}.{key.window}.{encode_cursor(key.place, f'{key.window}.{name}')}"
     return Reply(_OK, encode_exact(TransferPage(transfers=holds, next=following, read_index=index)))

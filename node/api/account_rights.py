@@ -207,7 +207,9 @@ class Authorizer:
             return False
         if len(original.results) + parties_of(original.operation).count > _WIDE_ACCOUNTS:
             await self._budget.pause()
-        if original.reason is not None and not await self._node.books.is_visible(original, scope):
+        if original.reason is not None and not await self._node.books.transfers.is_visible(
+            original, scope
+        ):
             return False
         owners = owners_of(terms, original)
         return bool(owners) and all(account in scope for account in owners)

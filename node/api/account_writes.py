@@ -81,7 +81,7 @@ async def record_follow_up(action: FollowUpKind, api: ApiContext, request: ApiRe
         body := posted_bodies([outcome], scope, [hold])[0]
     ):
         return Reply(_CREATED, body)
-    recorded = await read_after(outcome, node.books.with_original(Recorded.of(outcome)))
+    recorded = await read_after(outcome, node.books.decisions.with_original(Recorded.of(outcome)))
     return _decided_reply(node, recorded, scope)
 
 

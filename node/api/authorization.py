@@ -103,7 +103,7 @@ async def is_in_scope(node: Node, status: ReceiptStatus, scope: Users) -> bool:
     if status.receipt is None:
         return False
     if status.decision is not None:
-        return await node.books.is_visible(decode_decision(status.decision), scope)
+        return await node.books.transfers.is_visible(decode_decision(status.decision), scope)
     block = await node.block(status.receipt.index)
     return user_of(block.transactions[status.receipt.position]).decode() in scope
 

@@ -217,10 +217,13 @@ def encode_rows(block: Block) -> list[EncodedTransaction]:
 async def encode_decisions(block: Block, books: AccountReader) -> list[EncodedDecision]:
     """Encode a block's transfers, changed accounts and locks. Raises DamagedBlockError."""
     decisions = []
-    async for recorded in books.decisions(block):
+    async for recorded in books.decisions.in_block(block):
         field, value = decision_item(recorded)
         if field in _DECISION_LISTS:
-            parties, kind = await books.parties(recorded.decision), kind_shown(recorded.decision)
+            parties, kind = (
+                await books.transfers.parties(recorded.decision),
+                kind_shown(recorded.decision),
+            )
             data = _encode_item(value, recorded)
             decisions.append(EncodedDecision(parties, kind, field, data, recorded))
     return decisions

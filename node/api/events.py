@@ -393,7 +393,7 @@ class EventFeed:
         if view is EventEncoding.ROWS:
             return Event(event.data, event.rows, await encode_decisions(block, self._node.books))
         items = await asyncio.to_thread(_plain_items, block)
-        async for recorded in self._node.books.decisions(block):
+        async for recorded in self._node.books.decisions.in_block(block):
             items.append(decision_item(recorded).as_json())
         return _block_event(block, block_detail(block, items))
 

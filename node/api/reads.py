@@ -261,7 +261,7 @@ async def _transaction_reply(
     text = uuid_text(identifier)
     place = "" if request.client.users is None else " in the token's scope"
     detail = f"no committed transaction{place} was found for the id {text}"
-    if decision is not None and await api.node.books.is_visible(decision, users):
+    if decision is not None and await api.node.books.transfers.is_visible(decision, users):
         what, route = "an opening or a change of an account", f"receipts/{text}"
         if decision.status is not None:
             what, route = (

@@ -22,9 +22,11 @@ from bitnexus.node.books.account_views import (
 )
 from bitnexus.node.books.activity_reads import ActivityReader
 from bitnexus.node.books.booking_dates import EntryKey
-from bitnexus.node.books.decision_reads import STEP_ROWS, place_of, state_in
+from bitnexus.node.books.date_reads import DateReader
+from bitnexus.node.books.decision_reads import STEP_ROWS, DecisionReader, place_of, state_in
 from bitnexus.node.books.hold_reads import HoldReader
 from bitnexus.node.books.read_budget import ENTRY_BYTES, ReadBudget, charge
+from bitnexus.node.books.transfer_reads import TransferReader
 from bitnexus.node.index.date_messages import ReadMarks
 from bitnexus.node.protocol.account_types import TrialBalance, sums_of
 from bitnexus.node.protocol.input.times import Moment
@@ -39,8 +41,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
     from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.books.queries import Body
+    from bitnexus.node.books.queries import Body, QueryService
     from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.index.date_handle import DateIndexer
     from bitnexus.node.protocol import account_types as types
 
     _ListedEntry = tuple[EntryKey, Recorded, AccountState]
@@ -72,8 +75,23 @@ class EntryQuery(msgspec.Struct, frozen=True):
     after: EntryKey | None = None
 
 
-class AccountReader(ActivityReader, HoldReader):
-    """Serves all queries of a running node's books."""
+class AccountReader:
+    """Serves the queries of accounts, and has the readers of the other queries as attributes."""
+
+    def __init__(
+        self,
+        queries: QueryService,
+        *,
+        cached: Callable[[str], AccountState | None],
+        applied_index: Callable[[], int],
+        dates: DateIndexer | None = None,
+    ) -> None:
+        self._queries = queries
+        self.decisions = DecisionReader(queries, cached=cached, applied_index=applied_index)
+        self.dates = DateReader(self.decisions, dates)
+        self.transfers = TransferReader(self.decisions, self.dates)
+        self.holds = HoldReader(self.decisions, self.dates)
+        self.activity = ActivityReader(self.decisions, self.transfers)
 
     async def pin(self, index: int, at: Moment | None, *, by_date: bool) -> tuple[int, str | None]:
         """Return the `index` and the `day` that select the books at `at`, up to block `index`."""
@@ -89,16 +107,16 @@ class AccountReader(ActivityReader, HoldReader):
 
         With `day`, the amounts cover only the entries that are booked up to and including that day.
         """
-        index = self._applied_index() if index is None else index
-        state = await self.state(name, index)
+        index = self.decisions.applied_index() if index is None else index
+        state = await self.decisions.state(name, index)
         if state is not None and day is not None:
-            state = (await self.day_sums([state], [day], index))[0][0].applied_to(state)
+            state = (await self.dates.day_sums([state], [day], index))[0][0].applied_to(state)
         if state is None:
             return None
-        return account_view(state, index, await self._metadata_source(state))
+        return account_view(state, index, await self.decisions.metadata_source(state))
 
     async def states(self, names: Sequence[str], index: int) -> list[AccountState]:
-        """Return `state` for each name that existed. Several reads share a call to the thread."""
+        """Return the state of each name that existed. Several reads share a call to the thread."""
         states: list[AccountState] = []
         end = Place(index + 1, 0)
         for start in range(0, len(names), STEP_ROWS):
@@ -106,13 +124,16 @@ class AccountReader(ActivityReader, HoldReader):
             step, found = names[start : start + STEP_ROWS], {}
             wanted: dict[Place, list[str]] = {}
             for name in step:
-                if index == self._applied_index() and (state := self._cached(name)) is not None:
+                if (
+                    index == self.decisions.applied_index()
+                    and (state := self.decisions.cached(name)) is not None
+                ):
                     found[name] = state
                     continue
                 for place in self.places(name, after=end, limit=1, newest_first=True):
                     wanted.setdefault(place, []).append(name)
             subjects = {place: ACCOUNT + members[0] for place, members in wanted.items()}
-            async for recorded in self._read_each(subjects):
+            async for recorded in self.decisions.read_each(subjects):
                 changed = {state.name: state for state in recorded.decision.accounts}
                 found |= {name: changed[name] for name in wanted[place_of(recorded)]}
             states += (found[name] for name in step if name in found)
@@ -154,14 +175,16 @@ class AccountReader(ActivityReader, HoldReader):
             count += len(step)
             for state in await self.states(step, index):
                 states.append(state)
-                accounts.append(account_view(state, index, await self._metadata_source(state)))
+                accounts.append(
+                    account_view(state, index, await self.decisions.metadata_source(state))
+                )
                 budget.encode(accounts[-1].metadata)
             if budget.is_spent or time.monotonic() >= states_end_s:
                 break
         if day is None:
             return accounts, count
-        sums = await self.day_sums(states, [day], index, ends_s=ends_s)
-        sums = sums or await self.day_sums(states[:1], [day], index)  # a page must advance
+        sums = await self.dates.day_sums(states, [day], index, ends_s=ends_s)
+        sums = sums or await self.dates.day_sums(states[:1], [day], index)  # a page must advance
         dated = states[: len(sums)]
         for number, (recorded, (at_day,)) in enumerate(zip(dated, sums, strict=True)):
             await charge(ENTRY_BYTES)
@@ -201,7 +224,7 @@ class AccountReader(ActivityReader, HoldReader):
                     budget = ReadBudget(PAGE_BYTES - recorded.size_bytes)
                 elif count == wanted.limit or budget.is_spent:
                     return rows, last
-                entry = entry_view(await self.with_original(recorded), state)
+                entry = entry_view(await self.decisions.with_original(recorded), state)
                 if (row := entry if row_of is None else await row_of(entry)) is not None:
                     rows.append(budget.encode(row))
                 count, last = count + 1, key
@@ -219,7 +242,7 @@ class AccountReader(ActivityReader, HoldReader):
         elif wanted.after is not None:
             low = max(low, wanted.after.place)
         name, is_down = wanted.account, wanted.newest_first
-        listed = self._listed(ACCOUNT + name, low, high, wanted.limit + 1, is_down=is_down)
+        listed = self.decisions.listed(ACCOUNT + name, low, high, wanted.limit + 1, is_down=is_down)
         async with aclosing(listed):
             async for recorded in listed:
                 yield EntryKey("", place_of(recorded)), recorded, state_in(recorded, name)
@@ -231,7 +254,7 @@ class AccountReader(ActivityReader, HoldReader):
         high = before or Place(index + 1, 0)
         places = self._queries.listed(LOCKS, after=high, limit=limit + 1, newest_first=True)
         locks, budget = [], ReadBudget(PAGE_BYTES)
-        async with aclosing(self._read(LOCKS, places[:limit])) as read:
+        async with aclosing(self.decisions.read(LOCKS, places[:limit])) as read:
             async for recorded in read:
                 locks.append(lock_view(recorded))
                 if budget.is_spent:
@@ -240,7 +263,7 @@ class AccountReader(ActivityReader, HoldReader):
 
     async def locked_through(self, index: int) -> str | None:
         """Return the last booking date that is locked as of block `index`, if any."""
-        newest = await self._newest(LOCKS, index)
+        newest = await self.decisions.newest(LOCKS, index)
         terms = None if newest is None else newest.decision.operation.terms
         return terms.through if isinstance(terms, LockPeriod) else None
 
@@ -250,7 +273,7 @@ class AccountReader(ActivityReader, HoldReader):
         Only these entries are read from the chain. The index counts the entries between them.
         Each pass halves the spacing, so that large entries result in a coarser sample.
         """
-        state = await self.state(name, index)
+        state = await self.decisions.state(name, index)
         newest = 0 if state is None else state.version
         versions = range(newest, 0, -1)[:SAMPLED_ENTRIES]
         step = max(1, math.ceil(len(versions) / limit))
@@ -259,7 +282,7 @@ class AccountReader(ActivityReader, HoldReader):
         stride, budget = 2 << len(places).bit_length(), ReadBudget(BALANCES_BYTES)
         while stride > 1 and not budget.is_spent:
             unread = [place for place in places[:: stride // 2] if place not in entries]
-            async with aclosing(self._read(ACCOUNT + name, unread)) as read:
+            async with aclosing(self.decisions.read(ACCOUNT + name, unread)) as read:
                 async for one in read:
                     entry = entry_view(one, state_in(one, name))
                     entries[place_of(one)] = replace(entry, counterparties=[], signers=[])
@@ -276,7 +299,7 @@ class AccountReader(ActivityReader, HoldReader):
         """
         above, marks, places = [one + -one % MARK_VERSIONS for one in versions], None, []
         if -versions.step > MARK_VERSIONS:
-            marks = await self._indexed(ReadMarks(index, (name, versions[0]), above), _MARKS)
+            marks = await self.dates.indexed(ReadMarks(index, (name, versions[0]), above), _MARKS)
         known, place = versions.start + 1, Place(index + 1, 0)
         for version, mark in zip(versions, above, strict=True):
             if marks and mark in marks and mark < known:
@@ -298,9 +321,11 @@ class AccountReader(ActivityReader, HoldReader):
             low, high = (
                 (low, min(high, wanted.after)) if is_down else (max(low, wanted.after), high)
             )
-        page = await self._page_by_date(name, low, high, index, wanted.limit + 1, is_down=is_down)
+        page = await self.dates.page(name, low, high, index, wanted.limit + 1, is_down=is_down)
         amounts = iter(page)
-        async with aclosing(self._read(ACCOUNT + name, [one.key.place for one in page])) as read:
+        async with aclosing(
+            self.decisions.read(ACCOUNT + name, [one.key.place for one in page])
+        ) as read:
             async for recorded in read:
                 key, balance, held = next(amounts)
                 yield key, recorded, replace(state_in(recorded, name), balance=balance, held=held)

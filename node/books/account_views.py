@@ -105,7 +105,7 @@ class Original(msgspec.Struct, frozen=True, gc=False):
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """A decoded decision and its position. `AccountReader.with_original` sets the rest."""
+    """A decoded decision and its position. `DecisionReader.with_original` sets the rest."""
 
     receipt: NodeReceipt
     decision: Decision

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.operations import Operation
     from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.transfer_reads import TransferReader
+    from bitnexus.node.books.account_reads import AccountReader
     from bitnexus.node.keys.access import ApiClient
 
 _GROUP: Final = "its group"
@@ -48,7 +48,7 @@ class Sent(Protocol):
 class ConflictExplainer:
     """Explains the conflicts of one request. After its `ReadBudget`, it names only their ids."""
 
-    def __init__(self, books: TransferReader, client: ApiClient) -> None:
+    def __init__(self, books: AccountReader, client: ApiClient) -> None:
         self._books = books
         self._client = client
         self._budget = search_budget()
@@ -88,8 +88,8 @@ class ConflictExplainer:
             return None, []
         scope = self._client.users
         with suppress(LedgerError, DamagedBlockError):  # the conflict is final without this read
-            first = await self._books.recorded(id_of(sent.raw))
-            if first is not None and await self._books.is_visible(first.decision, scope):
+            first = await self._books.decisions.recorded(id_of(sent.raw))
+            if first is not None and await self._books.transfers.is_visible(first.decision, scope):
                 await charge(len(sent.raw))
                 fields = _differences(first.decision.operation, decode_operation(sent.raw))
                 hidden = () if scope is None else _UNSCOPED_FIELDS

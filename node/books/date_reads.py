@@ -21,7 +21,7 @@ from bitnexus.node.books.booking_dates import (
     Extremes,
     Position,
 )
-from bitnexus.node.books.decision_reads import DecisionReader, place_of, state_in
+from bitnexus.node.books.decision_reads import place_of, state_in
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge
 from bitnexus.node.index.date_messages import ReadPage, ReadTotals
 from bitnexus.storage.dates.index import LAST_DAY, day_number, day_text
@@ -30,10 +30,10 @@ from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from bitnexus.consensus.accounts.results import AccountState
-    from bitnexus.node.books.queries import QueryService
+    from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.index.date_handle import DateIndexer
     from bitnexus.node.index.date_messages import Read
 
@@ -45,20 +45,13 @@ _PAGE: Final = msgspec.json.Decoder(list[tuple[Key, int, int]] | None)
 _Result = TypeVar("_Result")
 
 
-class DateReader(DecisionReader):
+class DateReader:
     """Serves sums and pages in booking order. Each `AccountState` must be as of block `index`."""
 
-    def __init__(
-        self,
-        queries: QueryService,
-        *,
-        cached: Callable[[str], AccountState | None],
-        applied_index: Callable[[], int],
-        dates: DateIndexer | None = None,
-    ) -> None:
-        """Without `dates`, every read uses the scan."""
-        super().__init__(queries, cached=cached, applied_index=applied_index)
-        self._dates = dates
+    def __init__(self, decisions: DecisionReader, indexer: DateIndexer | None) -> None:
+        """Without `indexer`, every read uses the scan."""
+        self._decisions = decisions
+        self._indexer = indexer
         self._orders = DateOrders()
 
     async def day_sums(
@@ -92,31 +85,35 @@ class DateReader(DecisionReader):
 
     def scanned_index(self, name: str) -> int:
         """Return the last block that the date index or the scan of an account has reached."""
-        return max(self._orders.of(name).last.index, self._dates.last_index if self._dates else 0)
+        return max(
+            self._orders.of(name).last.index, self._indexer.last_index if self._indexer else 0
+        )
 
     async def recorded_extremes(self, name: str, index: int) -> Extremes:
         """Return the extremes of the amounts that an account had up to a block."""
-        if (state := await self.state(name, index)) is None:
+        if (state := await self._decisions.state(name, index)) is None:
             return Extremes()
         while not (totals := (await self._totals([state], [LAST_DAY], index))[0]):
             if order := await self._scan(name, index):
                 place, extremes = order.range_near(index)
-                async for recorded in self._listed(ACCOUNT + name, place, Place(index + 1, 0)):
+                async for recorded in self._decisions.listed(
+                    ACCOUNT + name, place, Place(index + 1, 0)
+                ):
                     later = state_in(recorded, name)
                     extremes = extremes.including(later.balance, later.held)
                 return extremes
         return Extremes(*totals[0][3:])
 
-    async def _page_by_date(
+    async def page(
         self, name: str, low: EntryKey, high: EntryKey, index: int, limit: int, *, is_down: bool
     ) -> list[Position]:
         """Return the first or the last `limit` entries between two exclusive keys."""
-        if (state := await self.state(name, index)) is None:
+        if (state := await self._decisions.state(name, index)) is None:
             return []
         start = day_number(low.date), low.place.index, low.place.position + 1
         bounds = start, (day_number(high.date), *high.place)
         request = ReadPage(index, (name, state.version), bounds, limit, -1 if is_down else 1)
-        while (page := await self._indexed(request, _PAGE)) is None:
+        while (page := await self.indexed(request, _PAGE)) is None:
             if order := await self._scan(name, index):
                 return await order.page(low, high, index, limit, is_down=is_down)
         return [
@@ -129,16 +126,17 @@ class DateReader(DecisionReader):
     ) -> Sequence[list[Totals] | None]:
         ends = [(day_number(day) + 1, 0, 0) for day in days]
         request = ReadTotals(index, [(one.name, one.version) for one in states], ends)
-        return await self._indexed(request, _TOTALS) or [None] * len(states)
+        return await self.indexed(request, _TOTALS) or [None] * len(states)
 
-    async def _indexed(self, request: Read, shape: msgspec.json.Decoder[_Result]) -> _Result | None:
-        result = None if self._dates is None else await self._dates.read(request)
+    async def indexed(self, request: Read, shape: msgspec.json.Decoder[_Result]) -> _Result | None:
+        """Return the date index's response, or None if the caller must scan instead."""
+        result = None if self._indexer is None else await self._indexer.read(request)
         return None if result is None else shape.decode(result)
 
     async def _scan(self, name: str, index: int) -> DateOrder | None:
         """Extend an account's cached order by one step. Return it if it has reached the block."""
         order, count = self._orders.of(name), 0
-        listed = self._listed(ACCOUNT + name, order.last, Place(index + 1, 0))
+        listed = self._decisions.listed(ACCOUNT + name, order.last, Place(index + 1, 0))
         try:
             async with aclosing(listed):
                 async for recorded in listed:

@@ -59,20 +59,20 @@ class DecisionReader:
         applied_index: Callable[[], int],
     ) -> None:
         """`cached` returns an account as of the applied index, if the account is in memory."""
-        self._queries = queries
-        self._cached = cached
-        self._applied_index = applied_index
+        self.queries = queries
+        self.cached = cached
+        self.applied_index = applied_index
 
     async def state(self, name: str, index: int) -> AccountState | None:
         """Return an account's newest result up to the applied block `index`."""
-        if index == self._applied_index() and (state := self._cached(name)) is not None:
+        if index == self.applied_index() and (state := self.cached(name)) is not None:
             return state
-        newest = await self._newest(ACCOUNT + name, index)
+        newest = await self.newest(ACCOUNT + name, index)
         return None if newest is None else state_in(newest, name)
 
     async def recorded(self, operation_id: bytes) -> Recorded | None:
         """Return the decision with this id. A plain record without a condition has no decision."""
-        status = await self._queries.receipt(operation_id)
+        status = await self.queries.receipt(operation_id)
         if status is None or status.receipt is None or status.decision is None:
             return None
         await charge(len(status.decision))
@@ -83,11 +83,11 @@ class DecisionReader:
         decision = recorded.decision
         terms = decision.operation.terms
         if isinstance(terms, Update) and decision.accounts and not terms.options.sets_metadata:
-            source = await self._metadata_source(decision.accounts[0])
+            source = await self.metadata_source(decision.accounts[0])
             return replace(recorded, metadata_source=source)
         if decision.reason is not None or not isinstance(terms, FollowUp):
             return recorded
-        original = await self._known(terms.original)
+        original = await self.known(terms.original)
         original = await self.with_original(original)  # a reversed capture continues to its hold
         previous = None
         if isinstance(terms, Capture) and decision.itemized is not None:
@@ -95,7 +95,7 @@ class DecisionReader:
             previous = None if earlier is None else earlier.decision.status_change
         return replace(recorded, original=Original.of(original, decision, previous))
 
-    async def decisions(self, block: Block) -> AsyncGenerator[Recorded]:
+    async def in_block(self, block: Block) -> AsyncGenerator[Recorded]:
         """Yield the decisions of an applied block, each as `with_original` returns it."""
         for position in range(count_plain(block.transactions), len(block.transactions)):
             await charge(len(block.transactions[position]))
@@ -103,50 +103,52 @@ class DecisionReader:
 
     async def newest_follow_up(self, transfer_id: bytes, index: int) -> Recorded | None:
         """Return a transfer's last accepted follow-up up to block `index`. It has the remainder."""
-        return await self._newest(TRANSFER + transfer_id.hex(), index)
+        return await self.newest(TRANSFER + transfer_id.hex(), index)
 
-    async def _metadata_source(self, state: AccountState) -> Decision | None:
+    async def metadata_source(self, state: AccountState) -> Decision | None:
         """Return the decision that has set an account's metadata, if it has metadata."""
         operation_id = state.controls.metadata_id
-        return None if operation_id is None else (await self._known(operation_id)).decision
+        return None if operation_id is None else (await self.known(operation_id)).decision
 
-    async def _known(self, operation_id: bytes) -> Recorded:
+    async def known(self, operation_id: bytes) -> Recorded:
         """Return a decision that an applied result refers to."""
         if (recorded := await self.recorded(operation_id)) is None:
-            raise self._queries.index_mismatch(f"the index lacks operation {operation_id.hex()}")
+            raise self.queries.index_mismatch(f"the index lacks operation {operation_id.hex()}")
         return recorded
 
-    async def _newest(self, subject: str, index: int) -> Recorded | None:
+    async def newest(self, subject: str, index: int) -> Recorded | None:
+        """Return a subject's last decision up to block `index`."""
         return await self._before(subject, Place(index + 1, 0))
 
     async def _before(self, subject: str, end: Place) -> Recorded | None:
-        places = self._queries.listed(subject, after=end, limit=1, newest_first=True)
-        found = [recorded async for recorded in self._read(subject, places)]
+        places = self.queries.listed(subject, after=end, limit=1, newest_first=True)
+        found = [recorded async for recorded in self.read(subject, places)]
         return found[0] if found else None
 
-    async def _listed(
+    async def listed(
         self, subject: str, low: Place, high: Place, step: int = STEP_ROWS, *, is_down: bool = False
     ) -> AsyncGenerator[Recorded]:
         """Yield a subject's decisions between two exclusive positions, reading `step` at once."""
         after, step = high if is_down else low, min(step, STEP_ROWS)
         while True:
-            places = self._queries.listed(subject, after=after, limit=step, newest_first=is_down)
+            places = self.queries.listed(subject, after=after, limit=step, newest_first=is_down)
             own = [place for place in places if low < place < high]
-            async for recorded in self._read(subject, own):
+            async for recorded in self.read(subject, own):
                 yield recorded
             if len(own) < step:
                 return
             after = own[-1]
             await asyncio.sleep(0)
 
-    def _read(self, subject: str, places: Sequence[Place]) -> AsyncGenerator[Recorded]:
-        return self._read_each(dict.fromkeys(places, subject))
+    def read(self, subject: str, places: Sequence[Place]) -> AsyncGenerator[Recorded]:
+        """Yield the decisions that the index lists at `places` for a subject."""
+        return self.read_each(dict.fromkeys(places, subject))
 
-    async def _read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Recorded]:
+    async def read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Recorded]:
         """Yield the decisions at the places, and check that each belongs to its subject, if any."""
         places = list(subjects)
         while places:
-            rows = await self._queries.rows_at(places[:STEP_ROWS], _READ_AHEAD_BYTES)
+            rows = await self.queries.rows_at(places[:STEP_ROWS], _READ_AHEAD_BYTES)
             del places[: len(rows)]
             for place, row in rows.items():
                 subject, raw = subjects[place], b"" if row is None else row.transaction
@@ -154,7 +156,7 @@ class DecisionReader:
                 decision = decode_decision(raw) if is_decision(raw) else None
                 if row is None or decision is None or subject not in {"", *subjects_of(decision)}:
                     what = f"the index lists {place} for {describe(subject)}, which is not there"
-                    raise self._queries.index_mismatch(what)
+                    raise self.queries.index_mismatch(what)
                 receipt = NodeReceipt(id_of(raw), *place, row.block_hash, row.timestamp_us)
                 yield Recorded(receipt, decision, len(raw))
 

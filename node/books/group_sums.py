@@ -137,9 +137,11 @@ class GroupSums:
         states = await self._books.states(names, self.index)
         if self.period is None:
             return list(map(_counted, states))
-        sums = await self._books.day_sums(states, self.period, self.index, ends_s=self.ends_s)
+        sums = await self._books.dates.day_sums(states, self.period, self.index, ends_s=self.ends_s)
         if len(sums) < len(states):
-            self.scanned_index = min(self.index, self._books.scanned_index(states[len(sums)].name))
+            self.scanned_index = min(
+                self.index, self._books.dates.scanned_index(states[len(sums)].name)
+            )
             raise ScanUnfinishedError
         self.scanned_index = self.index
         return list(map(_counted, states, sums))

@@ -18,7 +18,7 @@ from bitnexus.node.books.account_views import (
     remainder_of,
     transfer_view,
 )
-from bitnexus.node.books.date_reads import PLACES, DateReader
+from bitnexus.node.books.date_reads import PLACES
 from bitnexus.node.books.decision_reads import STEP_ROWS, place_of, state_in
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, search_budget
 from bitnexus.node.index.date_messages import ReadHolds, ReadIncoming
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from bitnexus.consensus.accounts.operations import Posting
     from bitnexus.consensus.accounts.results import AccountState
     from bitnexus.node.books.account_views import Recorded, Scope
+    from bitnexus.node.books.date_reads import DateReader
+    from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.books.read_budget import Encoded
     from bitnexus.node.protocol.account_types import Transfer
 
@@ -54,10 +56,14 @@ class IncomingKey(NamedTuple):
     place: Place
 
 
-class HoldReader(DateReader):
+class HoldReader:
     """Serves the queries of open holds."""
 
-    async def holds(
+    def __init__(self, decisions: DecisionReader, dates: DateReader) -> None:
+        self._decisions = decisions
+        self._dates = dates
+
+    async def outgoing(
         self, name: str, index: int, *, before: Place | None, limit: int, scope: Scope = None
     ) -> tuple[Encoded, Place | None]:
         """Return an account's open holds, newest first, and the position to continue before.
@@ -76,7 +82,7 @@ class HoldReader(DateReader):
                 await charge(ENTRY_BYTES)
                 change = decision.status_change
                 if change is not None and change.status is TransferStatus.HELD:
-                    newest = await self.newest_follow_up(change.transfer, index)
+                    newest = await self._decisions.newest_follow_up(change.transfer, index)
                     current = newest.decision.status_change if newest else None
                     if current is None or not current.has_ended:
                         units = _reserved(decision.itemized or decision.postings, state)
@@ -89,7 +95,7 @@ class HoldReader(DateReader):
                             hold = (
                                 recorded
                                 if is_hold(decision)
-                                else await self._known(change.transfer)
+                                else await self._decisions.known(change.transfer)
                             )
                             view = transfer_view(hold, scope, newest.decision if newest else None)
                             holds[change.transfer] = budget.encode(view)
@@ -104,22 +110,24 @@ class HoldReader(DateReader):
 
         The date index lists these entries, so an old hold needs no scan of all later entries.
         """
-        state = await self.state(name, index)
+        state = await self._decisions.state(name, index)
         if state is None or not state.held:
             return
         while state.version > STEP_ROWS:
             request = ReadHolds(index, (name, state.version), high, _STEP_PLACES)
-            if (places := await self._indexed(request, PLACES)) is None:
+            if (places := await self._dates.indexed(request, PLACES)) is None:
                 break
-            async for recorded in self._read(ACCOUNT + name, places):
+            async for recorded in self._decisions.read(ACCOUNT + name, places):
                 yield recorded
             if len(places) < _STEP_PLACES:
                 return
             high = places[-1]
-        async for recorded in self._listed(ACCOUNT + name, Place(0, 0), high, is_down=True):
+        async for recorded in self._decisions.listed(
+            ACCOUNT + name, Place(0, 0), high, is_down=True
+        ):
             yield recorded
 
-    async def incoming_holds(
+    async def incoming(
         self, name: str, index: int, *, after: IncomingKey | None, limit: int, scope: Scope = None
     ) -> tuple[Encoded, IncomingKey | None]:
         """Return the open holds that credit an account, and the key to continue after.
@@ -128,7 +136,7 @@ class HoldReader(DateReader):
         deadlines that have passed. The other windows also have the holds that ended early, which
         only the date index can skip.
         """
-        now_us = (await self._queries.block(index)).timestamp_us
+        now_us = (await self._decisions.queries.block(index)).timestamp_us
         first = IncomingKey(now_us >> DEADLINE_SHIFT, Place(0, 0))
         last_window = now_us + MAX_HOLD_S * 10**6 >> DEADLINE_SHIFT
         holds: Encoded = []
@@ -144,7 +152,7 @@ class HoldReader(DateReader):
                     return holds, key
                 if view is None and (ended := ended + 1) == ENDED_HOLDS:
                     request = ReadIncoming(index, name, (key.window, *key.place), limit)
-                    if (keys := await self._indexed(request, _KEYS)) is not None:
+                    if (keys := await self._dates.indexed(request, _KEYS)) is not None:
                         await listed.aclose()
                         listed = self._at_keys(name, keys)
         finally:
@@ -157,7 +165,9 @@ class HoldReader(DateReader):
         for window in range(start.window, last_window + 1):
             low = start.place if window == start.window else Place(0, 0)
             subject = incoming_subject(name, window << DEADLINE_SHIFT)
-            async for recorded in self._listed(subject, low, Place(index + 1, 0), _STEP_HOLDS):
+            async for recorded in self._decisions.listed(
+                subject, low, Place(index + 1, 0), _STEP_HOLDS
+            ):
                 yield IncomingKey(window, place_of(recorded)), recorded
             if window % _STEP_WINDOWS == 0:
                 await asyncio.sleep(0)
@@ -169,7 +179,7 @@ class HoldReader(DateReader):
         subjects = {
             at: incoming_subject(name, one << DEADLINE_SHIFT) for at, one in windows.items()
         }
-        async for recorded in self._read_each(subjects):
+        async for recorded in self._decisions.read_each(subjects):
             yield IncomingKey(windows[place_of(recorded)], place_of(recorded)), recorded
 
     async def _incoming_view(
@@ -178,11 +188,11 @@ class HoldReader(DateReader):
         """Return a hold if `recorded` is its newest change, and it still credits the account."""
         change = recorded.decision.status_change
         assert change is not None, "the subject lists only changes of holds"
-        newest = await self.newest_follow_up(change.transfer, index) or recorded
+        newest = await self._decisions.newest_follow_up(change.transfer, index) or recorded
         await charge(ENTRY_BYTES)
         if place_of(newest) != place_of(recorded):
             return None
-        hold = await self._known(change.transfer)
+        hold = await self._decisions.known(change.transfer)
         view = transfer_view(hold, scope, None if is_hold(newest.decision) else newest.decision)
         # The index lists positive postings, which other postings can cancel.
         is_credited = any(one.account == name and one.amount > 0 for one in view.remaining)

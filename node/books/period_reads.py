@@ -36,7 +36,7 @@ async def read_period(
     """Return a period's figures and up to `limit` transfers, or None for an unknown account."""
     assert query.dates is not None, "a short proof selects by booking date"
     name, index = query.account, query.size - 1
-    if (newest := await books.state(name, index)) is None:
+    if (newest := await books.decisions.state(name, index)) is None:
         return None
 
     def units(one: Account | Entry | None) -> tuple[int, int]:
@@ -63,7 +63,7 @@ async def read_period(
         _, end = await books.entries(replace(wanted, first=first, last=last), collect)
     return PeriodPage(
         newest=newest,
-        extremes=await books.recorded_extremes(name, index),
+        extremes=await books.dates.recorded_extremes(name, index),
         opening=opening,
         closing=closing,
         entries=entries,

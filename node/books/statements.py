@@ -66,7 +66,7 @@ async def _row(
     status, ended_by = _FINAL_STATUS.get(entry.kind), None
     if status is None:
         status = "held" if entry.kind == "hold" else "posted"
-        end = await books.newest_follow_up(UUID(entry.transfer).bytes, index)
+        end = await books.decisions.newest_follow_up(UUID(entry.transfer).bytes, index)
         if end is not None and (change := end.decision.status_change) and change.has_ended:
             status, ended_by = change.status.value, str(UUID(bytes=end.receipt.id))
     recorded = local_time(entry.timestamp, zone).isoformat(timespec="seconds")

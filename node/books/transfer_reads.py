@@ -22,7 +22,7 @@ from bitnexus.node.books.account_views import (
     kind_shown,
     transfer_view,
 )
-from bitnexus.node.books.date_reads import PLACES, DateReader
+from bitnexus.node.books.date_reads import PLACES
 from bitnexus.node.books.decision_reads import place_of
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, encoded, search_budget
 from bitnexus.node.index.date_messages import ReadDeclines
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_views import Scope
+    from bitnexus.node.books.date_reads import DateReader
+    from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.books.read_budget import Encoded
     from bitnexus.node.protocol import account_types as types
 
@@ -67,15 +69,19 @@ class SearchKey(NamedTuple):
     path: tuple[Place, ...] = ()
 
 
-class TransferReader(DateReader):
+class TransferReader:
     """Serves the queries of transfers."""
 
-    async def transfer(self, transfer_id: bytes, scope: Scope = None) -> types.Transfer | None:
+    def __init__(self, decisions: DecisionReader, dates: DateReader) -> None:
+        self._decisions = decisions
+        self._dates = dates
+
+    async def get(self, transfer_id: bytes, scope: Scope = None) -> types.Transfer | None:
         """Return a transfer with its current status, or None if `scope` may not see it."""
-        recorded = await self.recorded(transfer_id)
-        if recorded is None or not await self._is_shown(recorded, scope):
+        recorded = await self._decisions.recorded(transfer_id)
+        if recorded is None or not await self.is_shown(recorded, scope):
             return None
-        return await self._current(recorded, scope)
+        return await self.current(recorded, scope)
 
     async def follow_ups(
         self, transfer_id: bytes, *, after: Place | None, limit: int, scope: Scope = None
@@ -84,27 +90,29 @@ class TransferReader(DateReader):
 
         Return None if there is no such transfer that `scope` may see.
         """
-        original = await self.recorded(transfer_id)
-        if original is None or not await self._is_shown(original, scope):
+        original = await self._decisions.recorded(transfer_id)
+        if original is None or not await self.is_shown(original, scope):
             return None
         transfers: Encoded = []
-        high, budget = Place(self._applied_index() + 1, 0), search_budget()
-        listed = self._listed(TRANSFER + transfer_id.hex(), after or Place(0, 0), high, limit + 1)
+        high, budget = Place(self._decisions.applied_index() + 1, 0), search_budget()
+        listed = self._decisions.listed(
+            TRANSFER + transfer_id.hex(), after or Place(0, 0), high, limit + 1
+        )
         async with aclosing(listed):
             async for recorded in listed:
                 if len(transfers) == limit or (transfers and budget.is_spent):
                     return transfers, after
-                transfers.append(budget.encode(await self._current(recorded, scope)))
+                transfers.append(budget.encode(await self.current(recorded, scope)))
                 after = place_of(recorded)
         return transfers, None
 
     async def group(self, member_id: bytes, scope: Scope = None) -> Group | None:
         """Return an operation's group, or None if it is no member or `scope` may not see it."""
-        member = await self.recorded(member_id)
+        member = await self._decisions.recorded(member_id)
         slot = None if member is None else member.decision.operation.terms.options.group
         if member is None or slot is None or not await self.is_visible(member.decision, scope):
             return None
-        block = await self._queries.block(member.receipt.index)
+        block = await self._decisions.queries.block(member.receipt.index)
         members: Encoded = []
         for position in range(slot.size):
             await asyncio.sleep(0)
@@ -117,12 +125,12 @@ class TransferReader(DateReader):
                     kind=kind_shown(decision),
                     reason=None if decision.reason is None else decision.reason.value,
                     account=operation.user_id if type(operation.terms) in {Open, Update} else None,
-                    transfer=await self._current(recorded, scope) if decision.status else None,
+                    transfer=await self.current(recorded, scope) if decision.status else None,
                 )
                 members.append(encoded(shown))
-        return Group(members=members, size=slot.size, read_index=self._applied_index())
+        return Group(members=members, size=slot.size, read_index=self._decisions.applied_index())
 
-    async def transfers(
+    async def by_reference(
         self, reference: str, *, after: SearchKey | None, limit: int, scope: Scope = None
     ) -> tuple[Encoded, SearchKey | None]:
         """Return up to `limit` transfers with a reference, and the key to continue after.
@@ -133,21 +141,21 @@ class TransferReader(DateReader):
         transfers: Encoded = []
         key = start = after or SearchKey(Place(0, 0))
         low = _just_before(key.place) if key.skipped else key.place
-        high, budget = Place(self._applied_index() + 1, 0), search_budget()
-        listed = self._listed(REFERENCE + reference, low, high)
+        high, budget = Place(self._decisions.applied_index() + 1, 0), search_budget()
+        listed = self._decisions.listed(REFERENCE + reference, low, high)
         async with aclosing(listed):
             async for first in listed:
                 if budget.is_spent and key != start:
                     return transfers, key
                 place = place_of(first)
                 await charge(ENTRY_BYTES + _scope_check_bytes(first))
-                if await self._is_shown(first, scope):
+                if await self.is_shown(first, scope):
                     resumed = start if place == start.place else SearchKey(place)
                     async for line in self._with_heirs((first,), resumed.skipped, resumed.path):
                         if len(line) == 1 or not _has_reference(line[-1]):
                             if len(transfers) == limit:
                                 return transfers, key
-                            transfers.append(budget.encode(await self._current(line[-1], scope)))
+                            transfers.append(budget.encode(await self.current(line[-1], scope)))
                         is_plain = all(one.decision.itemized is None for one in line[1:])
                         path = () if is_plain else tuple(map(place_of, line[1:]))
                         key = SearchKey(place, len(line), path)
@@ -183,8 +191,8 @@ class TransferReader(DateReader):
                 if recorded is not None:
                     names = await self._named(recorded) if accounts else []
                     is_wanted = not accounts or any(name in names for name in accounts)
-                    if is_wanted and await self._is_shown(recorded, scope):
-                        transfers.append(budget.encode(await self._current(recorded, scope)))
+                    if is_wanted and await self.is_shown(recorded, scope):
+                        transfers.append(budget.encode(await self.current(recorded, scope)))
                     await charge(_scope_check_bytes(recorded))
                 if len(transfers) == limit or budget.is_spent:
                     return transfers, place
@@ -193,9 +201,9 @@ class TransferReader(DateReader):
     async def _declines(self, before: Place, accounts: Sequence[str]) -> AsyncGenerator[_Candidate]:
         while True:
             request = ReadDeclines(_just_before(before).index, [*accounts], before, _STEP_DECLINES)
-            if (places := await self._indexed(request, PLACES)) is None:
+            if (places := await self._dates.indexed(request, PLACES)) is None:
                 break
-            async for recorded in self._read("", places):
+            async for recorded in self._decisions.read("", places):
                 await charge(ENTRY_BYTES)
                 yield place_of(recorded), recorded
             if len(places) < _STEP_DECLINES:
@@ -207,7 +215,7 @@ class TransferReader(DateReader):
     async def _backwards(
         self, before: Place, *, is_declined: bool | None
     ) -> AsyncGenerator[_Candidate]:
-        bodies = self._queries.bodies_backwards(before.index - (before.position == 0))
+        bodies = self._decisions.queries.bodies_backwards(before.index - (before.position == 0))
         async with aclosing(bodies):
             async for index, body in bodies:
                 end = before.position if index == before.index else None
@@ -232,7 +240,7 @@ class TransferReader(DateReader):
             return names
         if not isinstance(terms, FollowUp):
             return [decision.operation.user_id]
-        original = await self.recorded(terms.original)
+        original = await self._decisions.recorded(terms.original)
         if original is None:
             return []
         if decision.reason is None:
@@ -259,8 +267,10 @@ class TransferReader(DateReader):
         if len(line) > 1 and _has_reference(line[-1]):
             return
         skipped, low = max(0, skipped - 1), _just_before(path[0]) if path else Place(0, 0)
-        high = Place(self._applied_index() + 1, 0)
-        listed = self._listed(TRANSFER + line[-1].receipt.id.hex(), low, high, _STEP_FOLLOW_UPS)
+        high = Place(self._decisions.applied_index() + 1, 0)
+        listed = self._decisions.listed(
+            TRANSFER + line[-1].receipt.id.hex(), low, high, _STEP_FOLLOW_UPS
+        )
         async with aclosing(listed):
             async for follow_up in listed:
                 async for heir in self._with_heirs((*line, follow_up), skipped, path[1:]):
@@ -274,19 +284,22 @@ class TransferReader(DateReader):
             if not isinstance(terms, FollowUp):
                 return _accounts_of(recorded.decision)
             await charge(_BLOCK_BYTES)
-            if (original := await self.recorded(terms.original)) is None:
+            if (original := await self._decisions.recorded(terms.original)) is None:
                 break
             recorded = original
         return []
 
-    async def _is_shown(self, recorded: Recorded, scope: Scope) -> bool:
+    async def is_shown(self, recorded: Recorded, scope: Scope) -> bool:
+        """Return True if the decision is a transfer that `scope` may see."""
         is_transfer = isinstance(recorded.decision.operation.terms, Movement)
         return is_transfer and await self.is_visible(recorded.decision, scope)
 
-    async def _current(self, recorded: Recorded, scope: Scope) -> types.Transfer:
+    async def current(self, recorded: Recorded, scope: Scope) -> types.Transfer:
         """Return a transfer with its current status."""
-        recorded = await self.with_original(recorded)
-        end = await self.newest_follow_up(recorded.receipt.id, self._applied_index())
+        recorded = await self._decisions.with_original(recorded)
+        end = await self._decisions.newest_follow_up(
+            recorded.receipt.id, self._decisions.applied_index()
+        )
         return transfer_view(recorded, scope, end.decision if end else None)
 
 

@@ -232,7 +232,7 @@ class AccountMethods(ListMethods):
         """Return a transfer with its current status. Raises LookupError."""
         identifier = operation_id_bytes(transfer_id)
         await self.read_barrier(timeout_s=timeout_s)
-        transfer = await self.books.transfer(identifier)
+        transfer = await self.books.transfers.get(identifier)
         if transfer is None:
             raise _no_transfer(transfer_id)
         return _decoded(transfer)
@@ -244,7 +244,9 @@ class AccountMethods(ListMethods):
         await self.read_barrier(timeout_s=timeout_s)
         after = None
         while True:
-            transfers, after = await self.books.transfers(reference, after=after, limit=STEP_ROWS)
+            transfers, after = await self.books.transfers.by_reference(
+                reference, after=after, limit=STEP_ROWS
+            )
             for transfer in transfers:
                 yield msgspec.json.decode(transfer, type=Transfer)
             if after is None:
@@ -256,7 +258,9 @@ class AccountMethods(ListMethods):
         """Yield a transfer's accepted follow-ups, oldest first. Raises LookupError."""
         identifier, after = operation_id_bytes(transfer_id), None
         await self.read_barrier(timeout_s=timeout_s)
-        while page := await self.books.follow_ups(identifier, after=after, limit=STEP_ROWS):
+        while page := await self.books.transfers.follow_ups(
+            identifier, after=after, limit=STEP_ROWS
+        ):
             transfers, after = page
             for transfer in transfers:
                 yield msgspec.json.decode(transfer, type=Transfer)
@@ -268,7 +272,7 @@ class AccountMethods(ListMethods):
         """Return the atomic group that has a member with this id. Raises LookupError."""
         identifier = operation_id_bytes(member_id)
         await self.read_barrier(timeout_s=timeout_s)
-        if (group := await self.books.group(identifier)) is None:
+        if (group := await self.books.transfers.group(identifier)) is None:
             raise UnknownTransferError(f"no member of a group has the id {describe_id(member_id)}")
         return msgspec.json.decode(encode_exact(group), type=Group)
 
@@ -346,7 +350,7 @@ class AccountMethods(ListMethods):
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
             raise decline_error(recorded.decision, cached=self.account_at_hand)
-        return await self.books.with_original(recorded)
+        return await self.books.decisions.with_original(recorded)
 
     async def _sign(self, raws: list[bytes]) -> list[bytes]:
         """Add the signatures of the node's signers. A slow signer must not block the node."""

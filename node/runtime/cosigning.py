@@ -222,7 +222,7 @@ class Cosigner:
         if subject.period is not None:
             async with self._period_slots:
                 return await self._period_note(subject.account, subject.size, subject.period)
-        state = await self._books.state(subject.account, subject.size - 1)
+        state = await self._books.decisions.state(subject.account, subject.size - 1)
         if state is None:
             raise UnprovenError("the account does not exist")
         return await self._proving.newest(subject.account, subject.size, state.version)

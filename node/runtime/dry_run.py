@@ -197,8 +197,8 @@ class DryRun:
             self._count(_ACCOUNTS_PER_STEP)  # the rules run again
             await self._load_accounts([key])
         elif key not in self._loaded.transfers:
-            recorded = await self._books.recorded(key)
-            newest = await self._books.newest_follow_up(key, self._index)
+            recorded = await self._books.decisions.recorded(key)
+            newest = await self._books.decisions.newest_follow_up(key, self._index)
             self._loaded.transfers[key] = (
                 recorded.decision if recorded and recorded.receipt.index <= self._index else None,
                 newest.decision.status_change if newest else None,
@@ -209,7 +209,7 @@ class DryRun:
         for number, name in enumerate([one for one in names if one not in accounts], 1):
             if number % _ACCOUNTS_PER_STEP == 0:
                 await self._pause()
-            accounts[name] = await self._books.state(name, self._index)
+            accounts[name] = await self._books.decisions.state(name, self._index)
 
     def _count(self, accounts: int) -> None:
         self._accounts_named += accounts

@@ -80,9 +80,9 @@ async def _divides(node: _Node, operations: list[Operation], timeout_s: float) -
             continue
         hold = requested.get(terms.original)
         if hold is None:
-            if (found := await node.books.recorded(terms.original)) is None:
+            if (found := await node.books.decisions.recorded(terms.original)) is None:
                 await node.read_barrier(timeout_s=timeout_s)
-                found = await node.books.recorded(terms.original)
+                found = await node.books.decisions.recorded(terms.original)
             hold = (
                 None if found is None or found.decision.reason else found.decision.operation.terms
             )
@@ -91,7 +91,8 @@ async def _divides(node: _Node, operations: list[Operation], timeout_s: float) -
             and hold.hold_s is not None
             and len(hold.postings) > MIN_POSTINGS
             and len({one.account for one in hold.postings if one.amount[0] != "-"}) == 1
-            and await node.books.recorded(operation.id) is None  # a retry keeps its outcome
+            and await node.books.decisions.recorded(operation.id)
+            is None  # a retry keeps its outcome
         ):
             return True
     return False

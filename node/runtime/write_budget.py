@@ -134,7 +134,7 @@ class WriteBudget:
 
     async def _metadata_bytes(self, name: str) -> int:
         self.step_left_bytes -= _LOOKUP_BYTES
-        state = await self._node.books.state(name, self._node.applied_index)
+        state = await self._node.books.decisions.state(name, self._node.applied_index)
         if state is None or state.controls.metadata_id is None:
             return 0
         source = await self.read(state.controls.metadata_id)

@@ -134,7 +134,7 @@ async def _check_holds(books, name, index, entries):
     for key, _, change, hold in entries:
         reserved[uuid_text(hold)] += change if key[1] <= index else 0
     while True:
-        holds, before = await books.holds(name, index, before=before, limit=3)
+        holds, before = await books.holds.outgoing(name, index, before=before, limit=3)
         listed += [msgspec.json.decode(one)["id"] for one in holds]
         if before is None:
             assert list(+reserved)[::-1] == listed
@@ -145,7 +145,7 @@ async def _check_incoming(books, name, index, bookings):
     held = {uuid_text(key): one.remaining for key, one in bookings.items() if one.status == "held"}
     listed, after = [], None
     while True:
-        holds, after = await books.incoming_holds(name, index, after=after, limit=3)
+        holds, after = await books.holds.incoming(name, index, after=after, limit=3)
         listed += [msgspec.json.decode(one)["id"] for one in holds]
         if after is None:
             assert sorted(key for key in held if held[key].get(name, 0) > 0) == sorted(listed)

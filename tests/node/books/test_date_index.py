@@ -55,7 +55,7 @@ def config(original):
 
 async def check_indexed(node, chance, rebuilds=0):
     await wait_saved(node)
-    with patch.object(node.books, "_scan", None):
+    with patch.object(node.books.dates, "_scan", None):
         await check_reads(node, chance, 1)
     assert rebuilds == node.metrics["date_index_rebuilds_total"]
     assert (node.applied_index, None) == (node.status().date_indexed_index, node._dates.alarm)
@@ -68,7 +68,7 @@ async def test_the_index_serves_the_first_read_after_a_restart_or_a_downgrade(co
         async with Node(config) as node:
             await extend(node, chance, 60)
     async with Node(config) as node:
-        node.books._scan = None
+        node.books.dates._scan = None
         await check_reads(node, chance)
         await extend(node, chance, 60)
         await check_reads(node, chance)
@@ -80,7 +80,7 @@ async def test_a_read_ends_the_rest_during_a_burst(config, monkeypatch):
     async with Node(config) as node:
         await node.books.account("ada", day=DAYS[0])
         await node.books.account("bob", day=DAYS[0])
-        rested_at, node.books._scan = node._dates.last_index, None
+        rested_at, node.books.dates._scan = node._dates.last_index, None
         await extend(node, Random(2), 30)
         assert rested_at == node._dates.last_index
         await check_reads(node, Random(2), 1)
@@ -108,7 +108,7 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
     async def declines(node, accounts, limit):
         found, before = [], Place(node.applied_index + 1, 0)
         while before:
-            page, before = await node.books.latest(
+            page, before = await node.books.transfers.latest(
                 before, limit=limit, is_declined=True, accounts=accounts
             )
             found += map(msgspec.json.decode, page)
@@ -122,7 +122,7 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
         for accounts, limit in ([], 100), (["ada"], 7), (["bob"], 100), (["x1", "x9"], 1):
             with patch.object(node._queries, "bodies_backwards", None):
                 listed = await declines(node, accounts, limit)
-            with patch.object(node.books, "_dates", None):
+            with patch.object(node.books.dates, "_indexer", None):
                 assert await declines(node, accounts, 100) == listed != []
 
 
@@ -222,4 +222,4 @@ async def test_only_the_account_with_too_many_corrections_is_scanned(config):
             await node.void(hold.id, amount=1, date=DAYS[2], timeout_s=60)
         await node.increase(hold.id, amount=500, date=DAYS[1], timeout_s=60)
         await check_reads(node, Random(11))
-        assert ["bob"] == list(node.books._orders._orders)
+        assert ["bob"] == list(node.books.dates._orders._orders)

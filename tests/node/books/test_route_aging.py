@@ -118,7 +118,7 @@ async def measure(path, payments, counts):
         for route in sorted(READS, key=lambda one: one.operation_id == "followBlocks"):
             limit = {one.name: LIMIT for one in route.parameters if one.name == "limit"}
             for case in cases[route.operation_id]:
-                node.books._orders = DateOrders()
+                node.books.dates._orders = DateOrders()
                 vars(api.tree).update(vars(AccountTree()))
                 counts.clear()
                 counts["dates"] -= node._dates._records_read
