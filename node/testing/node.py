@@ -27,6 +27,7 @@ from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.proofs.witness.submitter import WitnessSubmitter
 from bitnexus.node.runtime.approvals import ChangeApprovals
 from bitnexus.node.runtime.calls import SubmissionTracker
+from bitnexus.node.runtime.components import Components
 from bitnexus.node.runtime.cosigning import Cosigner
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.node import Node
@@ -53,37 +54,10 @@ class MemoryNode(Node):
 
     def __init__(self) -> None:
         super().__init__(NodeConfig(data_dir=Path(), name=NAME, http_port=0))
-        key = SigningKey.generate()
-        member = Member(NAME, bytes(key.verify_key), peer=f"{HOST}:1", http=f"{HOST}:80")
-        chain = CachedChain(genesis_block(Genesis(NAME, 0, (member,))))
-        self.cluster_id, generator = chain.cluster_id, random.Random()  # noqa: S311 - not secret
-        self._raft = Raft(
-            config=RaftConfig(),
-            member=member.public_key,
-            cluster_id=self.cluster_id,
-            sealer=Sealer(key, self.cluster_id, generator),
-            chain=chain,
-            hard_state=chain.hard_state,
-            applied_index=0,
-            random=generator,
-        )
-        index, recent = MemoryIndex(), RecentIndex()
-        lookup = Lookup(index, recent)
-        limits = QueueLimits(self.config.queue_transactions, self.config.queue_bytes)
-        self._replica = Replica(raft=self._raft, recent=recent, lookup=lookup, limits=limits)
-        self.loop = MemoryLoop(self._replica, chain, index)
-        self._loop = cast("MemberLoop", self.loop)
-        self._chain, self._index = cast("ChainStore", chain), cast("IndexStore", index)
-        self._calls = SubmissionTracker(offer=self.loop.submit, expire=self._expire)
-        self._signatures = RequestSignatures(self._replica.books.signatures)
-        self._watch = MemberMonitor(
-            self._replica, own_report=self._report, connected=tuple, send=_drop
-        )
-        self._open_reads(lookup)
-        self._open_proofs(key)
-        self._running = True
+        parts = _MemoryComponents(self, is_stopped=lambda: False, on_starting=lambda: None)
+        self._parts, self.loop = parts, parts.open()
         self.loop.run()  # wins the election
-        self._replica.format_switch.request(self.config.max_chain_format)
+        self._parts.replica.format_switch.request(self.config.max_chain_format)
         self.loop.run()
         self.loop.clock.is_running = True
 
@@ -97,12 +71,12 @@ class MemoryNode(Node):
         return cluster_status(
             NAME,
             NAME,
-            self._raft,
+            self._parts.raft,
             cluster_id=self.cluster_id,
             incarnation=self.cluster_id,
             alarms=(),
             checkpointer=None,
-            watch=self._watch,
+            watch=self._parts.watch,
             backup=None,
         )
 
@@ -111,47 +85,85 @@ class MemoryNode(Node):
         """The cluster id, because the cluster is never recovered."""
         return (self.cluster_id,)
 
-    def _open_reads(self, lookup: Lookup) -> None:
-        self._queries = QueryService(
-            lookup, self._index, self._chain, recent=self._raft.log.recent_block, on_fault=_raise
+
+class _MemoryComponents(Components):
+    """The parts that requests need, without disks, sockets or tasks."""
+
+    def open(self) -> MemoryLoop:
+        """Create the parts, and return the loop that drives the replica."""
+        key = SigningKey.generate()
+        member = Member(NAME, bytes(key.verify_key), peer=f"{HOST}:1", http=f"{HOST}:80")
+        chain = CachedChain(genesis_block(Genesis(NAME, 0, (member,))))
+        self._node.cluster_id = chain.cluster_id
+        generator = random.Random()  # noqa: S311 - not secret
+        self.raft = Raft(
+            config=RaftConfig(),
+            member=member.public_key,
+            cluster_id=chain.cluster_id,
+            sealer=Sealer(key, chain.cluster_id, generator),
+            chain=chain,
+            hard_state=chain.hard_state,
+            applied_index=0,
+            random=generator,
         )
-        self._books = AccountReader(
-            self._queries,
-            cached=self._replica.books.applied.queried_account,
-            applied_index=lambda: self.applied_index,
+        index, recent = MemoryIndex(), RecentIndex()
+        lookup = Lookup(index, recent)
+        limits = QueueLimits(self.config.queue_transactions, self.config.queue_bytes)
+        self.replica = Replica(raft=self.raft, recent=recent, lookup=lookup, limits=limits)
+        loop = MemoryLoop(self.replica, chain, index)
+        self.loop = cast("MemberLoop", loop)
+        self.chain, self.index = cast("ChainStore", chain), cast("IndexStore", index)
+        self.calls = SubmissionTracker(offer=loop.submit, expire=self._expire)
+        self.signatures = RequestSignatures(self.replica.books.signatures)
+        self.watch = MemberMonitor(
+            self.replica, own_report=self._report, connected=tuple, send=_drop
         )
-        self.applied_blocks = AppliedBlocks(self.loop, self._chain)
+        self._open_queries(lookup)
+        self._open_proofs(key)
+        self.is_running = True
+        return loop
+
+    def _open_queries(self, lookup: Lookup) -> None:
+        self.queries = QueryService(
+            lookup, self.index, self.chain, recent=self.raft.log.recent_block, on_fault=_raise
+        )
+        self.books = AccountReader(
+            self.queries,
+            cached=self.replica.books.applied.queried_account,
+            applied_index=lambda: self.replica.applied_index,
+        )
+        self._node.applied_blocks = AppliedBlocks(self.loop, self.chain)
 
     def _open_proofs(self, key: SigningKey) -> None:
-        self.proving = ProofBuilder(
-            self._chain, cluster_id=self.cluster_id, signing_key=key, on_damage=_raise
+        self._node.proving = ProofBuilder(
+            self.chain, cluster_id=self.chain.cluster_id, signing_key=key, on_damage=_raise
         )
-        self.witnessing = WitnessSubmitter(
+        self._node.witnessing = WitnessSubmitter(
             (),
-            self.proving,
-            applied_size=lambda: self.applied_index + 1,
+            self._node.proving,
+            applied_size=lambda: self.replica.applied_index + 1,
             interval_s=self.config.witness_interval_s,
             shared_key=None,
         )
-        self.cosigning = Cosigner(
-            proving=self.proving,
-            books=self._books,
+        self._node.cosigning = Cosigner(
+            proving=self._node.proving,
+            books=self.books,
             approvals=_NoApprovals(
-                self._chain, self._replica, signing_key=key, data_dir=Path(), send=_drop
+                self.chain, self.replica, signing_key=key, data_dir=Path(), send=_drop
             ),
-            roster=self._raft.log.roster,
+            roster=self.raft.log.roster,
             signing_key=key,
             send=_drop,
             wait_applied=lambda index: self.loop.wait_applied(index - 1),
         )
 
-    def _delay_cause(self) -> str:
+    def delay_cause(self) -> str:
         return ""
 
     def _report(self) -> Report:
         return Report(
-            commit_index=self.commit_index,
-            applied_index=self.applied_index,
+            commit_index=self.raft.log.commit_index,
+            applied_index=self.replica.applied_index,
             disk_free_bytes=0,
             disk_total_bytes=0,
             shortage="",

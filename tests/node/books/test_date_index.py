@@ -58,7 +58,7 @@ async def check_indexed(node, chance, rebuilds=0):
     with patch.object(node.books.dates, "_scan", None):
         await check_reads(node, chance, 1)
     assert rebuilds == node.metrics["date_index_rebuilds_total"]
-    assert (node.applied_index, None) == (node.status().date_indexed_index, node._dates.alarm)
+    assert (node.applied_index, None) == (node.status().date_indexed_index, node._parts.dates.alarm)
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.thorough)])
@@ -80,9 +80,9 @@ async def test_a_read_ends_the_rest_during_a_burst(config, monkeypatch):
     async with Node(config) as node:
         await node.books.account("ada", day=DAYS[0])
         await node.books.account("bob", day=DAYS[0])
-        rested_at, node.books.dates._scan = node._dates.last_index, None
+        rested_at, node.books.dates._scan = node._parts.dates.last_index, None
         await extend(node, Random(2), 30)
-        assert rested_at == node._dates.last_index
+        assert rested_at == node._parts.dates.last_index
         await check_reads(node, Random(2), 1)
 
 
@@ -120,7 +120,7 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
             with pytest.raises(DeclinedError):
                 await node.transfer(postings=postings, timeout_s=60)
         for accounts, limit in ([], 100), (["ada"], 7), (["bob"], 100), (["x1", "x9"], 1):
-            with patch.object(node._queries, "bodies_backwards", None):
+            with patch.object(node._parts.queries, "bodies_backwards", None):
                 listed = await declines(node, accounts, limit)
             with patch.object(node.books.dates, "_indexer", None):
                 assert await declines(node, accounts, 100) == listed != []
@@ -153,17 +153,17 @@ async def test_a_running_node_survives_the_loss_of_the_process_or_its_file(confi
     async with Node(config) as node:
         await wait_saved(node)
         for fault, rebuilds in [
-            (lambda: node._dates._process.kill(), 0),  # noqa: PLW0108 - the current process
+            (lambda: node._parts.dates._process.kill(), 0),  # noqa: PLW0108 - the current process
             (lambda: shutil.copy(older, file.with_name("old")).replace(file), 0),
             (lambda: shutil.rmtree(file.parent), 0),
             (lambda: file.write_bytes(b""), 1),
         ]:
-            process = node._dates._process
+            process = node._parts.dates._process
             fault()
             await extend(node, chance, 30)
             await check_reads(node, chance, 1)
             await check_indexed(node, chance, rebuilds)
-            assert process is not node._dates._process
+            assert process is not node._parts.dates._process
 
 
 async def test_reads_scan_while_the_process_hangs(config, monkeypatch):
@@ -171,20 +171,20 @@ async def test_reads_scan_while_the_process_hangs(config, monkeypatch):
         await wait_saved(node)
         monkeypatch.setattr(date_handle, "WAIT_S", 0.01)
         monkeypatch.setattr(date_handle, "MAX_RETRY_S", 0)
-        node._dates._process.send_signal(signal.SIGSTOP)
+        node._parts.dates._process.send_signal(signal.SIGSTOP)
         await check_reads(node, Random(8), 1)
         assert any("does not respond" in alarm for alarm in node.alarms)
 
 
 @pytest.mark.parametrize("has_index", [True, False])
 async def test_a_full_disk_raises_an_alarm_and_reads_succeed(config, monkeypatch, has_index):
-    monkeypatch.setattr("bitnexus.node.runtime.node.RESUME_BYTES", 1 << 60)
+    monkeypatch.setattr("bitnexus.node.runtime.components.RESUME_BYTES", 1 << 60)
     if not has_index:
         shutil.rmtree(config.data_dir / DATES_DIRECTORY)
     async with Node(config) as node, asyncio.timeout(120):
         await extend(node, Random(9), 30)
         while not any(alarm.startswith("DATEINDEX") and "free" in alarm for alarm in node.alarms):
-            await node._dates._progress.wait()
+            await node._parts.dates._progress.wait()
         await check_reads(node, Random(9), 1)
         assert has_index == (node.metrics["date_index_records_read_total"] > 0)
         assert node.ready

@@ -66,7 +66,7 @@ async def serve(stack, config):
     stack.push_async_callback(server.stop)
     http = httpx.AsyncClient(base_url=server.url, timeout=600, trust_env=False)
     await wait_saved(node)
-    while node._replica.books.applied.is_scanning:  # noqa: ASYNC110 - it has no event
+    while node._parts.replica.books.applied.is_scanning:  # noqa: ASYNC110 - it has no event
         await asyncio.sleep(0)
     return node, server.service.api, await stack.enter_async_context(http)
 
@@ -121,11 +121,11 @@ async def measure(path, payments, counts):
                 node.books.dates._orders = DateOrders()
                 vars(api.tree).update(vars(AccountTree()))
                 counts.clear()
-                counts["dates"] -= node._dates._records_read
+                counts["dates"] -= node._parts.dates._records_read
                 request = build_request(http, route, case._replace(query=case.query | limit))
                 status, _, start = await send(http, request)
                 assert status in case.statuses, start
-                counts["dates"] += node._dates._records_read
+                counts["dates"] += node._parts.dates._records_read
                 costs.setdefault(route.operation_id, []).append(counts.copy())
     return costs
 

@@ -39,7 +39,7 @@ async def test_no_write_into_a_lost_chain_file_is_acknowledged_and_the_file_is_r
     (config,) = cluster_folders(tmp_path, 1)
     async with Node(config) as node:
         receipt = await record(node)
-        await node._loop._disk_space.close()  # only the save can notice the loss
+        await node._parts.loop._disk_space.close()  # only the save can notice the loss
         lose(config.chain_dir)
         write = asyncio.create_task(record(node))
         await until(lambda: node.obstacle or write.done())
@@ -60,7 +60,7 @@ async def test_no_write_into_a_chain_file_that_was_overwritten_in_place_is_ackno
     old = file.read_bytes()
     receipt = await record(node)
     await until(lambda: node.metrics["indexed_index"] >= receipt.index)
-    await node._indexer.close()  # its scrubber could notice the loss first
+    await node._parts.indexer.close()  # its scrubber could notice the loss first
     with file.open("r+b") as stream:
         stream.write(old)
     write = asyncio.create_task(record(node))
@@ -118,7 +118,7 @@ async def test_follower_is_not_ready_while_it_lacks_a_block_from_before_its_star
         first, _ = await start_all(stack, configs)
         receipt = await record(first)
         node, gate = Node(late), asyncio.Event()
-        make_raft = node._make_raft
+        make_raft = node._parts._make_raft
 
         def make_raft_without_commits():
             raft = make_raft()
@@ -126,12 +126,12 @@ async def test_follower_is_not_ready_while_it_lacks_a_block_from_before_its_star
             raft._commit = lambda index: gate.is_set() and commit(index)
             return raft
 
-        node._make_raft = make_raft_without_commits
+        node._parts._make_raft = make_raft_without_commits
         await stack.enter_async_context(node)
         await until(lambda: node.status().leader)
         assert "the node has not caught up since its start" == node.unready_reason
         gate.set()
         await until(lambda: node.ready)
         assert node.applied_index >= receipt.index
-        node._raft.fetch_through = node.applied_index + 100  # as after a long partition
+        node._parts.raft.fetch_through = node.applied_index + 100  # as after a long partition
         assert "100 blocks are not applied yet" == node.unready_reason

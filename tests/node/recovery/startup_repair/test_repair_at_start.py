@@ -29,7 +29,7 @@ from bitnexus.node.recovery.bootstrap import (
     open_chain,
 )
 from bitnexus.node.recovery.startup_repair import at_start
-from bitnexus.node.runtime import node as server
+from bitnexus.node.runtime import components
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.storage.chain.store import ChainStore
@@ -47,7 +47,6 @@ _RUN = """
 import sys
 from bitnexus.cluster.cli.app import app
 from bitnexus.node.recovery.startup_repair import at_start
-from bitnexus.node.runtime import node as server
 
 at_start.LOG_INTERVAL_S = 0.0
 app(args=["node", "run", "--data-dir", sys.argv[1]])
@@ -200,7 +199,7 @@ async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, 
         chain.save(hard_state=state, truncate_from=None, blocks=[])
     if is_damaged:
         damage(config, "bodies", [begun.index])
-    monkeypatch.setattr(at_start if is_damaged else server, "Transport", FakeTransport)
+    monkeypatch.setattr(at_start if is_damaged else components, "Transport", FakeTransport)
     with pytest.raises(AskedError) as asked:
         await Node(config).start()
     assert own.peer == asked.value.args[0]
