@@ -123,6 +123,6 @@ async def test_a_slow_trial_balance_returns_short_pages(books, monkeypatch):
 
 
 async def test_a_page_of_entries_counts_the_originals_that_it_reads(books, monkeypatch):
-    reversal = await books.node.books.recorded(UUID(books.reversal.id).bytes)
+    reversal = await books.node.books.decisions.recorded(UUID(books.reversal.id).bytes)
     monkeypatch.setattr(account_reads, "PAGE_BYTES", 2 * reversal.size_bytes)
     assert 1 == len((await books.read("accounts/ada-0/entries"))["entries"])
