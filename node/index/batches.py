@@ -17,9 +17,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.block import Block
+    from bitnexus.node.index.messages import Event
     from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.chain.store import ChainStore
     from bitnexus.storage.index.store import IndexStore
+
+    Reporter = Callable[[Event, int, str], None]
 
 _PAUSE_S: Final = 5.0
 BATCH_TRANSACTIONS: Final = 40_000
@@ -75,9 +78,7 @@ class BatchReader:
         return self._chain.stored_block(index, body_sum=self._sums.get(index))
 
 
-def apply_through(
-    chain: BlockSource, index: IndexWriter, target: int, *, report: Callable[[str, int, str], None]
-) -> None:
+def apply_through(chain: BlockSource, index: IndexWriter, target: int, *, report: Reporter) -> None:
     """Index the blocks up to `target` in batches, and report each batch when it is durable.
 
     A full disk, a damaged block and a duplicate id are reported, and the node then repeats its
@@ -119,7 +120,7 @@ class UserListBuilder:
             return None
         return max(0.0, self._paused_until_s - now_s)
 
-    def step(self, now_s: float, *, report: Callable[[str, int, str], None]) -> None:
+    def step(self, now_s: float, *, report: Reporter) -> None:
         """Process one batch. Pause after a damaged block, which is reported, or on a full disk."""
         index = self._index
         first, last = index.named_index + 1, index.applied_index
@@ -137,7 +138,7 @@ def check_index(
     index: IndexStore,
     blocks: Sequence[Block],
     *,
-    report: Callable[[str, int, str], None],
+    report: Reporter,
 ) -> None:
     """Compare the index with verified blocks. Raises the errors of `IndexStore.check`.
 

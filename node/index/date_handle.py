@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import math
 import signal
-import sys
 import time
 from collections import deque
 from contextlib import suppress
@@ -21,7 +20,7 @@ import structlog
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.index import date_process
 from bitnexus.node.index.date_messages import Advance, Response
-from bitnexus.node.index.process_handle import child_environment
+from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.aio.futures import Waiters, resolver
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.index.store import remove_index
@@ -44,7 +43,6 @@ BUSY_RESTS: Final = 50
 BURST_S: Final = 300.0
 """From `BUSY_PER_S` transactions per second, the process rests `BUSY_RESTS` times as long as it
 works, and proportionally less at lower rates, unless a read waits or it is `BURST_S` behind."""
-_LINE_BYTES: Final = 16 << 20
 _DAMAGE_CODES: Final = date_process.UNUSABLE, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT
 """LMDB trusts its pages, so a damaged page can also end the process with a signal."""
 _RESPONSES: Final = msgspec.json.Decoder(Response)
@@ -63,7 +61,7 @@ class DateIndexer:
         self._state = Response()
         self._problem = ""
         self._records_read = self._rebuilds = 0
-        self._process: asyncio.subprocess.Process | None = None
+        self._child: ChildProcess[Response] | None = None
         self._calls: deque[tuple[float, Callable[[Response], None]]] = deque()
         """The start time and the callback of each request in flight."""
         self._progress, self._hurry = Waiters(), asyncio.Event()
@@ -101,7 +99,7 @@ class DateIndexer:
         if not self._is_needed:
             return None
         with suppress(TimeoutError):
-            while self._process is None or self._state.last_index < request.index:
+            while self._child is None or self._state.last_index < request.index:
                 self._wanted = max(self._wanted, request.index)
                 self._hurry.set()
                 self._wait_ends_s = min(self._wait_ends_s, time.monotonic() + WAIT_S)
@@ -141,39 +139,26 @@ class DateIndexer:
 
     async def _run_process(self, secret: bytes, reserve_bytes: int) -> int:
         """Run one process, and return its exit code."""
-        pipe = asyncio.subprocess.PIPE
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", date_process.__name__),
-            *(str(self._data_dir), str(reserve_bytes)),
-            stdin=pipe,
-            stdout=pipe,
-            stderr=pipe,
-            limit=_LINE_BYTES,
-            env=child_environment(),
-            start_new_session=True,  # Ctrl-C must reach only the node
-        )
-        assert process.stdout is not None, "the child's stdout must be a pipe"
-        self._process = process
-        self._send(secret.hex().encode())
+        child = ChildProcess(date_process.__name__, _RESPONSES)
+        await child.start((self._data_dir, reserve_bytes))
+        self._child = child
+        child.send(secret)
         try:
             async with asyncio.TaskGroup() as group:
                 following = group.create_task(self._follow_chain())
-                while (line := await process.stdout.readline()).endswith(b"\n"):
-                    self._state = _RESPONSES.decode(line)
-                    self._records_read += self._state.records_read
-                    self._calls.popleft()[1](self._state)
+                while response := await child.receive():
+                    self._state = response
+                    self._records_read += response.records_read
+                    self._calls.popleft()[1](response)
                 following.cancel()
-            code = await process.wait()
+            code = await child.wait()
         finally:
-            self._process, self._state, self._wait_ends_s = None, Response(), 0.0
+            self._child, self._state, self._wait_ends_s = None, Response(), 0.0
             self._progress.release()
             while self._calls:
                 self._calls.popleft()[1](self._state)
-            with suppress(ProcessLookupError):
-                process.kill()
-            _, errors = await process.communicate()
-        last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
-        self._problem = last_line or f"the date index process exited with code {code}"
+            await child.aclose()
+        self._problem = child.failure("the date index process")
         return code
 
     async def _follow_chain(self) -> NoReturn:
@@ -213,11 +198,7 @@ class DateIndexer:
 
     def _call(self, request: Advance | Read) -> asyncio.Future[Response]:
         done: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        self._send(msgspec.json.encode(request))
+        assert self._child is not None, "the process must be running"
+        self._child.send(request)
         self._calls.append((time.monotonic(), resolver(done)))
         return done
-
-    def _send(self, line: bytes) -> None:
-        stdin = self._process and self._process.stdin
-        if stdin and not stdin.is_closing():  # uvloop would raise
-            stdin.write(line + b"\n")

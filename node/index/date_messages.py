@@ -1,4 +1,4 @@
-"""The requests to the date index process and its responses, each one line of JSON.
+"""The requests to the date index process and its responses.
 
 The process first reads the node's index secret. It then responds to each request in order. An
 account is a name and the version that the account has at the requested block.

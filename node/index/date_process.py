@@ -29,6 +29,7 @@ from bitnexus.node.index.date_messages import (
     ReadTotals,
     Response,
 )
+from bitnexus.node.system.children import Inbox, send_to_parent
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.dates.index import AccountRecord, DateIndex
 from bitnexus.storage.dates.records import RecordStore
@@ -50,6 +51,7 @@ SAVE_S: Final = 30.0
 """The time between saves while blocks keep arriving. A save rewrites each changed account."""
 STEP_BLOCKS: Final = 512
 _STEP_BYTES: Final = 1 << 20
+_SECRET: Final = msgspec.json.Decoder(bytes)
 _REQUESTS: Final = msgspec.json.Decoder(Advance | Read)
 
 
@@ -125,28 +127,24 @@ class DateServer:
 
 def main(data_dir: Path, reserve_bytes: int) -> int:
     """Run the process and return its exit code. A failure prints one line to standard error."""
-    path = data_dir / DATES_DIRECTORY
+    path, inbox = data_dir / DATES_DIRECTORY, Inbox()
     try:
-        if secret := bytes.fromhex(sys.stdin.buffer.readline().decode()):
-            # If the previous node was killed, this waits for its process to exit.
-            fcntl.flock(os.open(path.parent, os.O_RDONLY), fcntl.LOCK_EX)
-            chain = ChainStore.open(data_dir / CHAIN_DIRECTORY, readonly=True)
-            store = RecordStore(path, secret=secret, reserve_bytes=reserve_bytes)
-            _serve(DateServer(chain, store))
+        secret = inbox.receive(_SECRET)
+        # If the previous node was killed, this waits for its process to exit.
+        fcntl.flock(os.open(path.parent, os.O_RDONLY), fcntl.LOCK_EX)
+        chain = ChainStore.open(data_dir / CHAIN_DIRECTORY, readonly=True)
+        server = DateServer(chain, RecordStore(path, secret=secret, reserve_bytes=reserve_bytes))
+        gc.set_threshold(500_000)  # a batch has many tuples, but no cycles
+        while True:
+            send_to_parent(server.handle(inbox.receive(_REQUESTS)))
+    except EOFError:
+        return 0
     except (StorageError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         is_unusable = isinstance(error, DamagedStoreError | FormatVersionError) or (
             isinstance(error, StorageFailedError) and is_damage(error.cause)
         )
         return UNUSABLE if is_unusable and getattr(error, "path", None) == path else 1
-    return 0
-
-
-def _serve(server: DateServer) -> None:
-    gc.set_threshold(500_000)  # a batch has many tuples, but no cycles
-    for line in sys.stdin.buffer:
-        sys.stdout.buffer.write(msgspec.json.encode(server.handle(_REQUESTS.decode(line))) + b"\n")
-        sys.stdout.buffer.flush()
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
 """The index process: indexes committed blocks and scrubs the chain.
 
-It is a child of the node; `node.index.process_handle` describes the protocol. It exits when its
+It is a child of the node; `node.index.messages` describes the protocol. It exits when its
 standard input closes, so it never outlives the node. It ignores SIGINT and SIGTERM, which can be
 sent to a whole process group, because the node controls its shutdown. An unusable index is deleted
 and rebuilt at startup. A failure prints one line to standard error and exits with a non-zero code.
 
 It must not import asyncio, which would slow every node start. Usage: `python -m
-bitnexus.node.index.process DATA_DIR RESERVE_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S [keyed]`.
+bitnexus.node.index.process DATA_DIR RESERVE_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from bitnexus.node.index.batches import (
     BatchReader,
@@ -28,17 +30,12 @@ from bitnexus.node.index.batches import (
     apply_through,
     check_index,
 )
-from bitnexus.node.index.scrub_clock import (
-    NO_REQUEST,
-    NO_SCRUB,
-    RequestReader,
-    ScrubClock,
-    ScrubPace,
-    text_of,
-)
+from bitnexus.node.index.messages import Event, IndexRequest, Progress, RowRepair
+from bitnexus.node.index.scrub_clock import NO_SCRUB, ScrubClock, ScrubPace
 from bitnexus.node.index.scrub_position import ScrubPosition
 from bitnexus.node.index.scrubber import Scrubber
 from bitnexus.node.system.allocator import keep_freed_memory
+from bitnexus.node.system.children import Inbox, send_to_parent
 from bitnexus.node.system.files.saved_alarms import save_alarm
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import (
@@ -58,33 +55,23 @@ if TYPE_CHECKING:
 
 DISK_FAILED: Final = 2
 """The index process's exit code for a disk error. It is unrelated to the node's exit codes."""
-KEYED: Final = "keyed"
-"""The command-line argument that indicates that standard input begins with the index's secret."""
-SECRET_BYTES: Final = 32
 MANY_BLOCKS: Final = 1_000
 """If more blocks than this are unindexed at startup, the user list is built in the background."""
 _FAILED: Final = 1
 _LOCK_FILE: Final = "index.lock"
-_STANDARD_INPUT: Final = 0
-_STANDARD_OUTPUT: Final = 1
+_SECRET: Final = msgspec.json.Decoder(bytes | None)
+_REQUESTS: Final = msgspec.json.Decoder(IndexRequest)
 
 
-def main(
-    data_dir: Path,
-    reserve_bytes: int,
-    pace: ScrubPace = NO_SCRUB,
-    *,
-    has_secret: bool = False,
-) -> int:
+def main(data_dir: Path, reserve_bytes: int, pace: ScrubPace = NO_SCRUB) -> int:
     """Run the index process and return its exit code."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     index_dir = data_dir / INDEX_DIRECTORY
     try:
-        secret = _read_secret() if has_secret else None
-        _serve(data_dir / CHAIN_DIRECTORY, index_dir, reserve_bytes, pace, secret)
-    except BrokenPipeError:
-        return 0  # the node has exited
+        _serve(data_dir / CHAIN_DIRECTORY, index_dir, reserve_bytes, pace)
+    except (EOFError, ConnectionError):
+        return 0  # the node has closed the connection, or has exited
     except StorageError as error:
         _print_error(str(error))
         is_damaged = isinstance(error, DamagedStoreError) and error.path == index_dir
@@ -95,18 +82,10 @@ def main(
     return 0
 
 
-def _read_secret() -> bytes:
-    """Read the index's secret from standard input. Raises BrokenPipeError if the node exited."""
-    secret = os.read(_STANDARD_INPUT, SECRET_BYTES)
-    if len(secret) < SECRET_BYTES:
-        raise BrokenPipeError
-    return secret
-
-
-def _serve(
-    chain_dir: Path, index_dir: Path, reserve_bytes: int, pace: ScrubPace, secret: bytes | None
-) -> None:
+def _serve(chain_dir: Path, index_dir: Path, reserve_bytes: int, pace: ScrubPace) -> None:
     """Serve requests until standard input closes, and scrub the chain while idle."""
+    inbox = Inbox()
+    secret = inbox.receive(_SECRET)
     # Held until the process ends.
     lock = os.open(index_dir.parent / _LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     # If the previous node was killed, this waits for its index process to exit.
@@ -119,19 +98,19 @@ def _serve(
         scrubber = _scrubber_of(chain, index)
         scrub, position = ScrubClock(scrubber, pace), ScrubPosition(chain, scrubber)
         if position.is_saved:
-            _report("scrubbed", *position.numbers)
+            send_to_parent(position.report)
         names = UserListBuilder(chain, index)
-        requests = RequestReader(_STANDARD_INPUT)
         is_first = True
         while True:
             now_s = time.monotonic()
             names_wait_s, scrub_wait_s = names.wait_s(now_s), scrub.wait_s(now_s)
             waits = [wait_s for wait_s in (names_wait_s, scrub_wait_s) if wait_s is not None]
-            request = requests.next(min(waits, default=None))
-            if request is None:
-                position.save()
-                return
-            if request != NO_REQUEST:
+            if inbox.wait(min(waits, default=None)):
+                try:
+                    request = inbox.receive(_REQUESTS)
+                except EOFError:
+                    position.save()
+                    raise
                 # The node serves no clients until the first request is complete.
                 is_far = request.target - index.applied_index > MANY_BLOCKS
                 index.lists_users = not (is_first and is_far)
@@ -142,7 +121,7 @@ def _serve(
                 names.step(now_s, report=_report)
             elif scrub.step(time.monotonic):
                 position.update(time.time())
-                _report("scrubbed", *position.numbers)
+                send_to_parent(position.report)
 
 
 def _scrubber_of(chain: ChainStore, index: IndexStore) -> Scrubber:
@@ -158,7 +137,7 @@ def _scrubber_of(chain: ChainStore, index: IndexStore) -> Scrubber:
 
 def _report_rows(rows: Sequence[Row]) -> None:
     for row in rows:
-        _report("row", *text_of(row))
+        send_to_parent(RowRepair(row))
 
 
 def _open_index(
@@ -206,9 +185,8 @@ def _save_mismatch(path: Path, why: str) -> None:
         raise StorageFailedError(path.parent, error) from error
 
 
-def _report(word: str, number: int | str, detail: str) -> None:
-    # Bypass sys.stdout, whose buffer would be flushed into a closed pipe at exit.
-    os.write(_STANDARD_OUTPUT, f"{word} {number} {detail}\n".encode())
+def _report(event: Event, index: int, reason: str) -> None:
+    send_to_parent(Progress(event, index, reason))
 
 
 def _print_error(text: str) -> None:
@@ -218,11 +196,4 @@ def _print_error(text: str) -> None:
 
 if __name__ == "__main__":
     keep_freed_memory()
-    sys.exit(
-        main(
-            Path(sys.argv[1]),
-            int(sys.argv[2]),
-            ScrubPace(*map(float, sys.argv[3:5])),
-            has_secret=KEYED in sys.argv[5:],
-        )
-    )
+    sys.exit(main(Path(sys.argv[1]), int(sys.argv[2]), ScrubPace(*map(float, sys.argv[3:]))))

@@ -1,48 +1,33 @@
-"""The node's handle to its index process, `node.index.process`, and the protocol between them.
+"""The node's handle to its index process, `node.index.process`.
 
 Indexing makes many small LMDB puts, and each releases the GIL. On a thread next to a busy event
 loop they are fifty times slower, so they run in a child process. The child reads the chain and
 writes the index, and the node reads the index. When idle, the child scrubs the chain, which keeps
 that work out of the process that runs elections. It runs at the node's priority, because a lower
 priority was measured to lengthen the node's event-loop stalls.
-
-The child reads the index's secret as the first bytes of its standard input, because other users can
-see arguments and environment variables. After that, both sides exchange lines:
-
-    node  -> child   apply N SUM... index the blocks up to N, which are committed and saved.
-                                    The SUMs are checksums of the next bodies that the node has
-                                    verified and holds in memory, so the child need not hash them.
-                                    Their key is random, so a matching body cannot be forged.
-    child -> node    applied N      indexed up to N; sent at startup and after each LMDB commit
-                     full N why     stopped after block N because the disk is full
-                     damaged N why  block N is unreadable
-                     waits N why    stopped after block N because the next block is damaged
-                     mistaken N why stopped after block N because the chain violates a rule
-                     row ...        the correct name, key and value of a damaged derived row
-                     scrubbed N ... the next block to scrub, the blocks and passes completed, and
-                                    the Unix time at which the last pass was completed
 """
 
 from __future__ import annotations
 
 import asyncio
 import secrets
-import signal
 import sys
 from contextlib import suppress
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from bitnexus.node.index import process as index_process
-from bitnexus.node.index.scrub_clock import NO_SCRUB, ScrubPace, row_of
+from bitnexus.node.index.messages import IndexRequest, Progress, Report, RowRepair, Scrubbed
+from bitnexus.node.index.scrub_clock import NO_SCRUB, ScrubPace
 from bitnexus.node.index.scrubber import ScrubPass
-from bitnexus.node.index.workers import child_environment as child_environment  # noqa: PLC0414 - exported here
+from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.storage.chain.rows import sum_of
 from bitnexus.storage.errors import ChainInvariantError, DamagedBlockError
 from bitnexus.storage.index.store import DEFAULT_RESERVE_BYTES
 
 if TYPE_CHECKING:
-    from asyncio.subprocess import Process
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
@@ -68,6 +53,7 @@ CLOSE_TIMEOUT_S: Final = 10.0
 MAX_SUMS: Final = 256
 """The maximum checksums per request, which keeps a line far shorter than the pipe's buffer."""
 _SUM_KEY_BITS: Final = 128
+_REPORTS: Final[msgspec.json.Decoder[Report]] = msgspec.json.Decoder(Report)
 
 
 class IndexerFailedError(Exception):
@@ -108,15 +94,14 @@ class Indexer:
         self.scrub_completed_s = 0
         """The Unix time at which the scrubber last completed a pass, or 0."""
         self.reports = 0
-        """The number of lines received from the child. An increase shows that it is responsive."""
+        """The number of reports from the child. An increase shows that it is responsive."""
         self._pause_s = pause_s
         self._sum_key = secrets.randbits(_SUM_KEY_BITS)
         self._body_sums: dict[int, int] = {}
         """The checksums of requested blocks that are not indexed yet, by block index."""
-        self._process: Process | None = None
+        self._child = ChildProcess(index_process.__name__, _REPORTS, on_error_line=_pass_on)
         self._watch: asyncio.Task[None] | None = None
         self._reported = asyncio.Event()
-        self._last_error = ""
         self._wait_reason = ""
         self._is_blocked_by_damage = False
         self.is_full = False
@@ -142,7 +127,7 @@ class Indexer:
     @property
     def process_id(self) -> int | None:
         """The child's process id, or None before `start`."""
-        return None if self._process is None else self._process.pid
+        return None if self._watch is None else self._child.process.pid
 
     async def start(
         self,
@@ -158,28 +143,10 @@ class Indexer:
         of the disk free. Raises IndexerFailedError if the child exits, or IndexDiskFailedError if
         the cause is a disk error.
         """
-        assert self._process is None, "the indexer was already started"
-        self._process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            "-P",  # do not import modules from the working directory
-            "-m",
-            index_process.__name__,
-            str(data_dir),
-            str(reserve_bytes),
-            str(pace.mb_per_s),
-            str(pace.pause_s),
-            *([] if secret is None else [index_process.KEYED]),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            env=child_environment(),
-            start_new_session=True,  # shield the child from Ctrl-C until it ignores SIGINT
-        )
-        assert self._process.stdin is not None, "the child's stdin must be a pipe"
-        if secret is not None:
-            assert len(secret) == index_process.SECRET_BYTES
-            self._process.stdin.write(secret)
-        self._watch = asyncio.create_task(self._follow(self._process))
+        assert self._watch is None, "the indexer was already started"
+        await self._child.start((data_dir, reserve_bytes, pace.mb_per_s, pace.pause_s))
+        self._child.send(secret)
+        self._watch = asyncio.create_task(self._follow())
         self._watch.add_done_callback(self._on_end)
         while self._applied is None:
             await self._wait_for_report()
@@ -220,72 +187,54 @@ class Indexer:
     async def close(self, *, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Wait for the last flush and stop the child. Kill it after `timeout_s`."""
         self._is_closing = True
-        if self._process is None or self._watch is None:
+        if self._watch is None:
             return
-        assert self._process.stdin is not None, "the child's stdin must be a pipe"
         with suppress(TimeoutError, IndexerFailedError):
             async with asyncio.timeout(timeout_s):
                 await self.catch_up(self._wanted)
-                self._process.stdin.close()
-                await self._process.wait()
-        if self._process.returncode is None:
-            self._process.kill()
-            await self._process.wait()
+                self._child.close_input()
+                await self._child.wait()
+        await self._child.aclose()
         self._cancel_pause()
         await asyncio.wait({self._watch})
 
     # Reports from the child
 
-    async def _follow(self, process: Process) -> None:
-        """Read the child's output until it exits. Raises IndexerFailedError on an early exit."""
-        assert process.stdout is not None, "the child's stdout must be a pipe"
-        assert process.stderr is not None, "the child's stderr must be a pipe"
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._read_reports(process.stdout))
-            group.create_task(self._pass_on(process.stderr))
-        code = await process.wait()
-        if not self._is_closing:
-            if code == index_process.DISK_FAILED:
-                raise IndexDiskFailedError(self._last_error)
-            raise IndexerFailedError(self._last_error or _exit_text(code))
-
-    async def _read_reports(self, reports: asyncio.StreamReader) -> None:
-        async for line in reports:
+    async def _follow(self) -> None:
+        """Read the child's reports until it exits. Raises IndexerFailedError on an early exit."""
+        while report := await self._child.receive():
             self.reports += 1
-            word, number, *why = line.decode().split(maxsplit=2)
-            if word in {"damaged", "row", "scrubbed"}:
-                self._note_scrub(word, number, why[0].strip())
-                continue
-            applied = int(number)
-            if self._applied is None or applied > self._applied:
-                self._applied = applied
-                self._body_sums = {at: one for at, one in self._body_sums.items() if at > applied}
-                self._on_applied(applied)
-            self._wait_reason = "".join(why).strip()
-            self._is_blocked_by_damage = word == "waits"
-            self.is_full = word == "full"
-            if word == "mistaken":
-                self._on_damage(ChainInvariantError(self._wait_reason))
-            if word in {"full", "waits", "mistaken"}:
-                self._finish(RETRY_S)
-            elif self._asked is not None and applied >= self._asked:
-                self._finish(self._pause_s)
-            self._reported.set()
+            match report:
+                case RowRepair(row):
+                    self._on_rows([row])
+                case Scrubbed(next_index, checked, passes, completed_s):
+                    self.scrubbed = ScrubPass(next_index, checked, passes)
+                    self.scrub_completed_s = completed_s
+                case Progress("damaged", index, reason):
+                    self._on_damage(DamagedBlockError(index, reason))
+                case Progress():
+                    self._note_progress(report)
+        is_of_disk = await self._child.wait() == index_process.DISK_FAILED
+        if not self._is_closing:
+            error_type = IndexDiskFailedError if is_of_disk else IndexerFailedError
+            raise error_type(self._child.failure("the index process"))
 
-    def _note_scrub(self, word: str, first: str, rest: str) -> None:
-        if word == "damaged":
-            self._on_damage(DamagedBlockError(int(first), rest))
-        elif word == "row":
-            self._on_rows([row_of(first, rest)])
-        else:
-            checked, passes, self.scrub_completed_s = map(int, rest.split())
-            self.scrubbed = ScrubPass(int(first), checked, passes)
-
-    async def _pass_on(self, errors: asyncio.StreamReader) -> None:
-        """Copy the child's standard error to the node's, and keep the last line."""
-        async for line in errors:
-            self._last_error = line.decode("utf-8", "replace").rstrip("\n")
-            sys.stderr.write(f"{self._last_error}\n")
+    def _note_progress(self, report: Progress) -> None:
+        applied = report.index
+        if self._applied is None or applied > self._applied:
+            self._applied = applied
+            self._body_sums = {at: one for at, one in self._body_sums.items() if at > applied}
+            self._on_applied(applied)
+        self._wait_reason = report.reason
+        self._is_blocked_by_damage = report.event == "waits"
+        self.is_full = report.event == "full"
+        if report.event == "mistaken":
+            self._on_damage(ChainInvariantError(report.reason))
+        if report.event != "applied":
+            self._finish(RETRY_S)
+        elif self._asked is not None and applied >= self._asked:
+            self._finish(self._pause_s)
+        self._reported.set()
 
     def _on_end(self, watch: asyncio.Task[None]) -> None:
         self._cancel_pause()
@@ -305,7 +254,7 @@ class Indexer:
             error = None if self._watch.cancelled() else self._watch.exception()
             if isinstance(error, IndexerFailedError):
                 raise error
-            raise IndexerFailedError(self._last_error or "the index process has exited")
+            raise IndexerFailedError(self._child.last_error or "the index process has exited")
 
     # Requests to the child
 
@@ -319,19 +268,10 @@ class Indexer:
         self._send_request(self._wanted)
 
     def _send_request(self, index: int) -> None:
-        assert self._process is not None, "the index process must be started first"
-        assert self._process.stdin is not None, "the child's stdin must be a pipe"
-        if self._process.stdin.is_closing():
-            return  # uvloop would raise; `_follow` reports the exit of the child
         self._cancel_pause()
         self._asked, self._unasked_transactions = index, 0
-        # At most one short line is in the pipe, so this write never blocks.
-        self._process.stdin.write(b"apply %d %b\n" % (self._asked, self._sums()))
-
-    def _sums(self) -> bytes:
-        """Return the known checksums of the next unindexed blocks."""
         known = takewhile(self._body_sums.__contains__, count(self.applied_index + 1))
-        return b" ".join(b"%d" % self._body_sums[index] for index in known)
+        self._child.send(IndexRequest(index, [self._body_sums[at] for at in known]))
 
     def _finish(self, pause_s: float) -> None:
         """End a flush and start the pause before the next flush."""
@@ -362,7 +302,5 @@ class Indexer:
             self._pause = None
 
 
-def _exit_text(code: int) -> str:
-    if code < 0:
-        return f"the index process was killed by signal {-code} ({signal.strsignal(-code)})"
-    return f"the index process exited with code {code}"
+def _pass_on(line: str) -> None:
+    sys.stderr.write(f"{line}\n")

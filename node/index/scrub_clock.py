@@ -1,4 +1,4 @@
-"""Schedules scrubbing between the node's requests, and parses and formats protocol lines.
+"""Schedules scrubbing between the node's requests.
 
 The node's requests always have priority. The configured rate is an upper bound. The pause after
 each slice is also proportional to the slice's duration, so scrubbing uses only a small share of a
@@ -7,12 +7,8 @@ CPU, and less on a busy machine.
 
 from __future__ import annotations
 
-import os
-import select
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
-
-from bitnexus.storage.chain.derived import Row
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,8 +24,6 @@ RESTS: Final = 50
 REPORT_S: Final = 1.0
 """The interval between progress reports."""
 _MEGABYTE: Final = 1_000_000
-_PIPE_BYTES: Final = 4096
-_NO_VALUE: Final = "-"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,49 +65,3 @@ class ScrubClock:
             return False
         self._reported_s = now_s
         return True
-
-
-@dataclass(frozen=True, slots=True)
-class IndexRequest:
-    """A request to index up to block `target`. `sums` are the next blocks' body checksums."""
-
-    target: int
-    sums: list[int]
-
-
-NO_REQUEST: Final = IndexRequest(-1, [])
-"""The value that `RequestReader.next` returns on a timeout."""
-
-
-class RequestReader:
-    """Reads the node's `apply N SUM...` lines from a pipe."""
-
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-        self._text = b""
-
-    def next(self, wait_s: float | None) -> IndexRequest | None:
-        """Return the next request, NO_REQUEST after `wait_s`, or None if the pipe has closed."""
-        while b"\n" not in self._text:
-            if not select.select([self._descriptor], [], [], wait_s)[0]:
-                return NO_REQUEST
-            read = os.read(self._descriptor, _PIPE_BYTES)
-            if not read:
-                return None
-            self._text += read
-        line, _, self._text = self._text.partition(b"\n")
-        word, number, *sums = line.split()
-        assert word == b"apply", "expected an `apply` request"
-        return IndexRequest(int(number), list(map(int, sums)))
-
-
-def text_of(row: Row) -> tuple[str, str]:
-    """Format a derived row as the two text fields of a `row` report line."""
-    value = _NO_VALUE if row.value is None else row.value.hex()
-    return row.database, f"{row.key.hex()} {value}"
-
-
-def row_of(database: str, text: str) -> Row:
-    """Parse a derived row that `text_of` formatted."""
-    key, value = text.split()
-    return Row(database, bytes.fromhex(key), None if value == _NO_VALUE else bytes.fromhex(value))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.index.messages import Scrubbed
 from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
@@ -35,10 +36,10 @@ class ScrubPosition:
                 scrubber.resume(chain.tip(next_index - 1))
 
     @property
-    def numbers(self) -> tuple[int, str]:
-        """The fields of a `scrubbed` report; see `node.index.process_handle`."""
+    def report(self) -> Scrubbed:
+        """The progress as a message to the node."""
         done = self._scrubber.progress
-        return done.next_index, f"{done.checked} {done.passes} {self._completed_s}"
+        return Scrubbed(done.next_index, done.checked, done.passes, self._completed_s)
 
     def update(self, unix_s: float) -> None:
         """Save the position after a completed pass, and otherwise every `SAVE_INTERVAL_S`."""

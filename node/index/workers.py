@@ -15,10 +15,10 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from bitnexus.node.system.allocator import keep_freed_memory
+from bitnexus.node.system.children import spawn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 MAX_WORKERS: Final = 8
 _COLLECTOR_THRESHOLD: Final = 50_000
-_PROJECT: Final = str(Path(__file__).absolute().parents[3])
 _Result = TypeVar("_Result")
 
 
@@ -58,12 +57,8 @@ class Workers:
         thread = threading.get_ident()
         try:
             if thread not in self._processes:
-                self._processes[thread] = subprocess.Popen(  # noqa: S603 - fixed arguments
-                    [sys.executable, "-P", "-m", __name__],
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    env=child_environment(),
-                    start_new_session=True,  # Ctrl-C reaches only the parent
+                self._processes[thread] = spawn(
+                    __name__, (), (subprocess.PIPE, subprocess.PIPE, None)
                 )
             calls, results = self._processes[thread].stdin, self._processes[thread].stdout
             assert calls is not None, "the worker's stdin must be a pipe"
@@ -80,13 +75,6 @@ class Workers:
             process.kill()
             with suppress(BrokenPipeError), process:  # closes the pipes
                 process.wait()
-
-
-def child_environment() -> dict[str, str]:
-    """Return an environment in which a child imports the same package as this process."""
-    known = os.environ.get("PYTHONPATH")
-    path = _PROJECT if known is None else f"{_PROJECT}{os.pathsep}{known}"
-    return {**os.environ, "PYTHONPATH": path}
 
 
 def _serve() -> None:

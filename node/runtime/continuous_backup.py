@@ -9,25 +9,29 @@ never delays a commit. Runs of an old and a new leader may overlap, which the re
 from __future__ import annotations
 
 import asyncio
-import re
-import subprocess
-import sys
 import time
 from collections import deque
-from contextlib import closing, suppress
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 import structlog
 
-from bitnexus.node.index.process_handle import child_environment
 from bitnexus.node.protocol.outcomes import BackupStatus
-from bitnexus.node.recovery.repository.divergence import Divergence
+from bitnexus.node.recovery.repository.messages import (
+    Checked,
+    Diverges,
+    Reached,
+    Report,
+    Unreachable,
+)
+from bitnexus.node.system.aio.child_process import ChildProcess
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bitnexus.node.config import NodeConfig
+    from bitnexus.node.recovery.repository.divergence import Divergence
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 30.0
@@ -41,10 +45,7 @@ STALL_S: Final = 600.0
 ALARM_INTERVALS: Final = 3
 """A block waits up to one interval for its backup, and another until a follower reads it."""
 ALARM_MARGIN_S: Final = 60
-_EXIT_S: Final = 5.0
-_PROGRESS: Final = re.compile(rb"(-1|[0-9]+) ([0-9]+)\n")
-_CHECKED: Final = re.compile(rb"checked ([0-9]+) ([0-9]+) ([01])\n")
-_DIVERGES: Final = re.compile(rb"diverges (\{.*\})\n")
+_REPORTS: Final[msgspec.json.Decoder[Report]] = msgspec.json.Decoder(Report)
 _PROGRAM: Final = "bitnexus.node.recovery.repository.process"
 
 _log = structlog.get_logger("backup")
@@ -216,54 +217,36 @@ class ContinuousBackup:
 
     async def _run_child(self, mode: str) -> str | None:
         """Perform one run and return its error, or None after a success."""
-        program = (sys.executable, "-P", "-m", _PROGRAM, str(self._config.chain_dir))
-        first = () if self.was_read.is_set() else ("first",)
+        child = ChildProcess(_PROGRAM, _REPORTS)
+        modes = (mode,) if self.was_read.is_set() else (mode, "first")
         try:
-            # Popen uses vfork. uvloop's own fork blocks the loop for 30 ms per 500 MB of memory.
-            child = subprocess.Popen(  # noqa: ASYNC220, S603 - see above; the program is our own
-                (*program, self._location, str(self._applied_index()), mode, *first),
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                env=child_environment(),
-                start_new_session=True,  # Ctrl-C stops the node, which then stops the child
+            await child.start(
+                (self._config.chain_dir, self._location, self._applied_index(), *modes)
             )
         except OSError as error:
             return f"cannot start the backup process: {error}"
-        try:
-            message = await self._follow(child)
-            status = await asyncio.to_thread(child.wait, _EXIT_S)
-        except ValueError:  # from `readline`
-            return "the backup process printed a line that is too long"
-        except (TimeoutError, subprocess.TimeoutExpired):
-            return f"{self._location}: no progress for {STALL_S:g} s"
-        finally:
-            child.kill()
-            # A process that is blocked on a dead network mount may not exit.
-            with suppress(subprocess.TimeoutExpired):
-                await asyncio.to_thread(child.wait, _EXIT_S)
-        return None if status == 0 else message or f"the backup process ended with status {status}"
+        async with aclosing(child):
+            try:
+                while report := await asyncio.wait_for(child.receive(), STALL_S):
+                    self._note_report(report)
+                code = await asyncio.wait_for(child.wait(), STALL_S)
+            except (ValueError, msgspec.DecodeError) as error:
+                return f"the backup process sent an invalid message: {error}"
+            except TimeoutError:
+                return f"{self._location}: no progress for {STALL_S:g} s"
+        return None if code == 0 else child.failure("the backup process")
 
-    async def _follow(self, child: subprocess.Popen[bytes]) -> str:
-        """Process the child's progress until its output ends, and return its last other line."""
-        output, message = asyncio.StreamReader(), ""
-        pipe, _ = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(output), child.stdout
-        )
-        with closing(pipe):
-            while line := await asyncio.wait_for(output.readline(), STALL_S):
-                if progress := _PROGRESS.fullmatch(line):
-                    self._note_end(int(progress[1]), sealed_s=int(progress[2]) / 1e6)
-                elif line == b"unreachable\n":  # the node starts while the run retries
-                    self._compared.set()
-                    self.was_read.set()
-                elif diverges := _DIVERGES.fullmatch(line):
-                    self._note_comparison(msgspec.json.decode(diverges[1], type=Divergence))
-                elif checked := _CHECKED.fullmatch(line):
-                    self._note_check(*map(int, checked.groups()))
-                else:
-                    message = line.decode(errors="replace").strip()
-        return message
+    def _note_report(self, report: Report) -> None:
+        match report:
+            case Reached(index, timestamp_us):
+                self._note_end(index, sealed_s=timestamp_us / 1e6)
+            case Unreachable():  # the node starts while the run retries
+                self._compared.set()
+                self.was_read.set()
+            case Diverges(divergence):
+                self._note_comparison(divergence)
+            case Checked():
+                self._note_check(report)
 
     def _note_comparison(self, divergence: Divergence | None) -> None:
         """Record the first result of a run."""
@@ -281,12 +264,12 @@ class ContinuousBackup:
         self._sealed_s = None if index < 0 else sealed_s
         self._note_waiting()
 
-    def _note_check(self, rewritten_blocks: int, unchecked_blocks: int, is_due: int) -> None:
-        if rewritten_blocks:
-            _log.warning("backup_rewritten", blocks=rewritten_blocks)
-        self._rewritten_blocks += rewritten_blocks
-        self._unchecked_blocks, self._has_due_check = unchecked_blocks, bool(is_due)
-        if not unchecked_blocks:
+    def _note_check(self, check: Checked) -> None:
+        if check.rewritten_blocks:
+            _log.warning("backup_rewritten", blocks=check.rewritten_blocks)
+        self._rewritten_blocks += check.rewritten_blocks
+        self._unchecked_blocks, self._has_due_check = check.unchecked_blocks, check.has_due_work
+        if not check.unchecked_blocks:
             self._unchecked_since_s = None
         elif self._unchecked_since_s is None:
             self._unchecked_since_s = self._clock_s()

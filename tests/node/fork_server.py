@@ -5,11 +5,11 @@ The tests start hundreds of nodes in their own process, and each node's index pr
 Nodes that run as real processes, as in `tests/cluster`, still start theirs with `exec`.
 """
 
-import asyncio
 import gc
 import json
 import os
 import runpy
+import select
 import signal
 import socket
 import subprocess
@@ -19,61 +19,48 @@ from importlib import import_module
 from pathlib import Path
 from unittest import mock
 
+from bitnexus.node.system.aio import child_process
+
 MODULE = "bitnexus.node.index.process"
-COMMAND = (sys.executable, "-P", "-m", MODULE)
 
 
 class ForkedProcess:
-    """The part of `asyncio.subprocess.Process` that a node uses."""
+    """The part of `subprocess.Popen` that a node uses."""
 
-    async def start(self, server, arguments):
-        ends = [os.pipe()[::-1], os.pipe(), os.pipe(), os.pipe()]  # the last has the pid and status
-        own, passed = zip(*ends, strict=True)
-        socket.send_fds(server, [json.dumps([str(Path.cwd()), *arguments]).encode()], passed)
-        for descriptor in passed:
-            os.close(descriptor)
-        loop = asyncio.get_running_loop()
-        self.stdin, _ = await loop.connect_write_pipe(asyncio.Protocol, os.fdopen(own[0], "wb"))
-        self.stdout, self.stderr, status = [await read_pipe(one) for one in own[1:]]
-        self.pid = int(await status.readline())
-        self._exit = asyncio.create_task(status.read())
-        return self
+    def __init__(self, server, arguments, streams):
+        self.returncode = None
+        self._status, passed = os.pipe()  # receives the pid, and then the exit code
+        request = json.dumps([str(Path.cwd()), *map(str, arguments)]).encode()
+        socket.send_fds(server, [request], [*streams, passed])
+        os.close(passed)
+        self.pid = int(os.read(self._status, 10))
 
-    @property
-    def returncode(self):
-        return int(self._exit.result()) if self._exit.done() else None
-
-    async def wait(self):
-        return int(await asyncio.shield(self._exit))
+    def poll(self):
+        if self.returncode is None and select.select([self._status], [], [], 0)[0]:
+            self.returncode = int(os.read(self._status, 10))
+            os.close(self._status)
+        return self.returncode
 
     def kill(self):
-        with suppress(ProcessLookupError):
-            os.kill(self.pid, signal.SIGKILL)
-
-
-async def read_pipe(descriptor):
-    reader = asyncio.StreamReader()
-    protocol = asyncio.StreamReaderProtocol(reader)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, os.fdopen(descriptor))
-    return reader
+        if self.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGKILL)
 
 
 @contextmanager
 def forking_index_processes():
-    """Run the server, and send it the index processes that asyncio would start."""
-    execute = asyncio.create_subprocess_exec
+    """Run the server, and send it the index processes that `spawn` would start."""
+    spawn = child_process.spawn
     server, passed = socket.socketpair(type=socket.SOCK_SEQPACKET)
 
-    async def start(*command, **options):
-        if command[: len(COMMAND)] != COMMAND:
-            return await execute(*command, **options)
-        return await ForkedProcess().start(server, command[len(COMMAND) :])
+    def start(module, *others):
+        return ForkedProcess(server, *others) if module == MODULE else spawn(module, *others)
 
     with passed:
         process = subprocess.Popen(
             [sys.executable, "-P", __file__], stdin=passed, start_new_session=True
         )
-    with process, server, mock.patch.object(asyncio, "create_subprocess_exec", start):
+    with process, server, mock.patch.object(child_process, "spawn", start):
         yield
 
 
@@ -104,7 +91,7 @@ def fork_and_wait(stdin, stdout, stderr, status):
         os.close(status)
         return
     with suppress(BrokenPipeError):
-        os.write(status, b"%d\n" % pid)
+        os.write(status, b"%10d" % pid)
         os.write(status, b"%d" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
     os._exit(0)
 

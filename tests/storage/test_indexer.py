@@ -7,24 +7,26 @@ import fcntl
 import os
 import signal
 import subprocess
-import sys
 from contextlib import closing
 from dataclasses import dataclass, field
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 import pytest_asyncio
 
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.index import process as index_process
 from bitnexus.node.index.batches import UserListBuilder
+from bitnexus.node.index.messages import IndexRequest, Progress
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
+from bitnexus.node.system.children import spawn
 from bitnexus.storage.chain.rows import NUMBER
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from tests.node.transport_members import until
-from tests.storage.builders import RESERVE_BYTES, ROOT, Author, start_python
+from tests.storage.builders import RESERVE_BYTES, Author
 
 
 @dataclass
@@ -209,11 +211,8 @@ class Clock:
         self.timer = (self.now + delay_s, call, arguments)
         return Mock()
 
-    def is_closing(self):
-        return False
-
-    def write(self, line):
-        self.orders.append((round(self.now, 2), int(line.split()[1])))
+    def send(self, request):
+        self.orders.append((round(self.now, 2), request.target))
 
 
 @pytest.mark.parametrize(
@@ -224,7 +223,7 @@ def test_while_blocks_keep_coming_a_flush_waits_for_more(monkeypatch, busy_s, fl
     clock = Clock()
     monkeypatch.setattr(asyncio, "get_running_loop", lambda: clock)
     indexer = make_indexer(IndexerEvents(), pause_s=0.2)
-    indexer._process, indexer._applied = Mock(stdin=clock), 1
+    indexer._child, indexer._applied = clock, 1
     indexer._finish(0.2)
     indexer.request(2)
     while not clock.orders:
@@ -368,7 +367,7 @@ async def test_a_callback_that_raises_is_a_failure(tmp_path, chain):
         await events.failed.wait()
     await indexer.close()
 
-    assert [ExceptionGroup] == [type(error) for error in events.failures]
+    assert [ZeroDivisionError] == [type(error) for error in events.failures]
 
 
 @pytest.mark.asyncio
@@ -396,38 +395,33 @@ async def test_closing_before_the_start_is_harmless(events):
 # The child process alone
 
 
-FULL_DISK = """
-import sys
-from pathlib import Path
-import bitnexus.node.index.process
-sys.exit(bitnexus.node.index.process.main(Path(sys.argv[1]), 1 << 62))
-"""
+def start_child(folder, reserve_bytes=RESERVE_BYTES):
+    """Start the child as the node does, with pipes to the test, and send it no secret."""
+    child = spawn(index_process.__name__, (folder, reserve_bytes), [subprocess.PIPE] * 3)
+    send(child, None)
+    return child
 
 
-def start_child(folder):
-    """Start the child as the node does, with pipes to the test."""
-    return subprocess.Popen(
-        [sys.executable, "-m", "bitnexus.node.index.process", str(folder), str(RESERVE_BYTES)],
-        cwd=ROOT,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
+def send(child, message):
+    child.stdin.write(msgspec.json.encode(message) + b"\n")
+    child.stdin.flush()
+
+
+def receive(child):
+    return msgspec.json.decode(child.stdout.readline(), type=Progress)
 
 
 def test_the_child_ignores_signals_and_ends_with_its_input(tmp_path, chain):
     """SIGINT and SIGTERM are sent to the whole process group, so the child stops only on EOF."""
     child = start_child(tmp_path)
-    assert child.stdout.readline().split() == ["applied", "-1"]
+    assert Progress("applied", -1, "") == receive(child)
     child.send_signal(signal.SIGINT)
     child.send_signal(signal.SIGTERM)
-    child.stdin.write("apply 0\n")
-    child.stdin.flush()
-    assert child.stdout.readline().split() == ["applied", "0"]
+    send(child, IndexRequest(0, []))
+    assert Progress("applied", 0, "") == receive(child)
     said, errors = child.communicate(timeout=10)
 
-    assert (0, "", "") == (child.returncode, said, errors)
+    assert (0, b"", b"") == (child.returncode, said, errors)
 
 
 def test_child_exits_quietly_when_its_node_is_gone(tmp_path, chain, author):
@@ -436,12 +430,12 @@ def test_child_exits_quietly_when_its_node_is_gone(tmp_path, chain, author):
     child = start_child(tmp_path)
     child.stdout.readline()
     child.stdout.close()
-    child.stdin.write("apply 1\n")
+    send(child, IndexRequest(1, []))
     child.stdin.close()
     errors = child.stderr.read()
     child.stderr.close()
 
-    assert (0, "") == (child.wait(timeout=10), errors)
+    assert (0, b"") == (child.wait(timeout=10), errors)
 
 
 def test_the_next_child_waits_for_the_last_one(tmp_path, chain):
@@ -451,25 +445,23 @@ def test_the_next_child_waits_for_the_last_one(tmp_path, chain):
     with (tmp_path / "index.lock").open() as lock, pytest.raises(BlockingIOError):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     second = start_child(tmp_path)
-    first.stdin.write("apply 0\n")
-    first.stdin.flush()
+    send(first, IndexRequest(0, []))
     first.stdout.readline()
     first.communicate(timeout=10)
 
-    assert second.stdout.readline().split() == ["applied", "0"]
+    assert Progress("applied", 0, "") == receive(second)
     second.communicate(timeout=10)
 
 
 def test_a_full_disk_is_reported_and_survived(tmp_path, chain):
     """The child reports its progress, and accepts further requests."""
-    child = start_python(FULL_DISK, str(tmp_path))
+    child = start_child(tmp_path, 1 << 62)
     child.stdout.readline()
     for _ in range(2):
-        child.stdin.write("apply 0\n")
-        child.stdin.flush()
-        word, applied, why = child.stdout.readline().split(maxsplit=2)
-        assert ("full", "-1") == (word, applied)
-        assert "bytes are free" in why
+        send(child, IndexRequest(0, []))
+        report = receive(child)
+        assert ("full", -1) == (report.event, report.index)
+        assert "bytes are free" in report.reason
     child.communicate(timeout=10)
 
     assert child.returncode == 0
@@ -482,13 +474,7 @@ async def test_waiting_for_a_full_disk_ends_and_its_reason_stays(
     """Startup continues with the current index, and a running node retries automatically."""
     monkeypatch.setattr("bitnexus.node.index.process_handle.RETRY_S", 0)
     indexer = make_indexer(events)
-    real_exec = asyncio.create_subprocess_exec
-    monkeypatch.setattr(
-        asyncio,
-        "create_subprocess_exec",
-        lambda *_, **options: real_exec(sys.executable, "-c", FULL_DISK, str(tmp_path), **options),
-    )
-    await indexer.start(tmp_path)
+    await indexer.start(tmp_path, reserve_bytes=1 << 62)
     for _ in range(2):
         await indexer.catch_up(0)
         assert indexer.applied_index == -1

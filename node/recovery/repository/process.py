@@ -3,14 +3,8 @@
     python -m bitnexus.node.recovery.repository.process
         CHAIN_DIRECTORY LOCATION THROUGH write|check [first]
 
-It prints these lines, and ends at its next line if the node was killed:
-
-    unreachable                         with `first`, if S3 accepts no connection. The run retries.
-    diverges JSON                       if the repository has a block that the chain lacks
-    INDEX TIMESTAMP                     the repository's last block after each step, or "-1 0"
-    checked REWRITTEN UNCHECKED IS_DUE  the result of the check, which ends the run
-
-After a failure it prints one line on stderr and exits with 1.
+It sends the messages of `node.recovery.repository.messages`, and ends at its next message if the
+node was killed. After a failure it prints one line on stderr and exits with 1.
 """
 
 from __future__ import annotations
@@ -22,14 +16,14 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from bitnexus.node.recovery.repository.check import RepositoryCheck
 from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import RepositoryError, RepositoryUnavailableError
+from bitnexus.node.recovery.repository.messages import Checked, Diverges, Reached, Unreachable
 from bitnexus.node.recovery.repository.recoveries import collect_recoveries, publish_recovery
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
+from bitnexus.node.system.children import send_to_parent
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import StorageError
 
@@ -46,8 +40,7 @@ def main(
     """With `may_write`, append the blocks up to `through`. Then check part of the repository."""
     repository = open_repository(location)
     if is_first and repository.objects.is_unreachable():
-        sys.stdout.write("unreachable\n")
-        sys.stdout.flush()
+        send_to_parent(Unreachable())
     with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
         defect = collect_recoveries(repository, chain, chain_dir.parent)
         last = _compare_end(repository, chain, through)
@@ -65,9 +58,7 @@ def main(
             result = check.run(last, lambda: _report(last))
         finally:
             check.save()
-    counts = result.rewritten_blocks, result.unchecked_blocks, result.has_due_work
-    sys.stdout.write("checked {} {} {:d}\n".format(*counts))
-    sys.stdout.flush()
+    send_to_parent(Checked(result.rewritten_blocks, result.unchecked_blocks, result.has_due_work))
     if result.damage is not None:
         raise result.damage
     if defect is not None:
@@ -89,13 +80,11 @@ def _compare_end(repository: Repository, chain: ChainStore, through: int) -> Blo
 
 def _report_divergence(repository: Repository, chain: ChainStore) -> None:
     if (found := repository_divergence(repository, chain)) is not None:
-        sys.stdout.write(f"diverges {msgspec.json.encode(found).decode()}\n")
-        sys.stdout.flush()
+        send_to_parent(Diverges(found))
 
 
 def _report(last: Block | None) -> None:
-    sys.stdout.write("-1 0\n" if last is None else f"{last.index} {last.timestamp_us}\n")
-    sys.stdout.flush()
+    send_to_parent(Reached(-1, 0) if last is None else Reached(last.index, last.timestamp_us))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,5 @@
 """The imports of a node before it serves, which delay every restart."""
 
-import asyncio
 import subprocess
 import sys
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.system.aio import child_process
 from tests.node.nowhere import NOWHERE
 from tests.node.real_nodes import cluster_folders
 
@@ -92,13 +92,13 @@ def test_a_call_of_the_ledger_imports_no_more_than_it_needs(program, later):
 async def test_the_rest_is_imported_while_the_index_process_starts(tmp_path, monkeypatch):
     """The imports must not precede it, although an existing chain is verified first."""
     order = []
-    start_process = asyncio.create_subprocess_exec
+    spawn = child_process.spawn
 
-    async def note(*command, **options):
+    def note(*arguments):
         order.append("index process")
-        return await start_process(*command, **options)
+        return spawn(*arguments)
 
-    monkeypatch.setattr(asyncio, "create_subprocess_exec", note)
+    monkeypatch.setattr(child_process, "spawn", note)
     (config,) = cluster_folders(tmp_path, 1)
     for _ in range(2):
         async with Node(config, beside=lambda: order.append("the rest")):

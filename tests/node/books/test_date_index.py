@@ -153,17 +153,17 @@ async def test_a_running_node_survives_the_loss_of_the_process_or_its_file(confi
     async with Node(config) as node:
         await wait_saved(node)
         for fault, rebuilds in [
-            (lambda: node._parts.dates._process.kill(), 0),  # noqa: PLW0108 - the current process
+            (lambda: node._parts.dates._child.process.kill(), 0),  # noqa: PLW0108 - the current process
             (lambda: shutil.copy(older, file.with_name("old")).replace(file), 0),
             (lambda: shutil.rmtree(file.parent), 0),
             (lambda: file.write_bytes(b""), 1),
         ]:
-            process = node._parts.dates._process
+            process = node._parts.dates._child
             fault()
             await extend(node, chance, 30)
             await check_reads(node, chance, 1)
             await check_indexed(node, chance, rebuilds)
-            assert process is not node._parts.dates._process
+            assert process is not node._parts.dates._child
 
 
 async def test_reads_scan_while_the_process_hangs(config, monkeypatch):
@@ -171,7 +171,7 @@ async def test_reads_scan_while_the_process_hangs(config, monkeypatch):
         await wait_saved(node)
         monkeypatch.setattr(date_handle, "WAIT_S", 0.01)
         monkeypatch.setattr(date_handle, "MAX_RETRY_S", 0)
-        node._parts.dates._process.send_signal(signal.SIGSTOP)
+        node._parts.dates._child.process.send_signal(signal.SIGSTOP)
         await check_reads(node, Random(8), 1)
         assert any("does not respond" in alarm for alarm in node.alarms)
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from bitnexus.consensus.ready import HardState
+from bitnexus.node.index.messages import Scrubbed
 from bitnexus.node.index.process_handle import Indexer
 from bitnexus.node.index.scrub_clock import LEAST_REST_S, RESTS, ScrubClock, ScrubPace
 from bitnexus.node.index.scrub_position import POSITION_FILE, ScrubPosition
@@ -204,10 +205,10 @@ def test_a_pass_continues_after_a_restart(tmp_path, store):
 
     for index in range(LAST + 2):
         scrubber, position = restart()
-        assert (index, "0 0 0") == position.numbers
+        assert Scrubbed(index, 0, 0, 0) == position.report
         scrubber.step(max_bytes=1)
         position.update(1_234.5)
-    assert (0, "0 0 1234") == restart()[1].numbers
+    assert Scrubbed(0, 0, 0, 1234) == restart()[1].report
     for content in (b"99999 0", b"-1 0", b"\xff", b""):
         (tmp_path / POSITION_FILE).write_bytes(content)
-        assert (0, "0 0 0") == restart()[1].numbers
+        assert Scrubbed(0, 0, 0, 0) == restart()[1].report

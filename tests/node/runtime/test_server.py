@@ -209,7 +209,7 @@ async def test_death_of_the_index_process_stops_the_node(tmp_path):
     """A node must not serve requests without its index."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     await node.start()
-    process = node._parts.indexer._process
+    process = node._parts.indexer._child.process
     process.kill()
     with pytest.raises(NodeFailedError):
         await node.wait_ended()

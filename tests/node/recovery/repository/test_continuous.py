@@ -3,10 +3,12 @@
 import os
 import shutil
 
+import msgspec
 import pytest
 
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.protocol.outcomes import BackupStatus
+from bitnexus.node.recovery.repository.messages import Checked, Reached
 from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.node.runtime import continuous_backup
 from bitnexus.node.runtime.continuous_backup import IDLE_S, RETRY_S, ContinuousBackup
@@ -156,15 +158,19 @@ async def test_damage_raises_the_alarm_until_its_remedy_is_applied(node_at, memb
 async def test_a_check_that_is_behind_runs_often_and_raises_the_alarm_after_a_day(
     node_at, member_chain, tmp_path, monkeypatch
 ):
-    (tmp_path / "behind.py").write_text("print('10 0'); print('checked 0 7 1')")
+    def let_runs_report(check):
+        lines = msgspec.json.Encoder().encode_lines([Reached(10, 0), check])
+        (tmp_path / "behind.py").write_text(f"import os; os.write(1, {lines!r})")
+
+    let_runs_report(Checked(0, 7, has_due_work=True))
     monkeypatch.setattr(continuous_backup, "_PROGRAM", "behind")
-    monkeypatch.setattr(continuous_backup, "child_environment", lambda: {"PYTHONPATH": tmp_path})
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     member = Member(node_at(30), member_chain, tmp_path / "repository", is_leader=True)
     await member.at(0)
     await member.at(86_400)
     assert (7, None) == (member.backup.metrics["backup_unchecked_blocks"], member.backup.alarm)
     member.now_s += 1
     assert "behind for a day, and 7 blocks are unchecked" in member.backup.alarm
-    (tmp_path / "behind.py").write_text("print('10 0'); print('checked 0 0 0')  # done")
+    let_runs_report(Checked(0, 0, has_due_work=False))
     await member.at(86_400 + RETRY_S)
     assert None is member.backup.alarm

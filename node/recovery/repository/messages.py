@@ -1,0 +1,35 @@
+"""The messages that a backup process sends to its node."""
+
+from __future__ import annotations
+
+import msgspec
+
+from bitnexus.node.recovery.repository.divergence import Divergence
+
+
+class Unreachable(msgspec.Struct, tag=True):
+    """S3 accepts no connection during the node's first run. The run retries."""
+
+
+class Diverges(msgspec.Struct, tag=True):
+    """The repository has a block that the chain lacks."""
+
+    divergence: Divergence
+
+
+class Reached(msgspec.Struct, tag=True):
+    """The repository's last block after a step. The index is -1 if the repository is empty."""
+
+    index: int
+    timestamp_us: int
+
+
+class Checked(msgspec.Struct, tag=True):
+    """The result of the check, which ends the run."""
+
+    rewritten_blocks: int
+    unchecked_blocks: int
+    has_due_work: bool
+
+
+Report = Unreachable | Diverges | Reached | Checked
