@@ -46,6 +46,7 @@ from bitnexus.node.api.reads import (
     slot,
 )
 from bitnexus.node.api.reply import Reply
+from bitnexus.node.api.search_query import FILTER_PARAMETERS, parse_filter
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.activity_reads import MAX_MERGED_ACCOUNTS
 from bitnexus.node.books.booking_dates import EntryKey
@@ -151,6 +152,7 @@ ACTIVITY_PARAMETERS: Final = (
         " The node reads no other transfers. Declines and incoming holds change no account."
         " Send `+` as `%2B`",
     ),
+    *FILTER_PARAMETERS,
     *PAGE_PARAMETERS,
 )
 BALANCES_PARAMETERS: Final = (
@@ -444,7 +446,7 @@ async def read_activity(api: ApiContext, request: ApiRequest) -> Reply:
     query = request.query
     after = read_cursor(query.text("after"), "")
     check_names(request, "account", "under")
-    accounts = own_readings(request)
+    accounts, wanted = own_readings(request), parse_filter(query)
     index = await pass_barrier(api, request)
     end, books = Place(index + 1, 0), api.node.books
     is_declined = {"accepted": False, "declined": True}.get(query.choice("outcome"))
@@ -454,6 +456,7 @@ async def read_activity(api: ApiContext, request: ApiRequest) -> Reply:
             read = partial(books.activity.page, await _names_under(api, request))
         transfers, place = await read(
             min(after or end, end),
+            wanted,
             limit=query.integer("limit"),
             scope=request.client.users,
         )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.node.api.query import ChoiceParam, IntParam, TextParam
+from bitnexus.node.api.query import ChoiceParam, IntParam, KeyedParam, TextParam
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import error_response
@@ -205,13 +205,17 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
             schema = {"type": "string", "enum": options, "default": options[0]}
         case TextParam():
             schema = {"type": "string"}
+        case KeyedParam():  # in the default style, each property is a query parameter
+            names = {"pattern": rf"^{parameter.name}\."}
+            values = {"type": "string"}
+            schema = {"type": "object", "propertyNames": names, "additionalProperties": values}
     described: dict[str, Any] = {
         "name": parameter.name,
         "in": "query",
         "description": parameter.description,
         "schema": schema,
     }
-    if not isinstance(parameter, ChoiceParam) and parameter.is_required:
+    if isinstance(parameter, IntParam | TextParam) and parameter.is_required:
         described["required"] = True
     return described
 

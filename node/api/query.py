@@ -57,8 +57,16 @@ class TextParam:
     is_required: bool = False
 
 
-Parameter: TypeAlias = IntParam | ChoiceParam | TextParam
-_Value: TypeAlias = int | str | tuple[str, ...] | None
+@dataclass(frozen=True, slots=True)
+class KeyedParam:
+    """Any number of string parameters that are called `name.KEY`."""
+
+    name: str
+    description: str
+
+
+Parameter: TypeAlias = IntParam | ChoiceParam | TextParam | KeyedParam
+_Value: TypeAlias = int | str | tuple[str, ...] | dict[str, tuple[str, ...]] | None
 
 
 class Query:
@@ -105,6 +113,12 @@ class Query:
         assert isinstance(value, tuple)
         return value
 
+    def keyed(self, name: str) -> dict[str, tuple[str, ...]]:
+        """Return the readings of each key of a `KeyedParam`."""
+        value = self._values[name]
+        assert isinstance(value, dict)
+        return value
+
     async def choose(self, name: str, finds: Callable[[str], Awaitable[object]]) -> str | None:
         """Return `text`, unless `finds` is true only for `literal`."""
         readings = self.readings(name)
@@ -117,8 +131,9 @@ def parse_query(raw: bytes, parameters: tuple[Parameter, ...]) -> Query:
     """Parse a query string. Raises ProblemError for an unknown, repeated or invalid parameter."""
     given = _pairs(raw)
     known = {parameter.name for parameter in parameters}
+    keyed = tuple(f"{one.name}." for one in parameters if isinstance(one, KeyedParam))
     for name in given:
-        if name not in known:
+        if name not in known and not name.startswith(keyed):
             raise _fault(name, "is not a parameter of this endpoint")
     return Query({parameter.name: _read(parameter, given) for parameter in parameters})
 
@@ -167,6 +182,11 @@ def _read(parameter: Parameter, given: dict[str, tuple[str, ...]]) -> _Value:
             return value
         case TextParam():
             return readings
+        case KeyedParam(name):
+            if readings:
+                raise _fault(name, f"needs a key, as in `{name}.KEY=VALUE`")
+            keys = [one.removeprefix(f"{name}.") for one in given if one.startswith(f"{name}.")]
+            return {key: given[f"{name}.{key}"] for key in keys}
 
 
 def _read_integer(parameter: IntParam, value: str) -> int:

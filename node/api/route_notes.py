@@ -48,7 +48,11 @@ ROUTE_NOTES: Final = {
         " short. It can omit a hold whose deadline has passed and whose expiry is not recorded yet."
     ),
     "sampleBalances": "The sample covers the newest 250,000 entries.",
-    "listActivity": f"{_BACKWARD_SCAN} `under` and `outcome=declined` use an index instead.",
+    "listActivity": (
+        f"{_BACKWARD_SCAN} `under` and `outcome=declined` use an index instead. A transfer must"
+        " match all filters. A page can be empty although `next` is set, so continue with the same"
+        " filters until `next` is null."
+    ),
     "transferBatch": (
         "One invalid transfer rejects the whole batch. A result with the `status` `failed` has no"
         " outcome, and its `problem` gives the cause. If no transfer has an outcome because of"

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from bitnexus.node.books.account_views import Scope
     from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.books.transfer_filter import TransferFilter
     from bitnexus.node.books.transfer_reads import TransferReader
     from bitnexus.storage.index.recent import Place
 
@@ -29,7 +30,13 @@ class ActivityReader:
         self._transfers = transfers
 
     async def page(
-        self, names: Sequence[str], before: Place, *, limit: int, scope: Scope
+        self,
+        names: Sequence[str],
+        before: Place,
+        wanted: TransferFilter,
+        *,
+        limit: int,
+        scope: Scope,
     ) -> tuple[Encoded, Place | None]:
         """Return the newest transfers that changed the accounts, and the position to resume at."""
         heads: list[tuple[Place, str]] = []  # each account's newest unread entry, oldest first
@@ -51,7 +58,8 @@ class ActivityReader:
             if await self._transfers.is_shown(recorded, scope):
                 if len(transfers) == limit:
                     break
-                transfers.append(budget.encode(await self._transfers.current(recorded, scope)))
+                if await wanted.matches(recorded, self._decisions):
+                    transfers.append(budget.encode(await self._transfers.current(recorded, scope)))
             before = place
             while heads and heads[-1][0] == place:
                 await advance(heads.pop()[1], place)

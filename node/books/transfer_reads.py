@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from bitnexus.node.books.date_reads import DateReader
     from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.books.transfer_filter import TransferFilter
     from bitnexus.node.protocol import account_types as types
 
 _BLOCK_BYTES: Final = 4 << 10
@@ -167,6 +168,7 @@ class TransferReader:
     async def latest(
         self,
         before: Place,
+        wanted: TransferFilter,
         *,
         limit: int,
         is_declined: bool | None,
@@ -190,8 +192,11 @@ class TransferReader:
             async for place, recorded in candidates:
                 if recorded is not None:
                     names = await self._named(recorded) if accounts else []
-                    is_wanted = not accounts or any(name in names for name in accounts)
-                    if is_wanted and await self.is_shown(recorded, scope):
+                    if (
+                        (not accounts or any(name in names for name in accounts))
+                        and await self.is_shown(recorded, scope)
+                        and await wanted.matches(recorded, self._decisions)
+                    ):
                         transfers.append(budget.encode(await self.current(recorded, scope)))
                     await charge(_scope_check_bytes(recorded))
                 if len(transfers) == limit or budget.is_spent:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, Unpack, cast
 from uuid import UUID
 
 import msgspec
@@ -47,6 +47,7 @@ from bitnexus.node.client.outcomes import (
     validating,
 )
 from bitnexus.node.client.retrying import RETRIED, OutOfTimeError, Request, failure_of, worse_of
+from bitnexus.node.client.search import SearchFilters, filter_query
 from bitnexus.node.client.shared_requests import (
     MAX_NAMES_BYTES,
     AccountRead,
@@ -463,12 +464,16 @@ class AccountCalls(HttpCalls, WriteMethods):
         consistency: Consistency = "linearizable",
         min_index: int | None = None,
         page_size: int = 100,
+        **filters: Unpack[SearchFilters],
     ) -> AsyncIterator[Transfer]:
         """Yield the transfers that the token may read, or those of one `account`, newest first.
 
         This method reads the chain backwards, so stop iterating when you have enough transfers.
         With `under`, such as "customers:ada", it reads only the transfers that changed that account
         or an account below it. These exclude declines and incoming holds.
+
+        The filters are `metadata`, `min_amount`, `max_amount`, `currency`, `memo`, and the booking
+        dates `since` and `until`. A node older than 0.6.0 rejects them with RejectedError.
         """
         read = partial(
             self.activity_page,
@@ -477,6 +482,7 @@ class AccountCalls(HttpCalls, WriteMethods):
             under=under,
             consistency=consistency,
             limit=page_size,
+            **filters,
         )
         async for page in all_pages(read, min_index):
             for transfer in page.transfers:
@@ -492,9 +498,10 @@ class AccountCalls(HttpCalls, WriteMethods):
         min_index: int | None = None,
         limit: int = 100,
         after: str | None = None,
+        **filters: Unpack[SearchFilters],
     ) -> TransferPage:
-        """Return one page of `activity`. `after` is the previous page's `next`."""
-        query = query_of(
+        """Return one page of `activity`, which can be empty. `after` is the last page's `next`."""
+        query = filter_query(filters) | query_of(
             outcome=outcome,
             account=None if account is None else as_text("account", account),
             under=None if under is None else as_text("under", under),

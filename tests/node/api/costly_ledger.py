@@ -122,6 +122,7 @@ async def fill(http, node):
     return Subjects(
         payer=PAYER,
         payee=PAYEE,
+        searched=PAYER,
         name_lists=[["c:n"] * 400, ["c:e"] * 400],
         hold="c:hold",
         reversal=reversal["id"],

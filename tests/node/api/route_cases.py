@@ -19,6 +19,8 @@ class Subjects(NamedTuple):
     payer: str
     payee: str
     """The two accounts of `hold`."""
+    searched: str
+    """A customer whose whole history a search reads."""
     name_lists: list[list[str]]
     hold: str
     """An open hold with follow-ups."""
@@ -52,6 +54,7 @@ def read_cases(of):
     ranges = [{"order": "asc"}, {"order": "desc"}, period, period | {"by": "date"}]
     filters = [{}, {"prefix": of.payer[:1], "match": "*:**", "contains": "absent"}]
     records = [{}, {"kind": of.kind, "from": "2000-01-01", "to": "2999-01-01"}]
+    searches = [{"metadata.": "absent"}, {"memo": "absent"}, {"min_amount": "9" * 38}, period]
     streams = [{}, {"user_prefix": ""}]
     names = [{"names": json.dumps(one, separators=(",", ":"))} for one in of.name_lists]
 
@@ -70,7 +73,8 @@ def read_cases(of):
         "sampleBalances": cases(of.payer),
         "listActivity": cases(
             None, {}, {"outcome": "declined"}, {"account": of.payee}, {"under": of.payer}
-        ),
+        )
+        + cases(None, *({"under": of.searched} | one for one in searches)),
         "findTransfers": cases(None, {"reference": of.reference}),
         "readTransfer": cases(of.hold) + cases(of.reversal),
         "listFollowUps": cases(of.hold),

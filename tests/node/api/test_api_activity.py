@@ -7,6 +7,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.books import account_reads, read_budget
+from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, served_books
 
@@ -124,3 +125,28 @@ async def test_activity_of_an_account_has_all_its_declines(books, monkeypatch, s
     own = await books.pages("activity", "transfers", token="ada", **query)
     assert [drawn, paid] == ids(own)  # only the payee may read a declined reversal
     problem_of(await books.get("activity", token="shop", **query), 403, "forbidden")
+
+
+async def test_filters_are_query_parameters(books):
+    _, ada, shop = await books.open()
+    details = {"metadata": {"e.mail": "a+b@shop.test"}, "memo": "Red shoes", "date": "2026-03-31"}
+    wanted, _ = await record(books, pay(ada, shop, "49.90", **details), pay(ada, shop, "1"))
+    for query in (
+        "metadata.e.mail=a%2Bb@shop.test",
+        "metadata.e.mail=a+b@shop.test",
+        "memo=red+SHOES",
+        "min_amount=49.9&max_amount=49.900&currency=EUR",
+        "from=2026-03-31&to=2026-03-31",
+    ):
+        url = f"activity?under={ada}&{query}"
+        response = await books.http.get(url, headers=bearer(books.tokens["ada"]))
+        assert [wanted] == ids(response.json()["transfers"]), query
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("metadata", "1"), ("metadata[a]", "1"), ("min_amount", "1e3"), ("max_amount", "")],
+)
+async def test_a_malformed_filter_is_never_ignored(books, name, value):
+    problem = problem_of(await books.get("activity", **{name: value}), 400, "invalid-request")
+    assert problem["detail"].startswith(f"query.{name}: ")

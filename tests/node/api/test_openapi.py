@@ -181,6 +181,7 @@ ACCOUNT_CALLS = [
     ("GET", "accounts/{account}/incoming-holds", "accounts/ada/incoming-holds", None, 200),
     ("GET", "accounts/{account}/balances", "accounts/ada/balances", None, 200),
     ("GET", "activity", "activity", None, 200),
+    ("GET", "activity", "activity?metadata.invoice=1&min_amount=1", None, 200),
     ("POST", "transfers", "transfers", pay("ada", "shop", "1", **DETAILS), 201),
     ("POST", "transfers", "transfers", HOLD, 201),
     ("POST", "transfers", "transfers", TOO_MUCH, 409),

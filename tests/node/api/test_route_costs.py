@@ -24,7 +24,7 @@ from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.node.api import costly_ledger
-from tests.node.api.route_cases import ROUTE_OF, build_request, read_cases, send
+from tests.node.api.route_cases import ROUTE_OF, Case, build_request, read_cases, send
 from tests.node.api.work_meter import WorkMeter
 from tests.node.real_nodes import cluster_folders, start_all
 
@@ -40,6 +40,13 @@ READ_LIMITS = {
 WRITE_LIMITS = {"step_units": 600_000, "memory_bytes": 64 * MIB, "size": 20 * MIB}
 BLOCK_LIMITS = READ_LIMITS | {"memory_bytes": 80 * MIB, "size": 12 * MIB}
 """An event is a whole block, and the memory includes the shared caches of blocks and events."""
+COSTLY_SEARCHES = [
+    {f"metadata.{number}": "1" for number in range(250)},
+    {"memo": "\1" * 1023 + "a"},
+    {"max_amount": "0", "currency": costly_ledger.CURRENCY},
+    {"max_amount": "0", "outcome": "declined"},
+]
+"""Searches of the whole ledger that find nothing, so that only the budget ends their pages."""
 
 
 def limits_of(route, case):
@@ -69,6 +76,7 @@ async def stage(tmp_path_factory):
         http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, **options))
         of, feed = await costly_ledger.fill(http, node), server.service.api.events
         cases = read_cases(of) | costly_ledger.write_cases(node.cluster_id)
+        cases["listActivity"] += [Case(None, one) for one in COSTLY_SEARCHES]
         yield SimpleNamespace(
             node=node, http=http, feed=feed, meter=meter, cases=cases, reader=reader, of=of
         )

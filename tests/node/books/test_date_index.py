@@ -17,6 +17,7 @@ from bitnexus.cluster.offline.force_recovery import plan_recovery, recover
 from bitnexus.node.books import date_reads
 from bitnexus.node.books.account_tree import AccountTree, TreeQuery
 from bitnexus.node.books.group_sums import Period
+from bitnexus.node.books.transfer_filter import TransferFilter
 from bitnexus.node.index import date_handle
 from bitnexus.node.index.date_process import DATES_DIRECTORY
 from bitnexus.node.keys.identity import load_identity
@@ -109,7 +110,7 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
         found, before = [], Place(node.applied_index + 1, 0)
         while before:
             page, before = await node.books.transfers.latest(
-                before, limit=limit, is_declined=True, accounts=accounts
+                before, TransferFilter(), limit=limit, is_declined=True, accounts=accounts
             )
             found += map(msgspec.json.decode, page)
         return found

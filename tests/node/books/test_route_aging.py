@@ -3,8 +3,9 @@
 The routes come from the route table, and their requests from `route_cases.py`. The older ledger has
 six times the payments, and the same reported day. Run with `-s` to see the counts.
 
-Two requests scan the chain and have no case: `activity?account=` for a rarely used account, unless
-it selects declines, and a block by its hash. The manual states both limits.
+Three requests scan the chain and have no case: `activity?account=` for a rarely used account,
+unless it selects declines, a search without `under`, and a block by its hash. The manual states
+these limits.
 """
 
 import asyncio
@@ -86,6 +87,7 @@ async def add_subjects(http, ledger):
     return Subjects(
         payer=PAYER,
         payee=old_ledger.FEES,
+        searched="merchants:rare",
         name_lists=[[PAYER, old_ledger.FEES]],
         hold="deposit-0",
         reversal=(await post("transfers/rare-0/reverse", {}))["id"],
