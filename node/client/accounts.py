@@ -19,6 +19,7 @@ from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.client.coalescing import Coalescer
 from bitnexus.node.client.errors import (
     BatchError,
+    ConflictError,
     LedgerClientError,
     ProtocolError,
     UsageError,
@@ -145,7 +146,7 @@ class AccountCalls(HttpCalls, WriteMethods):
             warn_if_ambiguous(getattr(new, "id", None))
         plain = None if self._signers else plain_batch(news)
         content, ids = plain or await self._batch_body(news, timeout_s)
-        request = Request("POST", f"{_TRANSFERS}/batch", content, is_timed=True)
+        request = Request("POST", f"{_TRANSFERS}/batch", content, is_timed=True, subjects=ids)
         batch = BatchOutcomes(ids, TransferResults, read_result)
         return await self._send_batch(request, batch, self._attempts(timeout_s))
 
@@ -319,7 +320,7 @@ class AccountCalls(HttpCalls, WriteMethods):
             consistency=consistency,
         )
         path = f"{_ACCOUNTS}/{path_segment(account)}/statement"
-        async for page in self._pages(path, Statement, query):
+        async for page in self._pages(path, Statement, query, account):
             yield page
 
     async def get_transfer(
@@ -332,7 +333,8 @@ class AccountCalls(HttpCalls, WriteMethods):
         """Return a transfer with its current status, even if declined. Raises NotFoundError."""
         query = query_of(consistency=consistency, min_index=min_index)
         with looking_up(transfer_id) as wanted:
-            return await self._get(f"{_TRANSFERS}/{wanted}", Transfer, query, is_timed=True)
+            path = f"{_TRANSFERS}/{wanted}"
+            return await self._get(path, Transfer, query, is_timed=True, subjects=[str(wanted)])
 
     async def find_transfers(
         self,
@@ -650,7 +652,9 @@ class AccountCalls(HttpCalls, WriteMethods):
         )
 
     async def _read_one(self, read: AccountRead, attempts: Attempts) -> Account:
-        response = await self._fetch(read.path, read.query, is_timed=True, attempts=attempts)
+        response = await self._fetch(
+            read.path, read.query, is_timed=True, subjects=[read.name], attempts=attempts
+        )
         return decode_body(response, Account)
 
     async def _send_batch(
@@ -748,6 +752,7 @@ class BatchOutcomes:
         if len(results) != len(self.ids):
             raise ProtocolError(f"received {len(results)} results for {len(self.ids)} transfers")
         failure = None
+        rejected: dict[int, LedgerClientError] = {}
         for place in self.pending:
             result, identifier = results[place], self.ids[place]
             check_id(result.id, identifier)
@@ -755,10 +760,14 @@ class BatchOutcomes:
                 self.known[place] = result
             elif result.problem.status in RETRIED:
                 failure = worse_of(failure, failure_of(result.problem))
-            elif is_conclusive(rejection := refusal(result.problem), attempts):
+            elif isinstance(rejection := refusal(result.problem), ConflictError):
                 self.known[place] = rejection
+            elif is_conclusive(rejection, attempts):
+                rejected[place] = rejection
             else:
-                self.known[place] = inconclusive(UUID(identifier), rejection)
+                rejected[place] = inconclusive(UUID(identifier), rejection)
+        if failure is None:  # a retry sends the whole batch, and another node may accept them
+            self.known |= rejected
         return failure
 
     def _decode(self, response: Response) -> Sequence[AnyResult | FailedTransfer]:

@@ -14,7 +14,14 @@ from urllib.parse import urljoin
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
 from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError
 from bitnexus.node.client.http import ConnectError, RequestError, origin_of
-from bitnexus.node.client.retrying import RETRIED, Failure, OutOfTimeError, Request, problem_of
+from bitnexus.node.client.retrying import (
+    RETRIED,
+    Failure,
+    OutOfTimeError,
+    Request,
+    may_hide_outcome,
+    problem_of,
+)
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 
 if TYPE_CHECKING:
@@ -119,7 +126,7 @@ def _may_try_again(problem: Problem) -> bool:
     """Return whether a retry is safe and may succeed. Raises UnknownChangeFateError."""
     if problem.status == _REDIRECT or problem.type in _NOT_MADE:
         return True
-    if problem.status in RETRIED:
+    if problem.status in RETRIED or may_hide_outcome(problem):
         raise UnknownChangeFateError(f"the change may have been applied: {problem.detail}")
     return problem.status == _REFUSED and problem.reason in TRANSIENT_REFUSALS
 

@@ -294,7 +294,7 @@ class HttpClient:
             self._close_idle(origin)
         await asyncio.sleep(0)  # asyncio closes the sockets in its next iteration
 
-    async def request(
+    async def request(  # noqa: PLR0913 - the options are keyword-only
         self,
         method: str,
         url: str,
@@ -306,22 +306,35 @@ class HttpClient:
         connect_s: float,
         block_s: float = 0.0,
         on_connected: Callable[[], None] = lambda: None,
+        is_expected: Callable[[Response], bool] = lambda _: True,
     ) -> Response:
         """Send a request and return the complete response. Raises RequestError.
 
         `on_connected` runs directly before the request is sent, and may raise to prevent that.
         A direct call moves to the loop if the response takes longer than `block_s`.
+
+        The connection is reused only if `is_expected` accepts the response. Otherwise, and after
+        any exception, the server's idle connections are closed too, because a gateway that has
+        forgotten one connection has probably forgotten all.
         """
         origin, target = origin_of(url), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
         connection = await self._acquire(url, origin, connect_s)
+        is_sound = False
         try:
             on_connected()
             status, found = await connection.send(head + (body or b""), block_s)
             content = b"".join([part async for part in connection.parts(status, found)])
+            response = Response(hide_passwords(url) + target, status, found, content)
+            is_sound = is_expected(response)
         finally:
-            self._release(origin, connection)
-        return Response(hide_passwords(url) + target, status, found, content)
+            if is_sound:
+                self._release(origin, connection)
+            else:
+                self._busy.discard(connection)
+                connection.stream.close()
+                self._close_idle(origin)
+        return response
 
     @asynccontextmanager
     async def stream(

@@ -19,7 +19,7 @@ from bitnexus.node.protocol.input.signing import sign_all
 from bitnexus.node.protocol.shapes import Cluster
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 
     from bitnexus.node.client.cluster_pin import ClusterPin
     from bitnexus.node.client.http import Response
@@ -71,16 +71,19 @@ class HttpCalls:
         parameters: Mapping[str, str],
         *,
         is_timed: bool = False,
+        subjects: Sequence[str | None] = (),
     ) -> _Shape:
-        response = await self._fetch(path, parameters, is_timed=is_timed)
+        response = await self._fetch(path, parameters, is_timed=is_timed, subjects=subjects)
         return decode_body(response, shape)
 
     def _pages(
-        self, path: str, shape: type[_Shape], query: dict[str, str]
+        self, path: str, shape: type[_Shape], query: dict[str, str], *subjects: str
     ) -> AsyncIterator[_Shape]:
         """Yield all pages of the list at `path`."""
         return all_pages(
-            lambda **more: self._get(path, shape, query | query_of(**more), is_timed=True)
+            lambda **more: self._get(
+                path, shape, query | query_of(**more), is_timed=True, subjects=subjects
+            )
         )
 
     async def _fetch(
@@ -89,10 +92,11 @@ class HttpCalls:
         parameters: Mapping[str, str],
         *,
         is_timed: bool = False,
+        subjects: Sequence[str | None] = (),
         attempts: Attempts | None = None,
     ) -> Response:
         """Send a GET with failover and return the successful response. Raises RejectedError."""
-        request = Request("GET", path, parameters=parameters, is_timed=is_timed)
+        request = Request("GET", path, parameters=parameters, is_timed=is_timed, subjects=subjects)
         try:
             response = await self._nodes.exchange(request, attempts or self._attempts(), _is_final)
         except UnicodeEncodeError as error:

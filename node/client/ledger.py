@@ -406,11 +406,12 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         A token with strict ids needs the keys, and a node of version 0.2 rejects them. If the node
         refuses one form, send the other form and keep it for later calls.
         """
+        subjects = [str(new.id) for new in news[:1]]
 
         async def post(*, with_keys: bool) -> Response:
             sent = news if with_keys else list(map(without_key, news))
             body = msgspec.json.encode(NewBatch(transactions=sent) if is_batch else sent[0])
-            request = Request("POST", _TRANSACTIONS, body, is_timed=True)
+            request = Request("POST", _TRANSACTIONS, body, is_timed=True, subjects=subjects)
             is_final = has_outcomes if is_batch else is_final_for_one
             return await self._nodes.exchange(request, attempts, is_final)
 
@@ -549,14 +550,16 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         Raises NotFoundError if it is not committed.
         """
         parameters: dict[str, str] = {"consistency": consistency}
+        subjects = []
         if transaction_id is not None and user_id is None and key is None:
-            path = f"{_TRANSACTIONS}-by-id/{as_uuid(transaction_id)}"
+            subjects = [str(as_uuid(transaction_id))]
+            path = f"{_TRANSACTIONS}-by-id/{subjects[0]}"
         elif transaction_id is None and user_id and isinstance(key, str) and key:
             path, parameters["key"] = f"{_TRANSACTIONS}-by-key/{path_segment(user_id)}", key
         else:
             raise UsageError("pass either a transaction id, or a non-empty user_id and key")
         try:
-            return await self._get(path, HistoryItem, parameters, is_timed=True)
+            return await self._get(path, HistoryItem, parameters, is_timed=True, subjects=subjects)
         except NotFoundError as error:
             if error.problem.id is None:  # the route is missing, and the transaction may exist
                 detail = f"reading one transaction needs nodes of version 0.3 or later: {error}"
@@ -573,8 +576,9 @@ class LedgerClient(ApprovalCalls, ProofCalls):
                 self._attempts(None, self._ports),
                 is_linearizable=consistency == "linearizable",
             )
-        path = f"{LEDGER_PATH}receipts/{as_uuid(transaction_id)}"
-        return await self._get(path, ReceiptLookup, {"consistency": consistency}, is_timed=True)
+        wanted = str(as_uuid(transaction_id))
+        path, query = f"{LEDGER_PATH}receipts/{wanted}", {"consistency": consistency}
+        return await self._get(path, ReceiptLookup, query, is_timed=True, subjects=[wanted, None])
 
     async def block(self, index: int | HashLike) -> BlockDetail:
         """Return a committed block by its index, its hash, or "latest".

@@ -49,7 +49,7 @@ class ListCalls(AccountCalls, ListMethods):
         ids = uuid_texts([transaction_id(one.raw) for one in drafts])
         batch = BatchOutcomes(ids, OperationResults, read_listed)
         try:
-            return await self._send_batch(operations_request(body), batch, attempts)
+            return await self._send_batch(operations_request(body, ids), batch, attempts)
         except BatchError as error:
             outcomes = tuple(map(_as_unrecorded, error.outcomes)) if is_dry_run else error.outcomes
             if is_atomic:  # all members have the same error

@@ -31,6 +31,8 @@ from bitnexus.node.client.retrying import (
     Failure,
     OutOfTimeError,
     failure_of,
+    is_from_node,
+    may_hide_outcome,
     problem_of,
     worse_of,
 )
@@ -83,7 +85,7 @@ def check_known(identifier: UUID, error: LedgerClientError, attempts: Attempts) 
 def inconclusive(identifier: UUID, error: LedgerClientError) -> UnknownOutcomeError:
     """Return the error of a transaction that may have been recorded despite `error`."""
     detail = str(error)
-    if isinstance(error, RejectedError):
+    if isinstance(error, RejectedError) and not may_hide_outcome(error.problem):
         detail = f"an earlier attempt has an unknown outcome, and the retry was rejected: {detail}"
     return UnknownOutcomeError(identifier, detail)
 
@@ -101,6 +103,8 @@ def is_conclusive(error: LedgerClientError, attempts: Attempts) -> bool:
 
 def refusal(problem: Problem) -> RejectedError | DeclinedError:
     """Return the exception for an error response that a retry cannot fix."""
+    if not is_from_node(problem):  # a proxy's 404 or 409 is no statement about the ledger
+        return RejectedError(problem)
     if (decline := decline_of(problem)) is not None:
         return decline
     if problem.type in _NOT_ALLOWED:
@@ -127,7 +131,7 @@ def has_outcomes(response: Response) -> bool:
     if response.status_code in _OK:
         return True
     problem = problem_of(response)
-    if problem.status == _CONFLICT and problem.type != _CHAIN_FORMAT:
+    if problem.type in FINAL_KINDS:
         return True
     raise refusal(problem)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from copy import copy
 from operator import attrgetter
@@ -32,6 +32,7 @@ from bitnexus.node.client.http import (
 )
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
 from bitnexus.node.client.leader import LeaderFinder
+from bitnexus.node.client.subjects import subject_of
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.problem_kinds import (
     CLUSTER_ID_HEADER,
@@ -49,13 +50,12 @@ if TYPE_CHECKING:
         Callable,
         Collection,
         Coroutine,
-        Sequence,
     )
 
 Answer = TypeVar("Answer")
 
-RETRIED: Final = frozenset({408, 429, 500, 502, 503, 504, 507})
-"""The status codes after which another attempt may succeed."""
+RETRIED: Final = frozenset({408, 429, *range(500, 1000)})
+"""The status codes after which another attempt may succeed. Proxies use many 5xx codes."""
 TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 """The environment variable that names a CA file to trust instead of the system's CAs."""
 
@@ -80,6 +80,12 @@ _LONGEST_PAUSE_S: Final = 1.0
 _ENDLESS_S: Final = 1e9
 _ENDLESS_DIGITS: Final = 10
 
+_OK: Final = range(200, 300)
+_NOT_PROCESSED: Final = frozenset({400, 401, 405, 407, 411, 413, 414, 415, 421, 426, 431})
+"""The status codes that RFC 9110 and RFC 6585 define as a refusal to process the request.
+
+403 and 404 are missing, because a firewall can block a response, and an error page can be missing.
+"""
 _UNAUTHENTICATED: Final = 401
 _MISDIRECTED: Final = 421
 _TOO_MANY: Final = 429
@@ -103,6 +109,8 @@ class Request(msgspec.Struct, frozen=True):
     body: bytes | None = None
     parameters: Mapping[str, str] = msgspec.field(default_factory=dict)
     is_timed: bool = False
+    subjects: Sequence[str | None] = ()
+    """The ids or accounts that the response may be about. None allows a success that names none."""
 
 
 _READ_CLUSTER: Final = Request("GET", "/api/v1/cluster")
@@ -258,6 +266,9 @@ class HttpNodes(NodePicker):
                 response = await self.attempt(url, request, attempts.attempt_s())
             except RequestError as error:
                 return failure_at(url, error)
+            status = response.status_code
+            if request.method != "GET" and status not in _OK and status not in RETRIED:
+                attempts.may_be_recorded |= may_hide_outcome(problem_of(response))
             return response if is_final(response) else failure_of(problem_of(response))
 
         response = await attempts.first_answer(ask, size_bytes=len(request.body or b""))
@@ -371,6 +382,7 @@ class HttpNodes(NodePicker):
             connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
             block_s=min(MAX_BLOCKING_S, self.silence_s, attempt_s),
             on_connected=lambda: self._require_current(url, incarnation, ConnectError),
+            is_expected=lambda response: _check_subject(url, request, response),
         )
         response = await self._finish_within(url, attempt_s, sending)
         if response.status_code == _MISDIRECTED:
@@ -640,6 +652,26 @@ def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | N
         raise ValueError(f"{named_by}: {trusted}: {error.strerror}") from error
 
 
+def _check_subject(url: str, request: Request, response: Response) -> bool:
+    """Return False if a successful response lacks its subject. Raises ReadError for another."""
+    if not request.subjects or (subject := subject_of(response.content)) in request.subjects:
+        return True
+    if subject is None:
+        return response.status_code not in _OK
+    # The message omits the subject, which may belong to another customer.
+    raise ReadError(url, "received the response to another request")
+
+
+def may_hide_outcome(problem: Problem) -> bool:
+    """Return True if a proxy may have sent this error after it forwarded the request."""
+    return not is_from_node(problem) and problem.status not in _NOT_PROCESSED
+
+
+def is_from_node(problem: Problem) -> bool:
+    """Return True if a node wrote the problem details, and False if a proxy did."""
+    return problem.type.startswith(TYPE_PREFIX)
+
+
 def failure_at(url: str, error: RequestError) -> Failure:
     """Convert a transport error to a retryable failure."""
     detail = f"{url}: {type(error).__name__} {error}".rstrip()
@@ -675,11 +707,14 @@ def worse_of(one: Failure | None, other: Failure) -> Failure:
 
 def problem_of(response: Response) -> Problem:
     """Decode a response's problem details, or synthesize them for a proxy's error page."""
+    status = response.status_code
     try:
         problem = msgspec.json.decode(response.content, type=Problem)
     except DECODE_ERRORS:
-        detail = f"{response.host} returned status {response.status_code} without problem details"
-        problem = Problem(type="about:blank", title="", status=response.status_code, detail=detail)
+        detail = f"{response.host} returned status {status} without problem details"
+        problem = Problem(type="about:blank", title="", status=status, detail=detail)
+    if not is_from_node(problem):
+        problem = msgspec.structs.replace(problem, status=status)
     header = response.headers.get("retry-after", "")
     if header.isascii() and header.isdigit():
         # The header takes precedence, because a proxy may have set it.

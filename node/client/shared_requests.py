@@ -111,8 +111,10 @@ class SharedWrites:
         }
         if groups:
             body["groups"] = [list(map(member_of, members)) for members in groups]
+        first = singles[0].raw if singles else groups[0][0].raw
+        request = operations_request(body, [uuid_text(transaction_id(first))])
         try:
-            response = await nodes.exchange(operations_request(body), attempts, is_final_for_one)
+            response = await nodes.exchange(request, attempts, is_final_for_one)
         except RejectedError as error:
             if any(fault.path == "$.groups" for fault in error.problem.errors):
                 self._no_groups_until = monotonic() + UNSUPPORTED_S
@@ -126,9 +128,10 @@ class SharedWrites:
             return [UnknownOutcomeError(identifier, detail) for identifier in ids]
 
 
-def operations_request(body: dict[str, Any]) -> Request:
-    """Return a request to `POST /operations`."""
-    return Request("POST", f"{LEDGER_PATH}operations", msgspec.json.encode(body), is_timed=True)
+def operations_request(body: dict[str, Any], ids: Sequence[str]) -> Request:
+    """Return a request to `POST /operations`, whose first result must have one of the `ids`."""
+    content = msgspec.json.encode(body)
+    return Request("POST", f"{LEDGER_PATH}operations", content, is_timed=True, subjects=ids)
 
 
 async def try_reads(
@@ -139,9 +142,11 @@ async def try_reads(
     The page omits missing and forbidden accounts. The request has no `min_index`, so that one read
     never makes the others wait for a block.
     """
-    names = msgspec.json.encode([one.name for one in reads]).decode()
-    query = {"names": names, "consistency": reads[0].query["consistency"]}
-    request = Request("GET", f"{LEDGER_PATH}accounts", parameters=query, is_timed=True)
+    names, consistency = [one.name for one in reads], reads[0].query["consistency"]
+    query = {"names": msgspec.json.encode(names).decode(), "consistency": consistency}
+    request = Request(
+        "GET", f"{LEDGER_PATH}accounts", parameters=query, is_timed=True, subjects=[*names, None]
+    )
     page = decode_body(await nodes.exchange(request, attempts, is_final_for_one), AccountPage)
     left = page.accounts[::-1]
     found = [left.pop() if left and left[-1].account == one.name else None for one in reads]

@@ -48,13 +48,16 @@ class _SocketStream:
                 self._flush()
             try:
                 return self._socket.recv(_READ_BYTES)
-            except BlockingIOError:
-                continue
+            except OSError as error:
+                _check_origin(error)
+                if not isinstance(error, BlockingIOError):
+                    raise
 
     def is_quiet(self) -> bool:
         try:
             self._socket.recv(1, _socket.MSG_PEEK)
         except OSError as error:
+            _check_origin(error)
             return isinstance(error, BlockingIOError) and not self._unsent
         return False
 
@@ -65,10 +68,12 @@ class _SocketStream:
     def _flush(self) -> None:
         try:
             del self._unsent[: self._socket.send(self._unsent)]
-        except BlockingIOError:
-            pass
-        except ConnectionError:
-            self._unsent.clear()  # `read` returns an early response, or reports the failure
+        except OSError as error:
+            _check_origin(error)
+            if isinstance(error, ConnectionError):
+                self._unsent.clear()  # `read` returns an early response, or reports the failure
+            elif not isinstance(error, BlockingIOError):
+                raise
 
     def _block(self, seconds: float) -> None:
         try:
@@ -94,6 +99,16 @@ class _SocketStream:
                 self._loop.remove_writer(self._socket.fileno())
             self._ready.set()
             self._ready = None
+
+
+def _check_origin(error: OSError) -> None:
+    """Raise Interruption if a signal handler raised `error`, and not the socket.
+
+    A handler can run after `send` or `recv` has moved its bytes, so repeating that call would send
+    the bytes twice or lose them. Unlike the socket, a handler adds a frame to the traceback.
+    """
+    if error.__traceback__ is not None and error.__traceback__.tb_next is not None:
+        raise Interruption(error) from error
 
 
 class _TlsStream:

@@ -36,7 +36,10 @@ def single_request(raw: bytes, source: IdSource) -> Request:
     """Return the request that submits one operation."""
     operation = operation_of(raw)
     body = msgspec.json.encode(_body(raw, operation, source))
-    return Request(*route_of(operation), body, is_timed=True)
+    subjects = [uuid_text(operation.id)]
+    if isinstance(operation.terms, terms.Open | terms.Update):  # the result is the account
+        subjects.append(operation.user_id)
+    return Request(*route_of(operation), body, is_timed=True, subjects=subjects)
 
 
 def route_of(operation: terms.Operation) -> tuple[str, str]:

@@ -116,6 +116,8 @@ class _Call:
     request: Submit | LookUp
     answer: asyncio.Future[tuple[PortOutcome, ...]]
     is_sent: bool = False
+    received_before: int = 0
+    """The number of messages that the link had received when it sent the request."""
 
 
 class PortLink:
@@ -128,6 +130,7 @@ class PortLink:
         self._unsent: dict[int, _Call] = {}
         self._deadlines = Deadlines[int](self._expire)
         self._last_number = 0
+        self._received = 0
         self._connection: _Connection | None = None
         self._connecting = asyncio.Lock()
         self._waits = Waits()
@@ -197,6 +200,7 @@ class PortLink:
 
     def take(self, message: bytes) -> None:
         """Deliver the responses in a message, ignoring responses to calls that have ended."""
+        self._received += 1
         try:
             answers = decode_answers(message)
         except DECODE_ERRORS as error:
@@ -227,7 +231,7 @@ class PortLink:
             if not self._connection.send(calls):
                 return
             for call in calls:
-                call.is_sent = True
+                call.is_sent, call.received_before = True, self._received
                 self._unsent.pop(call.request.number, None)
 
     def _next_calls(self) -> list[_Call]:
@@ -246,6 +250,9 @@ class PortLink:
         if call is not None and not call.answer.done():
             detail = f"{self.address} did not respond in time"
             call.answer.set_exception(LinkError(detail, may_be_recorded=call.is_sent))
+            # A gateway may have forgotten the connection, which the heartbeats detect much later.
+            if call.is_sent and call.received_before == self._received:
+                self._break("did not respond in time")
 
     def _break(self, words: str) -> None:
         connection, self._connection = self._connection, None

@@ -78,21 +78,18 @@ async def test_a_batch_is_sent_again_as_it_was():
         assert [{"balance": 1}] * 2 == payloads(node)
 
 
-async def test_a_receipt_with_another_id_is_refused():
-    """This applies to single transactions and to batches."""
-    script = (Answer(201, receipt_for(OTHER)), of_each(lambda _: receipt_for(OTHER), status=201))
-    async with ScriptedNode(*script) as node, LedgerClient([node.url]) as client:
-        with pytest.raises(UnknownOutcomeError, match=OTHER):
-            await record(client, transaction_id=ID)
-        new = NewTransaction(id=ID, user_id="a", kind="k", payload=1)
+async def test_a_later_receipt_of_a_batch_with_another_id_is_refused():
+    answer = of_each(receipt_for, lambda _: receipt_for(OTHER), status=201)
+    async with ScriptedNode(answer) as node, LedgerClient([node.url]) as client:
+        news = [NewTransaction(id=one, user_id="a", kind="k", payload=1) for one in (ID, None)]
         with pytest.raises(
             Exception, match=f"{ID} may have been recorded: .* received one for {OTHER}"
         ):
-            await client.record_transactions([new])
+            await client.record_transactions(news)
 
 
 async def test_a_receipt_with_another_id_is_refused_over_a_client_port(monkeypatch):
-    monkeypatch.setattr("bitnexus.node.api.serializers.uuid_text", lambda _: OTHER)
+    monkeypatch.setattr("bitnexus.node.protocol.receipts.uuid_text", lambda _: OTHER)
     async with port_stage() as stage, LedgerClient([stage.port.url]) as client:
         with pytest.raises(UnknownOutcomeError, match=OTHER):
             await record(client, transaction_id=ID)

@@ -14,7 +14,6 @@ from bitnexus.node.client.ledger import (
     NewTransaction,
     ProtocolError,
     Receipt,
-    RejectedError,
     UnavailableError,
     UnknownOutcomeError,
 )
@@ -329,7 +328,7 @@ async def test_answer_of_another_service_is_an_error():
                 await record(client)
         with pytest.raises(ProtocolError):
             await client.members()
-        with pytest.raises(RejectedError, match="returned status 418 without problem details"):
+        with pytest.raises(UnknownOutcomeError, match="status 418 without problem details"):
             await record(client)
 
 
@@ -382,7 +381,7 @@ async def test_a_batch_that_runs_out_of_time():
     "answer",
     [
         Answer(201, {"receipts": []}),
-        Answer(201, {"receipts": [{"id": "x", "status": "pending"}]}),
+        of_each(lambda identifier: {"id": identifier, "status": "pending"}, status=201),
         Answer(201, {"receipts": [7]}),
         Answer(201, b"{}"),
         Answer(409, b"{}"),

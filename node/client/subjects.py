@@ -1,0 +1,38 @@
+"""Finds the transaction or account that a response is about, without decoding all of it.
+
+HTTP/1.1 matches responses to requests only by their order. The transport therefore compares this
+subject with the request before it lets another call use the connection.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from bitnexus.consensus.payload import DECODE_ERRORS
+
+
+class _Named(msgspec.Struct, gc=False):
+    """The fields of any response that name a subject, or that contain the items that do."""
+
+    id: str | None = None
+    account: str | None = None
+    receipt: _Named | None = None
+    results: tuple[msgspec.Raw, ...] = ()
+    receipts: tuple[msgspec.Raw, ...] = ()
+    accounts: tuple[msgspec.Raw, ...] = ()
+
+
+_NAMED: Final = msgspec.json.Decoder(_Named)
+
+
+def subject_of(content: bytes) -> str | None:
+    """Return the id or else the account in a body or its first item, or None if it has neither."""
+    try:
+        named = _NAMED.decode(content)
+        if items := named.results or named.receipts or named.accounts:
+            named = _NAMED.decode(items[0])
+    except DECODE_ERRORS:
+        return None
+    return (named.receipt or named).id or named.account

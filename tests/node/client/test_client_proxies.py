@@ -1,0 +1,161 @@
+"""A proxy's response, or the response to another request, is never taken for the call's own."""
+
+import asyncio
+
+import pytest
+
+from bitnexus import (
+    BatchError,
+    LedgerClient,
+    NewTransaction,
+    NewTransfer,
+    RejectedError,
+    UnknownChangeFateError,
+    UnknownOutcomeError,
+)
+from tests.node.client.test_client_retries import (
+    ID,
+    UNKNOWN,
+    committed,
+    problem,
+    receipt_for,
+    record,
+    watch_pauses,
+)
+from tests.node.port_stage import port_stage
+from tests.node.scripted_node import Answer, HangUp, ScriptedNode
+from tests.stream_server import stream_server
+
+pytestmark = pytest.mark.asyncio
+
+OTHER = "00000000-0000-0000-0000-000000000005"
+ACCOUNT = {"currency": "EUR", "decimals": 2, "balance": "1.00", "held": "0.00", "available": "1.00"}
+ACCOUNT |= {"floor": None, "closed": False, "version": 1, "read_index": 1}
+TRANSFER = receipt_for(str(ID)) | {"kind": "transfer", "status": "posted", "postings": []}
+TRANSFER |= {"date": "2026-01-01"}
+
+
+def gateway_problem(status):
+    return Answer(status, {"type": "about:blank", "title": "", "status": status, "detail": "no"})
+
+
+def pay(client):
+    return client.transfer("ada", "shop", 1, "EUR", id=ID)
+
+
+def pay_twice(client):
+    movement = {"source": "ada", "target": "shop", "amount": 1, "currency": "EUR"}
+    return client.transfers([NewTransfer(id=one, **movement) for one in (ID, OTHER)])
+
+
+def failed(identifier, answer):
+    return {"id": str(identifier), "status": "failed", "problem": answer.body}
+
+
+@pytest.mark.parametrize("status", [501, 520, 524, 599])
+async def test_any_server_error_of_a_proxy_is_retried(status):
+    async with ScriptedNode(Answer(status), committed) as node, LedgerClient(node.url) as client:
+        watch_pauses(client)
+        assert str(ID) == (await record(client, transaction_id=ID)).id
+
+
+@pytest.mark.parametrize("make", [Answer, gateway_problem])
+@pytest.mark.parametrize("status", [302, 403, 404, 409, 422, 499])
+async def test_a_proxy_cannot_reject_a_write_that_it_may_have_forwarded(make, status):
+    async with ScriptedNode(*[make(status)] * 3) as node, LedgerClient(node.url) as client:
+        with pytest.raises(UnknownOutcomeError):
+            await pay(client)
+        with pytest.raises(BatchError, match="may have been recorded"):
+            await client.record_transactions([NewTransaction(user_id="a", kind="k", payload=1)])
+        with pytest.raises(UnknownChangeFateError):
+            await client.remove_member("node2")
+
+
+@pytest.mark.parametrize("status", [400, 401, 413, 431])
+async def test_a_status_that_means_not_processed_is_a_rejection(status):
+    async with ScriptedNode(Answer(status)) as node, LedgerClient(node.url) as client:
+        with pytest.raises(RejectedError, match=str(status)):
+            await pay(client)
+
+
+@pytest.mark.parametrize("make", [Answer, gateway_problem])
+async def test_the_404_of_a_proxy_is_not_a_missing_account(make):
+    async with ScriptedNode(make(404)) as node, LedgerClient(node.url) as client:
+        with pytest.raises(RejectedError) as caught:
+            await client.account("ada")
+    assert RejectedError is caught.type
+
+
+@pytest.mark.parametrize(
+    "foreign",
+    [
+        Answer(200, ACCOUNT | {"account": "bob"}),
+        Answer(201, TRANSFER | {"id": OTHER}),
+        problem(409, "declined", id=OTHER, reason="insufficient_funds", account="ada"),
+        problem(404, "not-found", id=OTHER),
+    ],
+)
+@pytest.mark.parametrize(
+    ("call", "own"),
+    [
+        (pay, TRANSFER),
+        (lambda client: client.get_transfer(ID), TRANSFER),
+        (lambda client: client.account("ada"), ACCOUNT | {"account": "ada"}),
+        (lambda client: client.open_account("ada", currency="EUR"), ACCOUNT | {"account": "ada"}),
+        (lambda client: client.receipt(ID), {"status": "unknown"}),
+        (lambda client: record(client, transaction_id=ID), receipt_for(str(ID))),
+    ],
+)
+async def test_the_response_to_another_request_causes_a_retry(foreign, call, own):
+    script = Answer(200, own), foreign, Answer(200, own)
+    async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
+        watch_pauses(client)
+        assert await call(client) == await call(client)
+
+
+async def test_a_rejection_in_a_batch_is_not_definite_after_a_lost_attempt():
+    results = [failed(ID, problem(403, "forbidden")), TRANSFER | {"id": OTHER}]
+    script = HangUp(), Answer(200, {"results": results})
+    async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
+        watch_pauses(client)
+        with pytest.raises(BatchError) as caught:
+            await pay_twice(client)
+    assert UnknownOutcomeError is type(caught.value.outcomes[0])
+
+
+async def test_a_rejected_transfer_is_posted_if_the_retry_of_its_batch_records_it():
+    first = [failed(ID, problem(403, "forbidden")), failed(OTHER, UNKNOWN)]
+    script = [
+        Answer(200, {"results": one}) for one in (first, [TRANSFER, TRANSFER | {"id": OTHER}])
+    ]
+    async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
+        watch_pauses(client)
+        assert ["posted"] * 2 == [one.status for one in await pay_twice(client)]
+
+
+async def test_a_client_port_connection_that_a_gateway_forgot_is_replaced():
+    upstreams = []
+
+    async def copy(reader, writer):
+        while data := await reader.read(1 << 16):
+            writer.write(data)
+
+    async def forward(reader, writer):
+        from_node, to_node = await asyncio.open_connection(host, int(port))
+        upstreams.append(to_node)
+        await asyncio.gather(copy(reader, to_node), copy(from_node, writer), return_exceptions=True)
+
+    async with port_stage() as stage, stream_server(forward) as gateway:
+        address, _, key = stage.port.url.removeprefix("tcp://").partition("?")
+        host, port = address.split(":")
+        url = f"tcp://127.0.0.1:{gateway.sockets[0].getsockname()[1]}?{key}"
+        async with LedgerClient(url, attempt_timeout_s=60) as client:
+            await record(client)
+            upstreams[0].write = lambda _: None
+            with pytest.raises(UnknownOutcomeError):
+                await record(client, timeout_s=0.05)
+            assert client._ports._links[0].connection is None
+            await record(client)
+        for upstream in upstreams:
+            upstream.transport.abort()
+    assert 2 == len(upstreams)
