@@ -16,6 +16,7 @@ PACKAGES = {
     "promtool": "prometheus",
     "setpriv": "util-linux",
     "systemd-analyze": "systemd",
+    "uwsgi_python3": "uwsgi-core and uwsgi-plugin-python3",
     "weed": "seaweedfs (conda-forge)",
 }
 """The packages whose names differ from their programs. They are Debian's unless marked."""

@@ -87,11 +87,12 @@ def new_loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def _threaded_loop_type() -> Callable[[], asyncio.AbstractEventLoop]:
-    from concurrent.futures import ThreadPoolExecutor
+    import socket
+    from concurrent.futures import Future, ThreadPoolExecutor
 
     # The default loop on Windows cannot watch sockets, and uvloop's clock stops while it idles.
     class ThreadedLoop(asyncio.SelectorEventLoop):
-        """Runs each blocking call, such as a name lookup, in a thread that ends with the call.
+        """Runs each blocking call, such as a signer, in a thread that ends with the call.
 
         A process that was forked without Python's hooks would wait forever at exit for the idle
         threads of its parent's executor.
@@ -103,6 +104,20 @@ def _threaded_loop_type() -> Callable[[], asyncio.AbstractEventLoop]:
                 return super().run_in_executor(own, func, *args)
             finally:
                 own.shutdown(wait=False)
+
+        async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:  # noqa: ANN401 - as in socket
+            """Use no executor, because a background lookup can be in flight during a fork."""
+            found: Future[object] = Future()
+            found.set_running_or_notify_cancel()
+
+            def resolve() -> None:
+                try:
+                    found.set_result(socket.getaddrinfo(host, port, **options))
+                except (OSError, ValueError) as error:
+                    found.set_exception(error)
+
+            threading.Thread(target=resolve, name="bitnexus-lookup", daemon=True).start()
+            return await asyncio.wrap_future(found, loop=self)
 
     return ThreadedLoop
 
