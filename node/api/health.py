@@ -6,6 +6,7 @@ there is no second set of counters and no global registry.
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
@@ -25,7 +26,7 @@ from bitnexus.node.protocol.shapes import Health
 from bitnexus.node.runtime.histogram import BOUNDS_S
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from prometheus_client.metrics_core import Metric
 
@@ -36,6 +37,14 @@ if TYPE_CHECKING:
 _OK: Final = 200
 _PREFIX: Final = "bitnexus_"
 _COUNTER_SUFFIX: Final = "_total"
+ALARM_CODES: Final = (
+    *("ACCESS", "BACKUP", "CERTIFICATE", "CLOCK", "CLOCKBEHIND", "CLOCKSTEP", "COPY", "CORRUPT"),
+    *("DAMAGED", "DATEINDEX", "DISKFAULT", "DISKFILLS", "FORMAT", "INDEXAHEAD", "LEADERLESS"),
+    *("NOSPACE", "REJECTED", "REMOVED", "ROLLEDBACK", "SILENT", "SPLITBRAIN", "STALLED"),
+    *("SUPERSEDED", "WITNESS"),
+)
+"""The labels of `alarm_active`. The list is fixed, because some alarms quote other programs."""
+_NO_CODE: Final = "OTHER"
 
 
 class _ValueCollector(Collector):
@@ -57,6 +66,21 @@ class _ValueCollector(Collector):
         build = GaugeMetricFamily(*_described("build_info"), labels=["version"])
         build.add_metric([VERSION], 1)
         yield build
+
+
+class _AlarmCollector(Collector):
+    """Exposes the number of active alarms with each code."""
+
+    def __init__(self, alarms: Sequence[str]) -> None:
+        codes = (alarm.partition(":")[0] for alarm in alarms)
+        self._counts = Counter(code if code in ALARM_CODES else _NO_CODE for code in codes)
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield one gauge with a sample for every code, so that no series appears or vanishes."""
+        active = GaugeMetricFamily(*_described("alarm_active"), labels=["code"])
+        for code in (*ALARM_CODES, _NO_CODE):
+            active.add_metric([code], self._counts[code])
+        yield active
 
 
 class _HistogramCollector(Collector):
@@ -104,6 +128,7 @@ def read_metrics(api: ApiContext, _request: ApiRequest) -> Reply:
         "http_pages_refused_total": api.pages.refused + api.barriers.refused,
     }
     registry.register(_ValueCollector(numbers, api.counts))
+    registry.register(_AlarmCollector(api.node.alarms))
     registry.register(_HistogramCollector(api.node))
     return Reply(_OK, generate_latest(registry), CONTENT_TYPE_LATEST.encode("ascii"))
 

@@ -61,6 +61,10 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
             "affected clients can resume on another node."
         ),
         "events_sent_total": "Events sent on all streams.",
+        "token_expiry_unix_s": (
+            "The time at which the next token expires as a Unix timestamp, or 0 if no valid token "
+            "has an expiry. `bitnexus token list` shows that token."
+        ),
         "certificate_ends_s": (
             "The expiry time of the node's TLS certificate as a Unix timestamp, or 0 if there is "
             "no certificate. Run `bitnexus cluster renew` 30 days before the certificate expires."
@@ -158,6 +162,10 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
     "Process": {
         "alarms": (
             "The number of active alarms on this node. `bitnexus status` shows their messages."
+        ),
+        "alarm_active": (
+            "The number of active alarms on this node by `code`, such as `CORRUPT` or `COPY`. "
+            "Alarms without a code count as `OTHER`."
         ),
         "dependencies_stalled": "The number of stalled dependencies (disk, index and log).",
         "loop_stall_worst_us": (

@@ -1,19 +1,26 @@
 """Checks the metrics' help texts against a running node, and docs/metrics.md against the alarms."""
 
+import json
 import re
+import subprocess
+import time
 from pathlib import Path
 
 import httpx
 import msgspec
 import pytest
 
+from bitnexus.node.api.health import ALARM_CODES
+from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.metric_help import METRIC_GROUPS
 from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.runtime.node import Node
+from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders, free_ports
+from tests.programs import require_program
 from tools.public_api import alarm_codes
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -60,4 +67,83 @@ def test_alerts_name_an_action_and_use_metrics_that_exist():
 
 
 def test_every_alarm_has_a_remedy():
-    assert set(re.findall(r"(?m)^\| `([A-Z]+)` \|", PAGE)) == alarm_codes()
+    assert set(re.findall(r"(?m)^\| `([A-Z]+)` \|", PAGE)) == alarm_codes() == set(ALARM_CODES)
+
+
+def test_every_alert_has_a_severity_and_a_link():
+    """`test_links` checks that each link resolves."""
+    for alert in ALERTS.split("- alert: ")[1:]:
+        assert re.search(r"labels: \{severity: (critical|warning)\}", alert), alert
+        assert re.search(r"runbook_url: docs/\S+\.md", alert), alert
+
+
+@pytest.mark.asyncio
+async def test_metrics_name_each_alarm_and_the_next_expiry_of_a_token(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    made = [
+        run("token", "new", name, "--may", "read", *expiry).stdout
+        for name, *expiry in (["a"], ["b", "--expires", "9d"], ["c", "--expires", "2d"])
+    ]
+    headers = {"authorization": "Bearer " + re.search(r"bnx_\S+", made[0])[0]}
+    (config,) = cluster_folders(tmp_path, 1)
+    config = msgspec.structs.replace(config, access_file=tmp_path / "access.toml")
+    async with Node(config) as node:
+        node._parts.loop.halt("CORRUPT: for a test")
+        node._parts.halts.saved.append("FATAL: a message from another program")
+        server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
+        await server.start()
+        try:
+            async with httpx.AsyncClient(base_url=server.url, trust_env=False) as http:
+                text = (await http.get("/metrics", headers=headers)).text
+        finally:
+            await server.stop()
+    assert ["CORRUPT", "OTHER"] == re.findall(r'alarm_active\{code="(\w+)"\} 1', text)
+    assert "\nbitnexus_alarms 2.0\n" in text
+    expiry_s = float(re.search(r"(?m)^bitnexus_token_expiry_unix_s (\S+)", text)[1])
+    assert 2 == round((expiry_s - time.time()) / 86_400)
+
+
+_401 = 'bitnexus_http_answers_total{status="401"}'
+FIRING = [
+    ('bitnexus_alarm_active{code="ROLLEDBACK"}', "1x200", {"NodeHalted": "critical"}),
+    ('bitnexus_alarm_active{code="COPY"}', "1x200", {}),
+    ("bitnexus_alarms", "1x200", {"Alarm": "warning"}),
+    ("bitnexus_token_expiry_unix_s", "0x200", {}),
+    ("bitnexus_token_expiry_unix_s", "2000000x200", {}),
+    ("bitnexus_token_expiry_unix_s", "500000x200", {"TokenExpires": "warning"}),
+    (
+        "bitnexus_token_expiry_unix_s",
+        "50000x200",
+        {"TokenExpires": "warning", "TokenExpiresSoon": "critical"},
+    ),
+    (_401, "0+10x200", {}),
+    (_401, "0+10x160 1700+100x40", {"AuthenticationFails": "critical"}),
+    (_401, "_x160 1+10x40", {"AuthenticationFails": "critical"}),
+]
+
+
+def test_alerts_tell_an_outage_from_a_nuisance(tmp_path):
+    require_program("promtool")
+    tests = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": values}],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname, severity) (ALERTS{alertstate="firing"})',
+                    "eval_time": "3h",
+                    "exp_samples": [
+                        {
+                            "labels": f'{{alertname="Ledger{name}",severity="{severity}"}}',
+                            "value": 1,
+                        }
+                        for name, severity in firing.items()
+                    ],
+                }
+            ],
+        }
+        for series, values, firing in FIRING
+    ]
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps({"rule_files": [str(DOCS / "alerts.yml")], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", file], check=True)
