@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import signal
 import sys
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -41,7 +42,7 @@ from bitnexus.node.system.log import configure_log
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from bitnexus.node.api.zmq_port.server import ClientPort
     from bitnexus.node.config import NodeConfig
@@ -80,8 +81,57 @@ def run_node(data_dir: Path) -> None:
 async def _serve(
     config: NodeConfig, credentials: Credentials, *, now_s: Callable[[], float] = time.monotonic
 ) -> None:
-    """Run the node, and restart it after a bulk copy or corruption that a restart can repair."""
+    """Run the node. After a failure, stay alive while this process has a deleted chain open.
+
+    A running node halts in that case (`HaltGuard`). A slow deletion can instead remove the index
+    first, and then remove the chain while the node restarts.
+    """
     asked = _stop_asked()
+    with closing(_KeptChain(config.chain_dir / "data.mdb")) as kept:
+        serve_once = partial(_serve_once, config, credentials, asked, on_started=kept.open)
+        try:
+            await _serve_restarting(config, serve_once, now_s)
+        except Exception as error:
+            if (path := kept.rescue_path) is not None:
+                advice = f"copy {path} before you stop this process (docs/operating.md)"
+                _log.critical("chain_deleted", error=str(error), advice=advice)
+                await asked.wait()
+            raise
+
+
+class _KeptChain:
+    """A descriptor of the chain's file that outlasts the restarts of the node."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._descriptor: int | None = None
+
+    @property
+    def rescue_path(self) -> str | None:
+        """The path from which the file can be copied, or None unless the file was deleted."""
+        if self._descriptor is None or os.fstat(self._descriptor).st_nlink:
+            return None
+        return f"/proc/{os.getpid()}/fd/{self._descriptor}"
+
+    def open(self) -> None:
+        """Keep the current file instead of the previous file, unless there is no file."""
+        with suppress(OSError):
+            descriptor = os.open(self._file, os.O_RDONLY)
+            self.close()
+            self._descriptor = descriptor
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+
+
+async def _serve_restarting(
+    config: NodeConfig,
+    serve_once: Callable[[BaseException | None], Awaitable[BaseException | None]],
+    now_s: Callable[[], float],
+) -> None:
+    """Run the node, and restart it after a bulk copy or corruption that a restart can repair."""
     if kind := network_file_system(config.data_dir):
         advice = "a network file system may lose or corrupt the chain: put data_dir on a local disk"
         _log.warning("data_dir_on_network", file_system=kind, advice=advice)
@@ -89,7 +139,7 @@ async def _serve(
     cause: BaseException | None = None
     while True:
         try:
-            cause = await _serve_once(config, credentials, asked, cause)
+            cause = await serve_once(cause)
         except (IndexerFailedError, NodeFailedError, StorageError) as error:
             cause = error.__cause__ if isinstance(error, NodeFailedError) else error
             # The node failed during startup.
@@ -126,6 +176,8 @@ async def _serve_once(
     credentials: Credentials,
     asked: asyncio.Event,
     restart_cause: BaseException | None = None,
+    *,
+    on_started: Callable[[], None] = lambda: None,
 ) -> BaseException | None:
     """Run the node once. Return the fatal error, or None after a signal."""
     node = Node(config, beside=partial(_import_rest, config))
@@ -133,6 +185,7 @@ async def _serve_once(
     node.follows_copy = isinstance(restart_cause, ChainCopiedError)
     cause = None
     if await _start(node, asked):
+        on_started()
         cause = await _serve_started(node, config, credentials, asked)
     _log.info("node_stopped", name=config.name)
     return cause

@@ -9,8 +9,6 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-import structlog
-
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.raft import Raft
@@ -49,6 +47,7 @@ from bitnexus.node.runtime.deferred_audit import DeferredAudit
 from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
 from bitnexus.node.runtime.monitors.alarm_monitor import AlarmMonitor
 from bitnexus.node.runtime.monitors.disk_space import RESUME_BYTES, ChainDiskSpace
+from bitnexus.node.runtime.monitors.halt_guard import HaltGuard
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
@@ -63,7 +62,6 @@ from bitnexus.node.runtime.status import (
 )
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.files.folder_lock import DirectoryLock
-from bitnexus.node.system.files.saved_alarms import HALTING_CODES, load_alarms, save_alarm
 from bitnexus.node.system.log import current_queue
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.index.store import IndexStore
@@ -80,8 +78,6 @@ if TYPE_CHECKING:
     from bitnexus.storage.lmdb.environment import Room
 
 MICROS_PER_MILLI: Final = 1_000
-
-_log = structlog.get_logger("node")
 
 
 class Owner(Protocol):
@@ -150,7 +146,7 @@ class Components:
         )
         opened.callback(self.chain.close)
         self._node.cluster_id = self.chain.cluster_id
-        self.repairs = DamageHandler(self.chain, dsn=config.postgres_dsn, on_index=self._node.fail)
+        self.repairs = DamageHandler(self.chain, config=config, on_index=self._node.fail)
         self.indexer = Indexer(
             on_applied=self._on_indexed,
             on_failure=self._node.fail,
@@ -223,7 +219,7 @@ class Components:
             confirm_clock=self.clock.confirm,
         )
         await self._open_history()
-        self._restore_alarms()
+        self.halts = HaltGuard(config.data_dir, self.chain, self.loop)
         await self._open_transport(opened)
         if self._node.failed is not None or self._is_stopped():
             raise NodeFailedError("the node was stopped during startup") from self._node.failed
@@ -261,21 +257,6 @@ class Components:
         self.index.check_file()
         return room
 
-    def _restore_alarms(self) -> None:
-        """Raise the saved alarms again, and save the alarm of a future halt."""
-        self.loop.on_halted = self._save_alarm
-        self._saved_alarms = load_alarms(self.config.data_dir)
-        for alarm in self._saved_alarms:
-            if alarm.startswith(HALTING_CODES):
-                self.loop.halt(alarm)
-
-    def _save_alarm(self, alarm: str) -> None:
-        """Save the alarm of a halt. This blocks the event loop, which no longer runs consensus."""
-        try:
-            save_alarm(self.config.data_dir, alarm)
-        except OSError as error:
-            _log.error("alarm_not_saved", error=str(error))
-
     def _on_caught_up(self, _read_index: int) -> None:
         self.has_caught_up = True
 
@@ -289,6 +270,7 @@ class Components:
             self._run_task(opened, self.administration.initialize_chain(chain_format, key))
         self._start_copies(opened)
         self._run_task(opened, self._copy_then_audit())
+        self._run_task(opened, self.halts.run())
         self._run_task(opened, self.clock.run())
         self._run_task(opened, self._snapshots.run())
         secret = self.bootstrap.identity.index_secret
@@ -487,6 +469,7 @@ class Components:
             self._run_task(opened, self.checkpointer.run())
             comparison = PostgresComparison(dsn, self.checkpointer, self.raft, self.chain)
             self._run_task(opened, self.rollbacks.run(comparison))
+        if dsn is not None or self.backup is not None:
             self._run_task(opened, self.repairs.ask_archive())
 
     def _run_task(self, opened: AsyncExitStack, work: Coroutine[None, None, None]) -> None:
@@ -567,7 +550,8 @@ class Components:
         access = (self._node.credentials_alarm, self.watch.access_alarm)
         backup = None if self.backup is None else self.backup.alarm
         own = (
-            *(alarm for alarm in self._saved_alarms if alarm not in found),
+            *(alarm for alarm in self.halts.saved if alarm not in found),
+            self.halts.alarm,
             *self.stalls.alarms,
             self.disk_space.alarm,
             self.clock.alarm,

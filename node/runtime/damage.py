@@ -1,10 +1,10 @@
 """Handles disk corruption that a read, the index process or the scrubber finds at run time.
 
 A damaged block is quarantined and fetched from other members (`node.member.block_repair`), or from
-PostgreSQL if no member has it. Every copy is verified by its hash. Damaged derived rows are
-rewritten. A damaged index stops the node, which then restarts and rebuilds it. A chain that
-violates a consensus rule raises the CORRUPT alarm, because no member has a better copy. All writes
-go through the loop's writer thread.
+PostgreSQL and the backup repository if no member has it. Every copy is verified by its hash.
+Damaged derived rows are rewritten. A damaged index stops the node, which then restarts and rebuilds
+it. A chain that violates a consensus rule raises the CORRUPT alarm, because no member has a better
+copy. All writes go through the loop's writer thread.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import structlog
 
+from bitnexus.node.recovery.startup_repair.from_copies import copy_names, read_copies
 from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from bitnexus.node.config import NodeConfig
     from bitnexus.node.member.fetching import BlockFetcher
     from bitnexus.node.runtime.loop import MemberLoop
     from bitnexus.storage.chain.derived import Row
@@ -27,9 +29,9 @@ if TYPE_CHECKING:
     from bitnexus.storage.errors import DamagedBlockError
 
 ARCHIVE_PAUSE_S: Final = 1.0
-"""How often to check for damaged blocks that must be fetched from PostgreSQL."""
+"""How often to check for damaged blocks that must be fetched from the copies."""
 ARCHIVE_RETRY_S: Final = 15.0
-"""The delay before PostgreSQL is asked for the same block again."""
+"""The delay before the copies are asked for the same block again."""
 
 _log = structlog.get_logger("repairs")
 
@@ -38,12 +40,12 @@ class DamageHandler:
     """Routes each report of damage in the node's files to the matching repair."""
 
     def __init__(
-        self, chain: ChainStore, *, dsn: str | None, on_index: Callable[[BaseException], None]
+        self, chain: ChainStore, *, config: NodeConfig, on_index: Callable[[BaseException], None]
     ) -> None:
-        """`dsn` locates the optional PostgreSQL copy. `on_index` is called on index damage."""
+        """`config` locates the optional copies. `on_index` is called on index damage."""
         self.rows_repaired = 0
         self._chain = chain
-        self._dsn = dsn
+        self._config = config
         self._on_index = on_index
         self._early: set[int] = set()
         self._mistaken: ChainInvariantError | None = None
@@ -99,16 +101,12 @@ class DamageHandler:
         """The alarm for damaged blocks, or None."""
         if self._fetching is None:
             return None
-        archive = () if self._dsn is None else ("PostgreSQL",)
         names = sorted(member.name for member in self._fetching.peers.values())
-        return self._fetching.block_repair.alarm((*names, *archive))
+        return self._fetching.block_repair.alarm((*names, *copy_names(self._config)))
 
     async def ask_archive(self) -> NoReturn:
-        """Fetch damaged blocks from PostgreSQL if no member has them. Runs until cancelled."""
-        assert self._dsn is not None, "PostgreSQL must be configured"
+        """Fetch damaged blocks from the copies if no member has them. Runs until cancelled."""
         assert self._fetching is not None, "`attach` must be called first"
-        from bitnexus.node.recovery.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
-
         not_there: dict[int, float] = {}
         clock = asyncio.get_running_loop()
         while True:
@@ -118,4 +116,4 @@ class DamageHandler:
             if wanted:
                 not_there.update(dict.fromkeys(wanted, clock.time() + ARCHIVE_RETRY_S))
                 assert self._loop is not None, "`attach` must be called first"
-                await read_archive(self._dsn, wanted, self._loop.offer)
+                await read_copies(self._config, wanted, self._loop.offer)

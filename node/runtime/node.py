@@ -583,6 +583,8 @@ class Node(AccountMethods):
 
     def fail(self, error: BaseException) -> None:
         """Stop participating because of an internal error, which `wait_ended` then raises."""
+        if self._parts.is_running and self._parts.halts.absorbs(error):
+            return
         if self.failed is None:
             self.failed = error
         if self._parts.is_running:

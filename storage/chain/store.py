@@ -305,6 +305,10 @@ class ChainStore:
         """Change the size at which the store counts as full. Any thread may call this."""
         self._environment.max_map_bytes = max_map_bytes
 
+    def check_file(self) -> None:
+        """Raise StoreReplacedError unless the open file is still at its path. May block."""
+        self._environment.check_file()
+
     def probe_space(self, needed_bytes: int) -> Room:
         """Check that `needed_bytes` plus the reserve fit, and that the file is still at its path.
 

@@ -3,7 +3,7 @@
 The Raft core needs the tips, the term boundaries, the membership changes and every block not known
 to be committed. If LMDB pages or essential rows are damaged, the store is rebuilt from the data
 that still verifies (`storage.chain.salvage`). Missing blocks are fetched by hash from peers and
-PostgreSQL. Meanwhile the node does not vote or replicate, but it serves blocks to other repairing
+the copies. Meanwhile the node does not vote or replicate, but it serves blocks to other repairing
 nodes. A block that cannot be found is kept, unless a different block was committed at its index
 (`blocks`, `headers`). If the hard state cannot be recovered, the node never votes again. Damage to
 older blocks is repaired later by the running node.
@@ -38,6 +38,7 @@ from bitnexus.node.peers.transport import Transport
 from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.recovery.bootstrap import lost_chain, open_chain
 from bitnexus.node.recovery.startup_repair.blocks import DamagedBlocks, is_readable
+from bitnexus.node.recovery.startup_repair.from_copies import read_copies
 from bitnexus.node.recovery.startup_repair.headers import DamagedHeaders
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.storage.chain.salvage import (
@@ -81,7 +82,7 @@ HEADERS_AT_ONCE: Final = 1_000
 POLL_S: Final = 0.05
 LOG_INTERVAL_S: Final = 10.0
 ARCHIVE_S: Final = 5.0
-"""The interval between attempts to read missing blocks from PostgreSQL."""
+"""The interval between attempts to read missing blocks from the copies."""
 COMPARE_S: Final = 1.0
 """The interval between requests for the peers' committed blocks while a block is missing."""
 ADVICE: Final = (
@@ -421,7 +422,7 @@ class _BlockFetcher:
                 self._transport.send(peer, Channel.CONTROL, encode_message(question))
 
     async def _escalate(self) -> None:
-        """Periodically log the missing blocks and try to read them from PostgreSQL."""
+        """Periodically log the missing blocks and try to read them from the copies."""
         now_s = time.monotonic()
         if now_s > self._logged_s + LOG_INTERVAL_S:
             self._logged_s = now_s
@@ -431,11 +432,8 @@ class _BlockFetcher:
                 others_committed=self._others_committed,
                 advice=ADVICE if self._peers else SINGLE_MEMBER_ADVICE,
             )
-        dsn = self._config.postgres_dsn
-        if dsn is not None and self._block_repair.missed and now_s > self._archive_s + ARCHIVE_S:
-            from bitnexus.node.recovery.startup_repair.from_postgres import read_archive  # noqa: PLC0415 - see there
-
-            await read_archive(dsn, self._block_repair.missed, self._block_repair.offer)
+        if self._block_repair.missed and now_s > self._archive_s + ARCHIVE_S:
+            await read_copies(self._config, self._block_repair.missed, self._block_repair.offer)
             self._archive_s = time.monotonic()
 
     def _send_requests(self) -> None:

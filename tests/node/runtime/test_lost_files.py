@@ -6,10 +6,17 @@ import shutil
 from contextlib import AsyncExitStack
 
 import pytest
+from structlog.testing import capture_logs
 
+from bitnexus.node.config import ConfigError
+from bitnexus.node.index.process_handle import IndexerFailedError
+from bitnexus.node.keys.identity import IdentityError
+from bitnexus.node.process import run
 from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
 from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
+from bitnexus.node.runtime.monitors import halt_guard
 from bitnexus.node.runtime.node import Node
+from bitnexus.storage.errors import IndexMismatchError
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.test_access_alarm import until
 
@@ -95,6 +102,57 @@ async def test_lost_index_file_is_rebuilt(tmp_path, lose):
     async with Node(config) as node:
         await node.read_barrier(timeout_s=120)
         assert (receipt, []) == ((await node.receipt_status(receipt.id)).receipt, codes(node))
+
+
+async def test_node_keeps_a_deleted_chain_open_if_its_index_fails_first(tmp_path):
+    (config,) = cluster_folders(tmp_path, 1)
+    async with Node(config) as node:
+        await record(node)
+        await node._parts.loop._disk_space.close()
+        shutil.rmtree(config.data_dir)
+        node.fail(IndexerFailedError("the index is gone"))
+        assert (None, ["CORRUPT", "DISKFAULT"]) == (node.failed, codes(node))
+        shutil.copy(re.search(r"/proc/\S+", node.obstacle)[0], tmp_path / "rescued")
+
+
+async def test_process_keeps_a_chain_open_that_is_deleted_during_a_restart(tmp_path, monkeypatch):
+    (config,), asked = cluster_folders(tmp_path, 1), asyncio.Event()
+
+    async def delete_slowly(node, *_):
+        await record(node)
+        await node.stop()
+        return IndexMismatchError("its file was deleted")
+
+    monkeypatch.setattr(run, "_stop_asked", lambda: asked)
+    monkeypatch.setattr(run, "_serve_started", delete_slowly)
+    monkeypatch.setattr(run, "prepare_restart", lambda *_: not shutil.rmtree(config.data_dir))
+    with capture_logs() as logs:
+        serving = asyncio.create_task(run._serve(config, None))
+        await until(lambda: serving.done() or any("advice" in line for line in logs))
+    shutil.copy(re.search(r"/proc/\S+", logs[-1]["advice"])[0], tmp_path / "data.mdb")
+    assert b"ada" in (tmp_path / "data.mdb").read_bytes()
+    asked.set()
+    with pytest.raises((OSError, ConfigError, IdentityError)):
+        await serving
+
+
+@pytest.mark.parametrize("retry_s", [0.01, 1_000])
+async def test_alarm_is_saved_when_the_disk_allows_it(tmp_path, monkeypatch, retry_s):
+    """A later retry saves it, or the last attempt at the node's stop."""
+    monkeypatch.setattr(halt_guard, "RETRY_S", retry_s)
+    (config,) = cluster_folders(tmp_path, 1)
+    async with Node(config) as node:
+        await record(node)
+        (config.data_dir / "alarms").touch()
+        node._parts.loop.halt("CORRUPT: two blocks differ")
+        await until(lambda: "DISKFAULT" in codes(node))
+        node.fail(IndexerFailedError("a restart would forget the alarm"))
+        assert None is node.failed
+        (config.data_dir / "alarms").unlink()
+        if retry_s < 1:
+            await until(lambda: ["CORRUPT"] == codes(node))
+    async with Node(config) as node:
+        assert "two blocks differ" in node.obstacle
 
 
 async def test_index_ahead_of_its_chain_raises_an_alarm_that_outlasts_the_index(tmp_path):

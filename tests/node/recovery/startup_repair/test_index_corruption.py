@@ -208,7 +208,7 @@ def test_only_immediately_recurring_damage_ends_the_process(tmp_path, monkeypatc
     ends = count(1)
     times = count(0.0, pause_s)
 
-    async def live(*_):
+    async def live(*_, **__):
         return None if next(ends) == 40 else IndexMismatchError("for a test")
 
     monkeypatch.setattr(cli_run, "_serve_once", live)
