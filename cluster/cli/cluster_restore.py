@@ -103,7 +103,7 @@ def restore(*, options: RestoredCluster) -> None:
     The new directory has a new CA and a new administrator token. Add more nodes with `cluster add`.
     """
     if not options.unsafe:
-        detail = "transactions after the backup's last block are lost. Read docs/backups.md"
+        detail = "transactions after the backup's last block are lost. Read docs/restoring.md"
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
     (machine,) = plan_machines(
         [options.node],
@@ -205,7 +205,7 @@ def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
     if may_be_drill:
         print_line(
             "if this is a drill, stop here: give no client this address, enable no backups, and "
-            "ignore the alarm SPLITBRAIN (see docs/backups.md)"
+            "ignore the alarm SPLITBRAIN (see docs/restoring.md#run-a-restore-drill)"
         )
     print_line(
         f"{'otherwise' if may_be_drill else 'then'} add nodes with `bitnexus cluster add`, and "

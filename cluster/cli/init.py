@@ -394,7 +394,7 @@ def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: In
             "      check that this is the expected id. The node is not a member of the cluster"
         )
         print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
-        print_line("      to restore the cluster, see docs/backups.md")
+        print_line("      to restore the cluster, see docs/restoring.md")
         return
     print_line(f"the node joins cluster {cluster.genesis.name} (members {names}), with cluster id")
     print_line(f"      {cluster_id(cluster.genesis)}")

@@ -82,7 +82,8 @@ DeferAuditOption = Annotated[
     bool,
     typer.Option(
         "--defer-audit",
-        help="Check the backup's signatures and decisions later, while the node serves.",
+        help="Trust the node's own blocks, and check the decisions in all other blocks later, "
+        "while the node serves.",
     ),
 ]
 IgnorePostgresOption = Annotated[

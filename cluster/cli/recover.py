@@ -1,6 +1,6 @@
 """`bitnexus node recover --unsafe`: plans a forced recovery, and performs it with `--yes`.
 
-The command locks the data directory and audits the whole chain first.
+The command locks the data directory, and audits the whole chain unless the audit is deferred.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import shlex
 import tempfile
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated
 
@@ -22,42 +23,38 @@ from bitnexus.cluster.cli.node_options import (
     JsonOption,
     ReplaceProductionOption,
 )
-from bitnexus.cluster.cli.output import counted, print_line, progress_bar, warn, write_json
+from bitnexus.cluster.cli.output import print_line, progress_bar, warn, write_json
+from bitnexus.cluster.cli.recover_copies import compare_copies, span_text
 from bitnexus.cluster.cli.repository import LOCATION, UntilOption
 from bitnexus.cluster.cli.restore import (
     BackupSource,
     open_source,
     refuse_other_cluster,
-    restore_chain,
     restore_errors,
+    restoring_chain,
 )
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
-from bitnexus.cluster.offline.chain_builder import ChainRefusedError, roster_of
+from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import (
     RecoveryRefusedError,
     plan_recovery,
     recover,
     responding_members,
 )
-from bitnexus.cluster.offline.postgres_tail import (
-    PostgresTail,
-    append_tail,
-    compare_with_postgres,
-    read_tail,
-)
 from bitnexus.cluster.offline.repository_source import RepositorySource
+from bitnexus.cluster.offline.tail import Tail
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, load_config
 from bitnexus.node.keys.identity import load_identity, mark_used
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, postgres_errors
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.bootstrap import load_bootstrap, remembers
-from bitnexus.node.recovery.repository.errors import NotInRepositoryError, RepositoryError
-from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.node.recovery.repository.errors import NotInRepositoryError
+from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
 from bitnexus.node.system.files.folder_lock import DirectoryLock
-from bitnexus.node.system.files.pending_audit import save_pending
-from bitnexus.node.system.files.saved_alarms import clear_alarms, load_alarms
+from bitnexus.node.system.files.pending_audit import load_pending, save_pending
+from bitnexus.node.system.files.saved_alarms import ALARMS_DIRECTORY, clear_alarms, load_alarms
 from bitnexus.node.system.files.staged import require_empty_directory, staged_directory
 from bitnexus.storage.chain.salvage import KnownMembership
 from bitnexus.storage.chain.store import ChainStore
@@ -67,8 +64,10 @@ from bitnexus.storage.index.store import remove_index
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from bitnexus.cluster.cli.recover_copies import Copies
     from bitnexus.cluster.cli.restore import Source
     from bitnexus.cluster.offline.force_recovery import RecoveryPlan
+    from bitnexus.cluster.offline.tail import Span
     from bitnexus.consensus.block import Block
     from bitnexus.consensus.membership.members import Genesis, Member
     from bitnexus.node.config import NodeConfig
@@ -83,8 +82,7 @@ class RecoveryResult:
     recovery: RecoveryPlan
     alive: tuple[Member, ...]
     block: Block | None
-    tail: PostgresTail | None
-    """The newer blocks in PostgreSQL; None if no database was compared."""
+    copies: Copies
     repository: str | None
     """The backup repository in which the recovered node will publish the recovery."""
 
@@ -108,7 +106,7 @@ class RecoveryRequest:
     replaces_production: bool = False
     """True to recover although the backup repository will stop the members that respond."""
     defers_audit: bool = False
-    """True to leave the backup's signatures and decisions to the running node."""
+    """True to leave the checks of signatures and decisions to the running node."""
 
 
 @cleaning_up()
@@ -144,16 +142,14 @@ def recover_command(  # noqa: PLR0913 - one argument per option
 
     Committed transactions may be lost, so use this only if the other nodes will never run again.
     Among the surviving nodes of the newest incarnation, choose the node whose last block has the
-    highest term. Break a tie by the longest chain. Newer blocks in the node's PostgreSQL are
-    verified and appended first. Without --yes, nothing is changed.
+    highest term. Break a tie by the longest chain. Newer blocks in the node's backup repository
+    and PostgreSQL are verified and appended first. Without --yes, nothing is changed.
     """
     if not unsafe:
-        detail = "recovery may lose committed transactions. Read docs/backups.md"
+        detail = "recovery may lose committed transactions. Read docs/forced-recovery.md"
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
     if until is not None and from_backup is None:
         raise CommandError("--until requires --from-backup", ExitCode.USAGE)
-    if defer_audit and from_backup is None:
-        raise CommandError("--defer-audit requires --from-backup", ExitCode.USAGE)
     request = RecoveryRequest(
         defers_audit=defer_audit,
         is_confirmed=yes,
@@ -178,7 +174,7 @@ def run_recovery(
 ) -> RecoveryResult:
     """Plan a recovery from the node's chain or from `source`, and execute it if it is confirmed.
 
-    `staging` is the staging directory that contains `data_dir`, if any; see `restore_chain`.
+    `staging` is the staging directory that contains `data_dir`, if any; see `restoring_chain`.
     """
     config, is_confirmed = load_config(data_dir), request.is_confirmed
     dsn = None if request.ignores_postgres else config.postgres_dsn
@@ -191,41 +187,26 @@ def run_recovery(
     with DirectoryLock(config.data_dir / LOCK_FILE):
         bootstrap = load_bootstrap(config)
         if source is None:
-            for alarm in load_alarms(config.data_dir):
-                warn(f"this recovery keeps the node's own chain, although it reported {alarm}")
+            _check_alarms(config.data_dir, defers=request.defers_audit)
             opened = _own_chain(config, bootstrap.genesis, is_confirmed=is_confirmed)
         else:
             opened = _restored_chain(source, config, bootstrap, request, staging)
         with opened as chain, tempfile.TemporaryFile(dir=config.data_dir) as spool:
-            # Only the plan for a full backup skips the restore, which audits every block.
-            is_restored = is_confirmed if isinstance(source, BackupSource) else source is not None
-            tail = _verify(
-                chain,
-                bootstrap.genesis,
-                dsn,
-                spool,
-                is_audited=is_restored,
-                defers=request.defers_audit,
-            )
-            alive, recovery = _plan(chain, config, bootstrap, tail, key)
+            tail, copies = _verify(chain, spool, config, bootstrap.genesis, request, source)
+            alive, recovery = _plan(chain, config, bootstrap, tail, key, copies)
             block = None
-            # `cluster restore`, which uses a recovery key, checks before its download.
-            if key is None and request.until is None and config.backup_repository is not None:
-                loss = _loss_in_repository(config.backup_repository, chain, recovery)
-                if loss is not None and is_confirmed:
-                    raise CommandError(f"{loss}. Nothing was changed", ExitCode.OTHER_CLUSTER)
-                if loss is not None:
-                    warn(loss)
             if is_confirmed:
                 _refuse_if_answering(alive, request, config)
-                append_tail(chain, spool)
+                if source is None and request.defers_audit:
+                    _defer_audit(config.data_dir, chain, tail, bootstrap.identity)
+                tail.save()
                 block = _begin_incarnation(chain, key or bootstrap.identity, recovery)
         if is_confirmed:
             mark_used(config.identity_file)
             # Disk ids recorded in the old incarnation no longer apply.
             (config.data_dir / DISK_IDS_FILE).unlink(missing_ok=True)
             clear_alarms(config.data_dir)
-    return RecoveryResult(recovery, alive, block, tail, config.backup_repository)
+    return RecoveryResult(recovery, alive, block, copies, config.backup_repository)
 
 
 def load_recovery_key(file: Path) -> Identity:
@@ -260,6 +241,18 @@ def _check_key_early(source: RepositorySource, key: Identity, *, may_grow: bool)
             "recover --recovery-key`, which search the whole chain"
         )
     warn(f"{detail}. The recovery will fail unless PostgreSQL has a later registration of that key")
+
+
+def _check_alarms(data_dir: Path, *, defers: bool) -> None:
+    """Warn about the node's saved alarms, and refuse to trust a chain that may be damaged."""
+    for alarm in load_alarms(data_dir):
+        warn(f"this recovery keeps the node's own chain, although it reported {alarm}")
+    for file in (data_dir / ALARMS_DIRECTORY / "CORRUPT", data_dir / SUSPECT_FILE):
+        if defers and file.exists():
+            raise RecoveryRefusedError(
+                f"--defer-audit would trust a chain that may be damaged, because {file} exists. "
+                "Omit the option to verify the whole chain"
+            )
 
 
 @contextmanager
@@ -305,10 +298,12 @@ def _restored_chain(
         with staged_directory(
             config.chain_dir, contents=contents, part=part, is_trial=not is_confirmed
         ) as building:
-            restore_chain(
-                source, building / part, defers=defers, index_secret=secret, staging=staging
-            )
-            with closing(ChainStore.open(building / part)) as chain:
+            with (
+                restoring_chain(
+                    source, building / part, defers=defers, index_secret=secret, staging=staging
+                ) as restored,
+                closing(ChainStore.open(restored)) as chain,
+            ):
                 yield chain
                 unaudited = range(1, chain.last_index if defers else 0)
             if is_confirmed:
@@ -320,54 +315,63 @@ def _restored_chain(
 
 def _verify(
     chain: ChainStore,
-    genesis: Genesis,
-    dsn: str | None,
     spool: IO[bytes],
-    *,
-    is_audited: bool,
-    defers: bool,
-) -> PostgresTail | None:
-    """Audit the chain, compare it with PostgreSQL, and spool the newer blocks found there."""
-    with _postgres_refusals():
-        through = -1 if dsn is None else compare_with_postgres(dsn, chain)
-    if dsn is None or through <= chain.last_index:
-        if not is_audited and not defers:
-            _audit(chain, genesis)
-        return None if dsn is None else PostgresTail()
-    auditor = ChainAuditor.deferring(chain) if defers else _audit(chain, genesis)
-    with _postgres_refusals():
-        return read_tail(dsn, chain.cluster_id, auditor, through=through, spool=spool)
-
-
-@contextmanager
-def _postgres_refusals() -> Iterator[None]:
-    """Explain why a failed comparison with PostgreSQL stops the recovery."""
-    advice = (
-        "Nothing was changed. PostgreSQL may hold the only copy of acknowledged transactions: "
-        'see docs/backups.md, "Recovery and PostgreSQL". To discard them, pass --ignore-postgres'
+    config: NodeConfig,
+    genesis: Genesis,
+    request: RecoveryRequest,
+    source: Source | None,
+) -> tuple[Tail, Copies]:
+    """Compare the chain with its copies, spool their newer blocks, and audit the chain."""
+    defers = request.defers_audit
+    audit = partial(_trust, chain) if defers else partial(_audit, chain, genesis)
+    tail, cut_short = Tail(chain, spool, audit), None
+    if request.until is not None and isinstance(source, RepositorySource):
+        cut_short = source.repository
+    copies = compare_copies(
+        tail, config, ignores_postgres=request.ignores_postgres, cut_short=cut_short
     )
-    try:
-        with postgres_errors():
-            yield
-    except CommandError as error:
-        raise CommandError(f"{error}. {advice}", error.exit_code) from error
-    except ChainRefusedError as error:
-        raise CommandError(f"PostgreSQL: {error}. {advice}", ExitCode.VERIFY_FAILED) from error
+    if copies.is_repository_empty and source is None:
+        warn(f"{config.backup_repository} has no blocks. Check that it is the right repository")
+    if copies.refusal is not None:
+        if request.is_confirmed:
+            raise CommandError(f"{copies.refusal}. Nothing was changed", ExitCode.OTHER_CLUSTER)
+        warn(copies.refusal)
+    # Only the plan for a full backup skips the restore, which audits every block.
+    is_restored = request.is_confirmed if isinstance(source, BackupSource) else source is not None
+    if not is_restored and not tail.landmarks:  # otherwise the first new block started the audit
+        audit()
+    return tail, copies
+
+
+def _trust(chain: ChainStore) -> ChainAuditor:
+    """Read only the blocks that a starting node reads: the changes and the uncommitted blocks."""
+    for index in range(chain.hard_state.commit_index + 1, chain.last_index + 1):
+        chain.block(index)
+    return ChainAuditor.deferring(chain)
+
+
+def _defer_audit(data_dir: Path, chain: ChainStore, tail: Tail, identity: Identity) -> None:
+    """Add the blocks that this node has not verified to its pending audit."""
+    first = tail.first_index if remembers(chain, identity.public_key) else 1
+    ranges = load_pending(data_dir, chain.last_index), range(first, tail.last_index + 1)
+    if pending := list(filter(None, ranges)):
+        save_pending(data_dir, range(min(one.start for one in pending), pending[-1].stop))
 
 
 def _plan(
     chain: ChainStore,
     config: NodeConfig,
     bootstrap: Bootstrap,
-    tail: PostgresTail | None,
+    tail: Tail,
     recovery_key: Identity | None,
+    copies: Copies,
 ) -> tuple[tuple[Member, ...], RecoveryPlan]:
     """Return the members that still respond, and the plan of the recovery.
 
     If the chain is not the node's own, the node's own address is probed too, because the member
     may still run somewhere else.
     """
-    newer = () if tail is None else tail.landmarks
+    newer = tail.landmarks
     own = bootstrap.identity.public_key
     is_own = remembers(chain, own)
     roster = roster_of(chain)
@@ -377,7 +381,7 @@ def _plan(
     recovery = plan_recovery(
         chain,
         recovery_key or bootstrap.identity,
-        is_own=is_own,
+        is_own=is_own and copies.refusal is None,  # even a sole voter has then lost blocks
         newer=newer,
         newcomer=None if recovery_key is None else bootstrap.member(known),
         is_read_replica=config.read_replica,
@@ -389,35 +393,6 @@ def _plan(
     for key, seed in bootstrap.seeds.items():  # seeds may be newer than this chain
         places.setdefault(key, []).append(seed.http)
     return responding_members(tuple(asked.values()), places, chain.cluster_id), recovery
-
-
-def _loss_in_repository(location: str, chain: ChainStore, recovery: RecoveryPlan) -> str | None:
-    """Describe the blocks in the node's backup repository that the recovery would discard, if any.
-
-    A repository that lacks the node's last committed block is older, or has another history.
-    """
-    repository, committed = open_repository(location), chain.hard_state.commit_index
-    try:
-        if (first := next(repository.starts(), None)) is None:
-            return None
-        end = repository.last_of(first)
-        if end.index <= committed:
-            return None
-        if repository.block(committed).hash != chain.header(committed).hash:
-            return None
-    except RepositoryError as error:
-        warn(f"the backup repository was not compared, and may have newer blocks: {error}")
-        return None
-    if chain.last_index < end.index <= recovery.last_index:  # PostgreSQL adds these blocks
-        return None
-    if end.index <= chain.last_index and chain.header(end.index).hash == end.hash:
-        return None
-    return (
-        f"{location} ends at block {end.index}, and has committed blocks that this recovery would "
-        "discard. To keep them, move the node's `chain` directory aside, and recover with "
-        f"--from-backup {shlex.quote(location)}. To discard them, set backup_repository in "
-        "node.toml to a new location"
-    )
 
 
 def _refuse_if_answering(
@@ -475,7 +450,7 @@ def _names(members: Sequence[Member]) -> str:
 
 def recovery_document(result: RecoveryResult) -> dict[str, object]:
     """Return the plan and the result of a recovery as a JSON document."""
-    recovery, block = result.recovery, result.block
+    recovery, block, copies = result.recovery, result.block, result.copies
     return {
         "done": block is not None,
         "member": recovery.member.name,
@@ -492,22 +467,40 @@ def recovery_document(result: RecoveryResult) -> dict[str, object]:
         "new_term": recovery.new_term,
         "index": recovery.last_index + 1,
         "incarnation": None if block is None else block.hash.hex(),
-        "postgres_blocks": None if result.tail is None else result.tail.blocks,
-        "postgres_transactions": None if result.tail is None else result.tail.transactions,
+        "postgres_blocks": copies.postgres and copies.postgres.blocks,
+        "postgres_transactions": copies.postgres and copies.postgres.transactions,
+        "repository_blocks": copies.repository and copies.repository.blocks,
+        "repository_transactions": copies.repository and copies.repository.transactions,
+        "discarded": [
+            {"option": option, "blocks": loss.blocks, "transactions": loss.transactions}
+            for option, loss in copies.discarded.items()
+        ],
+        "refusal": copies.refusal,
     }
 
 
-def _postgres_summary(tail: PostgresTail | None, request: RecoveryRequest) -> str:
-    if tail is None:
-        if request.ignores_postgres:
-            return "NOT COMPARED: it may hold the only copy of newer blocks, so keep its data"
-        return "not compared, because node.toml has no postgres_dsn"
-    if not tail.blocks:
-        return "has no newer block"
-    newer = (
-        f"{counted(tail.blocks, 'newer block')} with {counted(tail.transactions, 'transaction')}"
-    )
-    return f"adds {newer}, {'unaudited' if request.defers_audit else 'verified'} and included below"
+def _print_copies(result: RecoveryResult, request: RecoveryRequest) -> None:
+    copies = result.copies
+
+    def summary(added: Span | None, otherwise: str) -> str:
+        if added is None:
+            return otherwise
+        if not added.blocks:
+            return "has no newer block"
+        checked = "unaudited" if request.defers_audit else "verified"
+        return f"adds {span_text(added, 'newer block')}, {checked} and included below"
+
+    if copies.refusal is not None:
+        print_line("  repository      DIFFERS from the chain, so --yes will be refused")
+        return
+    if result.repository is not None and request.until is None:
+        print_line(f"  repository      {summary(copies.repository, 'NOT COMPARED: unreadable')}")
+    skipped = "not compared, because node.toml has no postgres_dsn"
+    if request.ignores_postgres:
+        skipped = "NOT COMPARED: it may hold the only copy of newer blocks, so keep its data"
+    print_line(f"  PostgreSQL      {summary(copies.postgres, skipped)}")
+    for option, loss in copies.discarded.items():
+        print_line(f"  discarded       {span_text(loss)}, because of {option}")
 
 
 def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
@@ -520,7 +513,7 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
     print_line(
         f"{who} becomes the only member, without the consent of {given_up or 'any other node'}."
     )
-    print_line(f"  PostgreSQL      {_postgres_summary(result.tail, request)}")
+    _print_copies(result, request)
     for number, (index, block_hash) in enumerate(recovery.incarnations):
         print_line(f"  {'' if number else 'incarnations':15} block {index}, {block_hash.hex()}")
     print_line(f"  last block      of term {recovery.last_term}, block {last}")
@@ -563,6 +556,9 @@ def _print_next_step(result: RecoveryResult, data_dir: Path, request: RecoveryRe
     source += " --ignore-postgres" if request.ignores_postgres else ""
     source += " --defer-audit" if request.defers_audit else ""
     source += "" if key is None else f" --recovery-key {shlex.quote(str(key))}"
+    if result.copies.refusal is not None:
+        print_line("Nothing was changed. Follow the warning before you pass --yes.")
+        return
     if block is None:
         if backup is None:
             print_line("Compare this plan on all surviving nodes that list the newest incarnation.")

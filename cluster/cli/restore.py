@@ -45,12 +45,18 @@ from bitnexus.consensus.membership.members import GenesisError, genesis_of
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY, split_bucket
 from bitnexus.node.index.jobs import extend_index
 from bitnexus.node.index.workers import Workers
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, postgres_errors
+from bitnexus.node.process.errors import (
+    CommandError,
+    ExitCode,
+    cleaning_up,
+    exit_code_of,
+    postgres_errors,
+)
 from bitnexus.node.recovery.bootstrap import Invitation
 from bitnexus.node.recovery.repository.repository import SEGMENTS, open_repository
 from bitnexus.node.system.files.staged import RESUMABLE
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
+from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, StorageError
 from bitnexus.storage.lmdb.environment import has_environment
 
 if TYPE_CHECKING:
@@ -63,6 +69,8 @@ if TYPE_CHECKING:
     from bitnexus.storage.postgres.compare import Difference
 
 _SHOWN_CHANGES: Final = 10
+_PASSING: Final = {ExitCode.DISK_FAILED, ExitCode.POSTGRES, ExitCode.REPOSITORY_UNAVAILABLE}
+"""The failures whose cause is outside the restored blocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +99,11 @@ class BackupSource:
                 raise ChainRefusedError(last, MANIFEST_MISMATCH)
             yield chain
 
+    def hash_at(self, index: int) -> bytes:
+        """Return the hash of a block up to `head`."""
+        with self.open() as chain:
+            return chain.header(index).hash
+
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
         """Add the blocks of the backup that `builder` lacks."""
         with self.open() as chain:
@@ -110,6 +123,17 @@ class PostgresSource:
     def where(self) -> str:
         """The source's name in messages. It omits the connection string and any password."""
         return "PostgreSQL"
+
+    def hash_at(self, index: int) -> bytes | None:
+        """Return the hash of a block up to `head`, or None if its row is missing."""
+        from bitnexus.storage.postgres.read import open_checkpoints
+
+        async def read() -> bytes | None:
+            async with await open_checkpoints(self.dsn) as store:
+                return await store.block_hash(index)
+
+        with postgres_errors():
+            return asyncio.run(read())
 
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
         """Add every block to `builder`, reading from one database snapshot.
@@ -248,25 +272,68 @@ def make_restored(
         return init_restored(new, fill)
 
 
-def restore_chain(
+def restore_chain(source: Source, path: Path) -> None:
+    """Build and audit a chain at the new path `path`; see `restoring_chain`."""
+    with restoring_chain(source, path):
+        pass
+
+
+@contextmanager
+def restoring_chain(
     source: Source,
     path: Path,
     *,
     defers: bool = False,
     index_secret: bytes | None = None,
     staging: Path | None = None,
-) -> None:
-    """Build a chain at the new path `path`. After an error, the caller must discard it.
+) -> Iterator[Path]:
+    """Build a chain and yield its directory, which moves to `path` after the `with` block.
 
-    The same restore resumes after a crash from its files in `staging`, which defaults to the parent
-    of `path`. With `index_secret`, a worker builds the index of a long chain next to `path`.
+    After a crash, a signal or a passing error, the next restore resumes from the files in
+    `staging`, which defaults to the parent of `path`. With `index_secret`, a worker builds the
+    index of a long chain next to `path`.
     """
-    head, kept = source.head, (staging or path.parent) / RESUMABLE
-    work = kept / f"{head.hash.hex()}-{'deferred' if defers else 'audited'}"
+    kept = (staging or path.parent) / RESUMABLE
+    work = kept / ("deferred" if defers else "audited")
     chain_dir, index_dir = work / CHAIN_DIRECTORY, work / INDEX_DIRECTORY
-    if not (resumes := has_environment(chain_dir)):
-        shutil.rmtree(kept, ignore_errors=True)
-        work.mkdir(parents=True)
+    try:
+        if not _continues(source, chain_dir):
+            shutil.rmtree(kept, ignore_errors=True)
+            work.mkdir(parents=True)
+        _build(source, chain_dir, index_dir, defers=defers, index_secret=index_secret)
+        yield chain_dir
+    except BaseException as error:
+        if _is_passing(error) and has_environment(chain_dir):
+            warn(f"the restored blocks stay in {kept.parent}. Run the same command to resume")
+        else:
+            shutil.rmtree(kept, ignore_errors=True)
+        raise
+    if index_dir.exists():
+        index_dir.rename(path.with_name(INDEX_DIRECTORY))
+    chain_dir.rename(path)
+    shutil.rmtree(kept)
+
+
+def _continues(source: Source, chain_dir: Path) -> bool:
+    """Return True if an interrupted restore has left a prefix of the source's blocks."""
+    try:
+        with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
+            saved = head_at(chain, chain.last_index)
+    except StorageError:
+        return False
+    return saved.index <= source.head.index and source.hash_at(saved.index) == saved.hash
+
+
+def _is_passing(error: BaseException) -> bool:
+    """Return True if the same restore can succeed after this error or signal."""
+    code = error.exit_code if isinstance(error, CommandError) else exit_code_of(error)
+    return not isinstance(error, Exception) or code in _PASSING
+
+
+def _build(
+    source: Source, chain_dir: Path, index_dir: Path, *, defers: bool, index_secret: bytes | None
+) -> None:
+    head, resumes = source.head, has_environment(chain_dir)
     indexing: Future[None] | None = None
 
     def index_saved() -> None:
@@ -287,10 +354,6 @@ def restore_chain(
         builder.finish()
         if indexing is not None:
             indexing.result()
-    if index_dir.exists():
-        index_dir.rename(path.with_name(INDEX_DIRECTORY))
-    chain_dir.rename(path)
-    shutil.rmtree(kept)
 
 
 @contextmanager

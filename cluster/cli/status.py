@@ -177,7 +177,9 @@ class StatusSnapshot:
         if not self.has_two_histories:
             return self.best.verdict
         state = "down" if self.best.leader is None else "degraded"
-        return Verdict(state=state, text="The cluster has two histories: see docs/backups.md")
+        return Verdict(
+            state=state, text="The cluster has two histories: see docs/forced-recovery.md"
+        )
 
     def _node_document(self, member: MemberState) -> dict[str, object]:
         name, view = member.name, self.own.get(member.name)

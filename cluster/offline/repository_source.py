@@ -83,6 +83,10 @@ class RepositorySource:
                     return change.public_key
         return None
 
+    def hash_at(self, index: int) -> bytes:
+        """Return the hash of a block up to `head`. Raises RepositoryError."""
+        return self.repository.block(index, self.starts).hash
+
     def copy_to(self, builder: ChainBuilder, on_block: Callable[[int], None]) -> None:
         """Add the blocks up to `head` that `builder` lacks."""
         first = builder.auditor.next_index

@@ -414,7 +414,7 @@ class Environment:
         if info["last_txnid"] < self._last_commit:
             raise StoreReplacedError(
                 f"{self.path / _FILE} was overwritten with an older copy while it was open. "
-                "Replace this node, or restore the cluster from its backup (docs/backups.md)"
+                "Replace this node, or restore the cluster from its backup (docs/restoring.md)"
             )
         present_bytes = map_bytes = info["map_size"]
         while (info["last_pgno"] + 1) * self._page_bytes + needed_bytes > map_bytes * 9 // 10:

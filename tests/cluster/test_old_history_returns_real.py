@@ -21,7 +21,7 @@ from tests.programs import require_program
 
 pytestmark = pytest.mark.cluster
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs" / "backups.md"
+GUIDE = Path(__file__).resolve().parents[2] / "docs" / "forced-recovery.md"
 HISTORY = "/api/v1/cluster/history"
 
 

@@ -136,7 +136,7 @@ def test_the_ledger_survives_the_loss_of_all_machines(base, s3_port):
         install_fresh_machines(machines, s3)
         desk = Terminal(stack, machines)
         desk.ask(f"mv ledger/recovery.key . && rm -r ledger && export {' '.join(s3['client0'])}")
-        assert cluster_id in follow(machines, desk, "backups.md", "Restore a lost cluster")
+        assert cluster_id in follow(machines, desk, "restoring.md", "Restore a lost cluster")
 
         # A member's first status report can arrive after `member add --wait` has returned.
         desk.ask("until bitnexus status | grep -q 'All 3 nodes in sync'; do :; done")

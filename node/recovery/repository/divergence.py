@@ -1,30 +1,40 @@
 """Finds the first block of a backup repository that a node's chain lacks.
 
 That block names a block of the node's chain as its parent. Its signature therefore binds it to
-the node's incarnation and members, which is not true of the repository's later blocks.
+the node's incarnation and members, which is not true of the repository's later blocks. The
+later blocks matter too, because an election's empty block can precede any number of payments.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.consensus.block import InvalidBlockError, check_content, check_signature
-from bitnexus.consensus.membership.changes import change_kind
-from bitnexus.node.recovery.repository.errors import (
-    DamagedRepositoryError,
-    NotInRepositoryError,
-    RepositoryError,
+from bitnexus.consensus.block import (
+    InvalidBlockError,
+    check_content,
+    check_links,
+    check_signature,
+    is_format_switch,
+    tip_after,
 )
+from bitnexus.consensus.membership.changes import change_kind
+from bitnexus.consensus.membership.history import Roster
+from bitnexus.node.recovery.repository.errors import DamagedRepositoryError, RepositoryError
 from bitnexus.node.recovery.repository.repository import Listing
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from bitnexus.consensus.block import Block
     from bitnexus.node.recovery.repository.repository import Repository
     from bitnexus.storage.chain.store import ChainStore
+
+_NO_END: Final = 1 << 62
 
 
 class Divergence(msgspec.Struct, frozen=True):
@@ -36,6 +46,31 @@ class Divergence(msgspec.Struct, frozen=True):
     sealer: bytes
     end_index: int
     end_hash: bytes
+
+
+class EmptyBranch:
+    """Checks that a branch has only the valid, empty blocks that elections seal.
+
+    Such a branch is harmless, because the ledger is the same with and without its blocks.
+    """
+
+    def __init__(self, chain: ChainStore, first: int) -> None:
+        """Start after block `first - 1` of the chain. Raises StorageError."""
+        changes = (chain.block(index) for index in chain.change_indexes() if index < first)
+        self._sealers = Roster(chain.block(0), changes).electors(first)
+        self._cluster_id = chain.cluster_id
+        self._tip = chain.tip(first - 1)
+
+    def accepts(self, block: Block) -> bool:
+        """Return True if the branch is still harmless with its next block."""
+        try:
+            check_links(self._tip, block, cluster_id=self._cluster_id, sealers=self._sealers)
+            check_content(block)
+            check_signature(block)
+        except InvalidBlockError:
+            return False
+        self._tip = tip_after(self._tip, block)
+        return not block.transactions and not is_format_switch(block)
 
 
 def divergence_at(block: Block, *, end_index: int, end_hash: bytes) -> Divergence | None:
@@ -56,22 +91,41 @@ def divergence_at(block: Block, *, end_index: int, end_hash: bytes) -> Divergenc
 
 
 def repository_divergence(repository: Repository, chain: ChainStore) -> Divergence | None:
-    """Compare a repository with all saved blocks. Return None if no valid difference is found."""
+    """Compare a repository with all saved blocks.
 
-    def differs(index: int) -> bool:
-        try:
-            return repository.block(index).hash != chain.header(index).hash
-        except (DamagedRepositoryError, NotInRepositoryError):
-            return False  # a lost segment must not hide a later difference
-
+    Return None if no valid difference is found, or if the repository's branch is harmless.
+    """
     try:
-        if (start := next(Listing(repository.objects).starts(), None)) is None:
+        listing, last = Listing(repository.objects), chain.last_index
+        if (end := repository.block_near(_NO_END, listing)) is None:
             return None
-        end = repository.last_of(start)
-        shared = min(end.index, chain.last_index)
-        first = bisect_left(range(shared), 1, key=differs) if differs(shared) else shared + 1
-        if first > end.index:
+        first = first_difference(repository, listing, lambda at: chain.header(at).hash, last)
+        if not 0 < first <= end.index:
             return None
-        return divergence_at(repository.block(first), end_index=end.index, end_hash=end.hash)
+        found = divergence_at(repository.block(first), end_index=end.index, end_hash=end.hash)
+        return None if found is None or _is_harmless(repository, listing, chain, first) else found
     except (RepositoryError, StorageError):  # the backup run reports the failure
         return None
+
+
+def first_difference(
+    repository: Repository, listing: Listing, hash_at: Callable[[int], bytes], last_index: int
+) -> int:
+    """Return the first readable block that contradicts `hash_at`, or else `last_index + 1`.
+
+    Raises RepositoryUnavailableError.
+    """
+
+    def differs(index: int) -> bool:
+        block = repository.block_near(index, listing)  # a lost segment must not hide a difference
+        return block is not None and block.hash != hash_at(block.index)
+
+    return bisect_left(range(last_index), 1, key=differs) if differs(last_index) else last_index + 1
+
+
+def _is_harmless(repository: Repository, listing: Listing, chain: ChainStore, first: int) -> bool:
+    try:
+        with closing(repository.blocks_from(first, listing)) as blocks:
+            return all(map(EmptyBranch(chain, first).accepts, blocks))
+    except DamagedRepositoryError:  # the lost segment may have contained transactions
+        return False

@@ -17,7 +17,7 @@ import sys
 from bisect import bisect_right
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import dropwhile, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -162,6 +162,14 @@ class Repository:
             raise NotInRepositoryError(f"{self.location} does not contain block {index}")
         return self._decode(first, frames, index - first)
 
+    def block_near(self, index: int, listing: Listing) -> Block | None:
+        """Return the newest readable block at or before `index`, or None."""
+        for first in listing.starts(index):
+            with suppress(DamagedRepositoryError):
+                frames = self._frames(first)
+                return self._decode(first, frames, min(index - first, len(frames) - 1))
+        return None
+
     def block_at(self, timestamp_us: int) -> Block:
         """Return the last block that was sealed at or before a time."""
         starts = sorted(self.starts())
@@ -185,6 +193,12 @@ class Repository:
                 for position in range(len(frames)):
                     yield self._decode(first, frames, position)
                 expected += len(frames)
+
+    def blocks_from(self, first: int, listing: Listing) -> Generator[Block]:
+        """Yield the blocks from index `first` to the end, without listing earlier segments."""
+        starts = listing.starts_from(first)
+        with closing(self.blocks(starts, expected=min([first, *starts[:1]]))) as blocks:
+            yield from (block for block in blocks if block.index >= first)
 
     def downloads(self, starts: Sequence[int], *, ahead: int) -> Generator[bytes | None]:
         """Yield the content of each segment in order, with `ahead` concurrent downloads."""
@@ -271,6 +285,15 @@ class Listing:
                         f"{PAGE_NAMES} keys are sorted. Copy the repository to another server"
                     )
                 yield (end := first)
+
+    def starts_from(self, index: int) -> list[int]:
+        """Return the ascending starts of the segments that can contain block `index` or later."""
+        starts = []
+        for first in self.starts():
+            starts.append(first)
+            if first <= index:
+                break
+        return starts[::-1]
 
 
 def _starts_in(names: Iterable[str]) -> Iterator[int]:

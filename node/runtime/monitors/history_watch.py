@@ -104,7 +104,7 @@ class HistoryMonitor:
         return (
             f"{SPLIT_BRAIN}: this node runs incarnation {self._incarnation.hex()}, but incarnation "
             f"{other} responds at {addresses}. Shut down the nodes of the abandoned history, and "
-            "reconcile its transfers (docs/backups.md)"
+            "reconcile its transfers (docs/forced-recovery.md#two-histories)"
         )
 
     def history(self, member: bytes, signature: bytes) -> ClusterHistory:
@@ -255,7 +255,7 @@ class HistoryMonitor:
             f"{recovery.member} was recovered at block {recovery.block.index} as incarnation "
             f"{recovery.block.hash.hex()}. This node accepts no writes. Shut it down, keep its "
             "data, and reconcile its transfers. If that recovery was a mistake, set "
-            "ignored_recoveries (docs/backups.md)"
+            "ignored_recoveries (docs/forced-recovery.md#two-histories)"
         )
         return True
 

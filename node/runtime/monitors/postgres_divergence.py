@@ -10,13 +10,15 @@ from typing import TYPE_CHECKING
 
 import psycopg
 
-from bitnexus.node.recovery.repository.divergence import Divergence, divergence_at
+from bitnexus.node.recovery.repository.divergence import Divergence, EmptyBranch, divergence_at
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
-from bitnexus.storage.postgres.read import stored_block
+from bitnexus.storage.postgres.read import StoredBlockError, stored_block
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.storage.chain.store import ChainStore
@@ -42,7 +44,7 @@ class PostgresComparison:
         return bool(is_ahead or checkpointer.alarm) and self._state != self._compared_state
 
     async def find_divergence(self) -> Divergence | None:
-        """Compare the database with all saved blocks."""
+        """Compare the database with all saved blocks. A harmless branch is not reported."""
         self._compared_state = self._state
         try:
             store = await CheckpointStore.connect(self._dsn, cluster_id=self._chain.cluster_id)
@@ -56,19 +58,41 @@ class PostgresComparison:
         return self._checkpointer.checkpointed_index, self._checkpointer.errors
 
     async def _search(self, store: CheckpointStore) -> Divergence | None:
-        """Bisect the hashes, starting with the newest block that both have."""
         if (end := await store.progress()) is None:
             return None
-        probe = min(end.index, self._chain.last_index)
-        same, first = 0, probe + 1
-        while probe > same:
-            own = await uninterrupted(partial(self._chain.header, probe))
-            if await store.block_hash(probe) in {None, own.hash}:
-                same = probe
-            else:
-                first = probe
-            probe = (same + first) // 2
+        first = await first_difference(store, self._hash_at, min(end.index, self._chain.last_index))
         if first > end.index:
             return None
         block = await stored_block(store, first)
-        return divergence_at(block, end_index=end.index, end_hash=end.hash)
+        found = divergence_at(block, end_index=end.index, end_hash=end.hash)
+        return None if found is None or await self._is_harmless(store, found) else found
+
+    async def _hash_at(self, index: int) -> bytes:
+        return (await uninterrupted(partial(self._chain.header, index))).hash
+
+    async def _is_harmless(self, store: CheckpointStore, found: Divergence) -> bool:
+        branch = await uninterrupted(partial(EmptyBranch, self._chain, found.index))
+        try:
+            for index in range(found.index, found.end_index + 1):
+                if not branch.accepts(await stored_block(store, index)):
+                    return False
+        except StoredBlockError:  # the lost rows may have contained transactions
+            return False
+        return True
+
+
+async def first_difference(
+    store: CheckpointStore, hash_at: Callable[[int], Awaitable[bytes]], shared: int
+) -> int:
+    """Return the first block in the database that contradicts `hash_at`, or else `shared + 1`.
+
+    The bisection starts with block `shared`, which is the newest block that both have.
+    """
+    same, probe, first = 0, shared, shared + 1
+    while probe > same:
+        if await store.block_hash(probe) in {None, await hash_at(probe)}:
+            same = probe
+        else:
+            first = probe
+        probe = (same + first) // 2
+    return first

@@ -5,6 +5,8 @@ may be behind or a deposed leader. The monitor therefore starts a linearizable r
 found the block. When a majority has confirmed that read, a healthy node has applied every block
 that was committed earlier. The node seals nothing in the meantime, which does not delay a healthy
 cluster, because its current leader lacks no committed block.
+
+A copy does not report a branch of valid, empty blocks, because the cluster has lost nothing then.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.system.aio.futures import resolver, uninterrupted
+from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
     from bitnexus.consensus.raft import Raft
@@ -90,7 +93,8 @@ class RollbackMonitor:
             self._loop.read(resolver(confirmed))
             await confirmed
             if await self._is_lost(found):
-                self._loop.halt(_alarm(copy, found))
+                is_fork = await uninterrupted(partial(self._has_transactions, found.index))
+                self._loop.halt(_fork_alarm(copy, found) if is_fork else _alarm(copy, found))
                 return
             was_behind = await self._applied_hash(found.index) == found.hash
             if not was_behind or await self._applied_hash(found.end_index) == found.end_hash:
@@ -119,6 +123,14 @@ class RollbackMonitor:
             and await self._applied_hash(found.index) not in {None, found.hash}
         )
 
+    def _has_transactions(self, first: int) -> bool:
+        """Return True unless the saved blocks from `first` on are known to be empty. May block."""
+        headers = map(self._chain.header, range(first, self._chain.last_index + 1))
+        try:
+            return any(stored.header.transaction_count for stored in headers)
+        except (BlockNotFoundError, DamagedBlockError):
+            return True
+
     async def _applied_hash(self, index: int) -> bytes | None:
         """Return a block's hash, which is empty if it is not applied, and None if it is damaged."""
         if index > self._loop.applied_index:
@@ -136,8 +148,19 @@ def _alarm(copy: ChainCopy, found: Divergence) -> str:
     return (
         f"ROLLEDBACK: the copy at {copy.setting} has the signed block {found.index} "
         f"({found.hash.hex()}), which this cluster has lost, and ends at block {found.end_index}. "
-        "This node accepts no writes. Stop all nodes, and recover the cluster from that copy. To "
-        "discard those blocks instead, stop all nodes, set backup_repository and postgres_dsn to "
-        "empty locations if they are set, delete alarms/ROLLEDBACK in each data directory, and "
-        "start the nodes (docs/backups.md)"
+        "This node has recorded no transaction since, and accepts no writes. Stop all nodes. "
+        "Unless another node has newer transactions, recover the cluster from that copy "
+        "(docs/forced-recovery.md#a-rolled-back-cluster)"
+    )
+
+
+def _fork_alarm(copy: ChainCopy, found: Divergence) -> str:
+    return (
+        f"ROLLEDBACK: the history has forked. The copy at {copy.setting} has the signed block "
+        f"{found.index} ({found.hash.hex()}), which this cluster lacks, and ends at block "
+        f"{found.end_index}. This cluster has recorded other transactions since, so discard "
+        "neither branch. This node accepts no writes. Stop all nodes, and any clone that writes to "
+        "that copy. Keep the copy, set backup_repository and postgres_dsn to empty locations if "
+        "they are set, delete alarms/ROLLEDBACK in each data directory, and start the nodes. Then "
+        "reconcile the copy's transactions (docs/forced-recovery.md#a-forked-history)"
     )

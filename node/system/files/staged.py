@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 PARTIAL_SUFFIX: Final = ".partial"
 """The suffix of a sibling staging directory, and the full name of a nested one."""
 RESUMABLE: Final = "resumable"
-"""The entry of a staging directory that the next run keeps after a crash. It is never installed."""
+"""The entry of a staging directory that outlasts a failed run. It is never installed."""
 _MOVING: Final = ".moving"
 """The marker file that shows that some staged entries may already have been moved into place."""
 _LOST_AND_FOUND: Final = "lost+found"
@@ -97,7 +97,10 @@ def staged_directory(
                 sync_directory(final.parent)
                 is_done = part is None
         finally:
-            if not is_done:
+            if (building / RESUMABLE).exists():
+                with suppress(OSError, TargetExistsError):
+                    _empty(building, contents, but=(RESUMABLE,))
+            elif not is_done:
                 shutil.rmtree(building, ignore_errors=True)
     finally:
         os.close(descriptor)

@@ -10,7 +10,8 @@ import pytest
 from bitnexus.cluster.cli.restore import open_postgres, restore_chain, restore_errors
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
-from bitnexus.cluster.offline.postgres_tail import append_tail, read_tail
+from bitnexus.cluster.offline.postgres_tail import extend_from_postgres
+from bitnexus.cluster.offline.tail import Tail
 from bitnexus.node.process.errors import CommandError
 from bitnexus.node.recovery.startup_repair.from_postgres import read_archive
 from bitnexus.storage.chain.store import ChainStore
@@ -62,8 +63,8 @@ def test_a_recovery_appends_the_switch_and_the_decisions(dsn, tmp_path):
     auditor = ChainAuditor()
     with closing(stored_chain(tmp_path / "chain", BLOCKS[:2])) as chain, TemporaryFile() as spool:
         assert not any(step.finding for step in audit_store(chain, auditor=auditor))
-        assert 7 == read_tail(dsn, chain.cluster_id, auditor, through=8, spool=spool).blocks
-        append_tail(chain, spool)
+        extend_from_postgres(dsn, tail := Tail(chain, spool, lambda: auditor))
+        tail.save()
         assert [None] * len(BLOCKS) == [step.finding for step in audit_store(chain)]
 
 
@@ -76,7 +77,7 @@ def test_a_deferred_recovery_checks_the_signature_of_each_newer_block(dsn, tmp_p
         TemporaryFile() as spool,
         pytest.raises(ChainRefusedError, match="block 4: is not signed"),
     ):
-        read_tail(dsn, chain.cluster_id, ChainAuditor.deferring(chain), through=8, spool=spool)
+        extend_from_postgres(dsn, Tail(chain, spool, lambda: ChainAuditor.deferring(chain)))
 
 
 def test_a_repair_gets_the_exact_blocks(dsn):

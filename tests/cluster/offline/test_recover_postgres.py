@@ -6,10 +6,11 @@ import shutil
 import psycopg
 import pytest
 
-from bitnexus.cluster.offline import postgres_tail
+from bitnexus.cluster.offline import tail
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.config import dump_toml
 from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.node.archive_stage import back_up, bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run
@@ -70,7 +71,7 @@ class Survivor:
     def refusal(self):
         result = self.recover("--yes")
         assert self.before == self.chain()
-        return result.code, result.error
+        return result.code, result.stderr
 
 
 def copy(dsn, blocks):
@@ -83,7 +84,7 @@ def copy(dsn, blocks):
 
 
 def test_newer_blocks_are_taken(survivor, member_chain, database, monkeypatch):
-    monkeypatch.setattr(postgres_tail, "_SAVE_BYTES", 1_000)
+    monkeypatch.setattr(tail, "_SAVE_BYTES", 1_000)
     copy(database, member_chain.blocks)
     planned = survivor.recover("--json").document
     assert "adds 4 newer blocks" in survivor.recover().stdout
@@ -140,3 +141,26 @@ def test_member_that_a_newer_block_removes_is_refused(survivor, member_chain, da
     copy(database, member_chain.blocks)
     code, error = survivor.refusal()
     assert (ExitCode.REFUSED, True) == (code, "not a member" in error)
+
+
+def test_ignoring_the_database_prints_the_size_of_the_loss(survivor, member_chain, database):
+    copy(database, member_chain.blocks)
+    loss = {"option": "--ignore-postgres", "blocks": 4, "transactions": 4}
+    assert [loss] == survivor.recover("--ignore-postgres", "--json").document["discarded"]
+
+
+@pytest.mark.parametrize(("copied", "lost"), [(6, None), (8, None), (6, 6)])
+def test_the_repository_and_the_database_complete_each_other(
+    survivor, member_chain, database, tmp_path, copied, lost
+):
+    copy(database, member_chain.blocks[: copied + 1])
+    repository = open_repository(str(tmp_path / "repository"))
+    for block in member_chain.blocks[: 9 if lost else 8]:
+        if block.index != lost:
+            repository.add([block])
+    with (survivor.folder / "node.toml").open("a") as file:
+        file.write(dump_toml({"backup_repository": repository.location}))
+    done = survivor.recover("--yes", "--json").document
+    last = 7 if (copied, lost) == (6, None) else 8
+    assert last - OWN == done["repository_blocks"] + done["postgres_blocks"]
+    assert bytes_of(member_chain.blocks[: last + 1]) == survivor.chain()[:-1]

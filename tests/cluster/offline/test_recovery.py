@@ -125,6 +125,10 @@ def test_with_yes_one_save_makes_the_node_the_only_member_and_leader(survivor):
         "incarnation": block.hash.hex(),
         "postgres_blocks": None,
         "postgres_transactions": None,
+        "repository_blocks": None,
+        "repository_transactions": None,
+        "discarded": [],
+        "refusal": None,
     } == document
 
 

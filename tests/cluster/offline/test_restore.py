@@ -193,7 +193,7 @@ def test_interrupted_restore_leaves_no_directory(tmp_path, backup, member_chain,
     arguments = ("node", "init", "--data-dir", tmp_path / "n7", *NEW_NODE, "--from-backup", backup)
     code = interrupt(number, *arguments)
     assert code == (-number if number is signal.SIGKILL else 128 + number)
-    assert (number is signal.SIGKILL) == (tmp_path / "n7.partial").exists()
+    assert (tmp_path / "n7.partial" / "resumable").exists()
     assert not (tmp_path / "n7").exists()
     assert 0 == run(*arguments).code
     assert bytes_of(member_chain.blocks[:-1]) == chain_of(tmp_path / "n7")

@@ -10,7 +10,7 @@ from bitnexus.node.recovery.repository.errors import OtherChainError, Repository
 from bitnexus.node.recovery.repository.process import main
 from bitnexus.node.recovery.repository.recoveries import evidence_name
 from bitnexus.node.recovery.repository.repository import open_repository
-from tests.node.archive_stage import chain_of, make_folder
+from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
 from tests.node.recovery.repository.stage import contents
 
@@ -85,45 +85,3 @@ def test_plan_of_a_recovery_warns_that_it_stops_the_users_of_the_repository(old,
         file.write('backup_repository = "backups"\n')
     plan = run("node", "recover", "--unsafe", "--data-dir", old).stdout
     assert f"old members that back up to {old}/backups will stop" in plan
-
-
-@pytest.fixture
-def recover(member_chain, tmp_path, monkeypatch):
-    """Return a function that runs `node recover` on a survivor that has blocks 0 to 25."""
-    monkeypatch.setattr("bitnexus.cluster.cli.recover.responding_members", lambda *_: ())
-    survivor = make_folder(tmp_path / "survivor", member_chain.blocks[:26], committed=20)
-    with (survivor / "node.toml").open("a") as file:
-        file.write('backup_repository = "../backups"\n')
-    return lambda *options: run("node", "recover", "--unsafe", "--data-dir", survivor, *options)
-
-
-def test_recovery_refuses_to_discard_blocks_of_its_repository(old, recover, tmp_path):
-    repository, survivor = tmp_path / "backups", tmp_path / "survivor"
-    backup_run(old, str(repository))
-    plan, refused = recover(), recover("--yes")
-    assert (0, 9, 26) == (plan.code, refused.code, len(chain_of(survivor)))
-    assert "ends at block 30, and has committed blocks" in plan.stderr
-    (survivor / "chain").rename(tmp_path / "chain")
-    assert 0 == recover("--yes", "--from-backup", repository).code
-    assert chain_of(old) == chain_of(survivor)[:31]
-
-
-@pytest.mark.parametrize("through", [10, 23, 25])
-def test_recovery_accepts_a_repository_without_newer_blocks(old, recover, tmp_path, through):
-    backup_run(old, str(tmp_path / "backups"), through)
-    result = recover("--yes")
-    assert (0, "") == (result.code, result.stderr)
-
-
-def test_recovery_refuses_an_uncommitted_block_that_the_repository_contradicts(
-    member_chain, recover, tmp_path
-):
-    del member_chain.blocks[25:]
-    member_chain.tip = reduce(tip_after, member_chain.blocks, None)
-    member_chain.record()
-    backup_run(
-        make_folder(tmp_path / "other", member_chain.blocks, committed=25),
-        str(tmp_path / "backups"),
-        25,
-    )
-    assert 9 == recover("--yes").code

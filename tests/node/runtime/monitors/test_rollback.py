@@ -145,6 +145,35 @@ async def test_repository_that_becomes_readable_later_stops_the_node(tmp_path):
         await until(lambda: "ROLLEDBACK" in codes(node))
 
 
+async def test_alarm_advises_a_recovery_from_the_copy_only_if_that_loses_nothing(tmp_path, copy):
+    (config,) = cluster_folders(tmp_path, 1)
+    await lose_a_write([config], copy)
+    async with Node(replace(config, **copy)) as node:
+        assert "recover the cluster from that copy" in node.obstacle
+    (config.data_dir / "alarms/ROLLEDBACK").unlink()
+    await write_session([config])
+    async with Node(replace(config, **copy)) as node:
+        assert "the history has forked" in node.obstacle
+        assert "recover the cluster" not in node.obstacle
+
+
+async def test_empty_block_of_a_clone_raises_an_alarm_but_stops_nothing(tmp_path, copy):
+    (config,) = cluster_folders(tmp_path, 1)
+    receipt = await write_session([config], **copy)
+    clone = shutil.copytree(config.data_dir, tmp_path / "clone")
+    metric = "checkpointed_index" if "postgres_dsn" in copy else "backup_index"
+    async with Node(replace(config, **copy)) as node:
+        await until(lambda: node.metrics[metric] > receipt.index)
+    shutil.rmtree(config.data_dir)
+    clone.rename(config.data_dir)
+    async with Node(replace(config, **copy)) as node:
+        await record(node)
+        await until(lambda: node.alarms)
+        await record(node)
+        assert None is node.obstacle
+        assert node.alarms[0].startswith(("BACKUP", "PostgreSQL differs"))
+
+
 async def test_writes_do_not_wait_for_a_database_that_never_responds(tmp_path):
     rollback_monitor.READ_S["postgres_dsn"] = 0.01
     with socket.create_server(("127.0.0.1", 0)) as silent:

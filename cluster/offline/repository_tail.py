@@ -1,0 +1,88 @@
+"""Compares a chain with its backup repository, and takes the repository's newer blocks.
+
+The comparison starts at the newest block that both have. If that block is equal, only the newer
+segments are listed and read, so the cost does not depend on the length of the chain.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING
+
+from bitnexus.cluster.offline.tail import Fork, Span
+from bitnexus.node.recovery.repository.divergence import first_difference
+from bitnexus.node.recovery.repository.errors import (
+    DamagedRepositoryError,
+    MissingManifestError,
+    OtherChainError,
+)
+from bitnexus.node.recovery.repository.repository import Listing
+
+if TYPE_CHECKING:
+    from bitnexus.cluster.offline.tail import Tail
+    from bitnexus.node.recovery.repository.repository import Repository
+
+
+class RepositoryTail:
+    """The segments that a repository has now. Every method may raise RepositoryError."""
+
+    def __init__(self, repository: Repository, tail: Tail) -> None:
+        with suppress(MissingManifestError):  # the segments may still be readable
+            manifest = repository.manifest()
+            if manifest is not None and manifest.cluster_id != tail.cluster_id.hex():
+                detail = f"belongs to cluster {manifest.cluster_id}"
+                raise OtherChainError(f"{repository.location} {detail}")
+        self._repository = repository
+        self._tail = tail
+        self._listing = Listing(repository.objects)
+        self._newest = next(self._listing.starts(), None)
+
+    @property
+    def is_empty(self) -> bool:
+        """True if the repository has no segment."""
+        return self._newest is None
+
+    def find_fork(self) -> Fork | None:
+        """Return the two branches if the repository contradicts a block of the chain."""
+        tail = self._tail
+        first = first_difference(self._repository, self._listing, tail.hash_at, tail.last_index)
+        if first > tail.last_index:
+            return None
+        return Fork(first, self.span_from(first), tail.span_from(first))
+
+    def extend(self) -> DamagedRepositoryError | None:
+        """Add the newer blocks to the tail, and return the damage of the newest segment, if any.
+
+        Raises:
+            DamagedRepositoryError: a missing or damaged segment precedes another segment.
+            ChainRefusedError: a block fails verification.
+        """
+        if self._newest is None:
+            return None
+        first = self._tail.last_index + 1
+        try:
+            with closing(self._repository.blocks_from(first, self._listing)) as blocks:
+                for block in blocks:
+                    self._tail.add(block)
+        except DamagedRepositoryError as error:
+            if error.index < self._newest or self._is_readable(self._newest):
+                raise
+            return error
+        return None
+
+    def span_from(self, first: int) -> Span:
+        """Count the readable blocks from index `first` on."""
+        blocks = transactions = 0
+        for start in self._listing.starts_from(first):
+            with suppress(DamagedRepositoryError):
+                for block in self._repository.blocks([start], expected=start):
+                    if block.index >= first:
+                        blocks, transactions = blocks + 1, transactions + len(block.transactions)
+        return Span(blocks, transactions)
+
+    def _is_readable(self, start: int) -> bool:
+        try:
+            self._repository.last_of(start)
+        except DamagedRepositoryError:
+            return False
+        return True

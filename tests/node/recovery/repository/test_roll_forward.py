@@ -1,0 +1,229 @@
+"""`node recover` appends its repository's newer blocks, and never discards them silently."""
+
+import shutil
+from functools import reduce
+
+import pytest
+
+from bitnexus.consensus.block import assemble_block, tip_after
+from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
+from bitnexus.node.recovery.repository.objects import DirectoryObjects
+from bitnexus.node.recovery.repository.repository import open_repository, segment_name
+from bitnexus.node.system.files.pending_audit import load_pending, save_pending
+from bitnexus.storage.chain.store import ChainStore
+from tests.node.archive_stage import bytes_of, chain_of, make_folder
+from tests.node.cli_stage import run
+from tests.node.recovery.repository.stage import back_up
+
+OWN = 15
+"""The last block of the survivor."""
+
+
+class Survivor:
+    def __init__(self, base, blocks):
+        self.base, self.repository = base, base / "backups"
+        self.folder = make_folder(base / "survivor", blocks, committed=len(blocks) - 3)
+        with (self.folder / "node.toml").open("a") as file:
+            file.write('backup_repository = "../backups"\n')
+
+    def back_up(self, blocks):
+        node = make_folder(self.base / "other", blocks, committed=len(blocks) - 1)
+        back_up(node, self.repository)
+        shutil.rmtree(node)
+        return sorted(open_repository(str(self.repository)).starts())
+
+    def recover(self, *options):
+        return run("node", "recover", "--unsafe", "--data-dir", self.folder, *options)
+
+    def refusal(self, *options):
+        before, result = chain_of(self.folder), self.recover("--yes", *options)
+        assert before == chain_of(self.folder)
+        return result.code, result.stderr
+
+
+@pytest.fixture(autouse=True)
+def no_member_responds(monkeypatch):
+    monkeypatch.setattr("bitnexus.cluster.cli.recover.responding_members", lambda *_: ())
+
+
+@pytest.fixture
+def survivor(tmp_path, member_chain):
+    return Survivor(tmp_path, member_chain.blocks[: OWN + 1])
+
+
+def branch(member_chain, kinds):
+    """Return blocks 0 to OWN and further blocks: `e` is empty, and `t` has a transaction."""
+    del member_chain.blocks[OWN + 1 :]
+    member_chain.tip = reduce(tip_after, member_chain.blocks, None)
+    for kind in kinds:
+        member_chain.seal() if kind == "e" else member_chain.record()
+    return list(member_chain.blocks)
+
+
+@pytest.mark.parametrize("options", [(), ("--defer-audit",)])
+def test_newer_blocks_are_appended(survivor, member_chain, options):
+    member_chain.change(ChangeKind.ADD, 4)
+    survivor.back_up(member_chain.blocks)
+    assert "adds 16 newer blocks with 16 transactions" in survivor.recover(*options).stdout
+    assert OWN + 1 == len(chain_of(survivor.folder))
+    done = survivor.recover("--yes", "--json", *options).document
+    assert (16, ["n1", "n3", "n4"]) == (done["repository_blocks"], done["given_up"])
+    assert bytes_of(member_chain.blocks) == chain_of(survivor.folder)[:-1]
+    assert range(OWN + 1, 32 if options else 0) == load_pending(survivor.folder, 32)
+
+
+def test_a_deferred_recovery_keeps_an_earlier_pending_audit(survivor, member_chain):
+    survivor.back_up(member_chain.blocks)
+    save_pending(survivor.folder, range(3, 9))
+    assert 0 == survivor.recover("--yes", "--defer-audit").code
+    assert range(3, 31) == load_pending(survivor.folder, 31)
+
+
+def test_a_deferred_recovery_reads_as_much_with_ten_times_the_history(
+    tmp_path, member_chain, monkeypatch
+):
+    reads, read, blocks = [], DirectoryObjects.read, ChainStore.blocks
+
+    def read_blocks(*arguments, **options):
+        found = blocks(*arguments, **options)
+        reads.extend("block" for _ in found)
+        return found
+
+    monkeypatch.setattr(DirectoryObjects, "read", lambda *one: reads.append("object") or read(*one))
+    monkeypatch.setattr(ChainStore, "blocks", read_blocks)
+    costs = []
+    for size in (30, 300):
+        while member_chain.tip.index < size:
+            member_chain.record()
+        (base := tmp_path / str(size)).mkdir()
+        survivor = Survivor(base, member_chain.blocks[:-5])
+        survivor.back_up(member_chain.blocks)
+        reads.clear()
+        assert 0 == survivor.recover("--yes", "--defer-audit").code
+        costs.append(sorted(reads))
+    assert costs[0] == costs[1]
+    assert {"block", "object"} == set(costs[0])
+
+
+@pytest.mark.parametrize("file", ["alarms/CORRUPT", "chain.suspect"])
+def test_the_audit_of_a_suspect_chain_cannot_be_deferred(survivor, file):
+    (survivor.folder / "alarms").mkdir()
+    (survivor.folder / file).touch()
+    code, error = survivor.refusal("--defer-audit")
+    assert (16, True) == (code, file in error)
+    assert 0 == survivor.recover("--yes").code
+
+
+@pytest.mark.parametrize("through", [5, OWN - 1, OWN])
+def test_a_repository_without_newer_blocks_adds_nothing(survivor, member_chain, through):
+    survivor.back_up(member_chain.blocks[: through + 1])
+    result = survivor.recover("--yes", "--json")
+    assert (0, "") == (result.document["repository_blocks"], result.stderr)
+
+
+@pytest.mark.parametrize(
+    ("own", "copied", "advice"),
+    [
+        ("eee", "ettt", "recover with --from-backup"),
+        ("eeeeee", "et", "recover with --from-backup"),
+        ("e", "t", "recover with --from-backup"),
+        ("eee", "e", "recover with --from-backup"),
+        ("ett", "e", "set backup_repository in node.toml to a new location"),
+        ("eet", "eeet", "discard neither branch"),
+    ],
+)
+def test_another_branch_is_refused_with_advice_that_loses_nothing(
+    tmp_path, member_chain, own, copied, advice
+):
+    survivor = Survivor(tmp_path, branch(member_chain, own))
+    survivor.back_up(branch(member_chain, copied))
+    assert advice in survivor.recover("--json").document["refusal"]
+    code, error = survivor.refusal("--defer-audit")
+    assert (9, True) == (code, advice in error)
+    assert f"at block {OWN + 1}: from there on, the copy has {len(copied)} block" in error
+
+
+def test_a_lost_segment_does_not_hide_another_branch(tmp_path, member_chain):
+    survivor = Survivor(tmp_path, branch(member_chain, "e" * 12))
+    newest = survivor.back_up(branch(member_chain, "t" * 12))[-1]
+    (survivor.repository / segment_name(newest)).write_bytes(b"")
+    assert 9 == survivor.refusal()[0]
+
+
+def test_a_gap_before_readable_blocks_is_refused(survivor, member_chain):
+    lost = survivor.back_up(member_chain.blocks)[-2]
+    (survivor.repository / segment_name(lost)).unlink()
+    code, error = survivor.refusal()
+    assert (19, True) == (code, f"block {lost} cannot be appended" in error)
+
+
+def test_a_damaged_newest_segment_warns_and_keeps_the_readable_blocks(survivor, member_chain):
+    newest = survivor.back_up(member_chain.blocks)[-1]
+    (survivor.repository / segment_name(newest)).write_bytes(b"")
+    assert "the newest segment is unreadable" in survivor.recover("--yes").stderr
+    assert bytes_of(member_chain.blocks[:newest]) == chain_of(survivor.folder)[:-1]
+
+
+def test_a_forged_newer_block_is_refused(survivor, member_chain):
+    survivor.back_up(member_chain.blocks[: OWN + 1])
+    real = member_chain.blocks[OWN + 1]
+    forged = assemble_block(real.header, bytes(64), real.transactions)
+    open_repository(str(survivor.repository)).add([forged])
+    assert 19 == survivor.refusal("--defer-audit")[0]
+
+
+@pytest.mark.parametrize(("place", "words"), [("x/y", "not compared"), ("x", "has no blocks")])
+def test_an_unmounted_repository_warns(survivor, place, words):
+    file = survivor.folder / "node.toml"
+    file.write_text(file.read_text().replace("backups", place))
+    result = survivor.recover("--yes")
+    assert (0, True) == (result.code, words in result.stderr)
+
+
+def test_until_prints_the_size_of_its_loss(survivor, member_chain):
+    survivor.back_up(member_chain.blocks)
+    shutil.rmtree(survivor.folder / "chain")
+    result = survivor.recover("--from-backup", survivor.repository, "--until", 20, "--yes")
+    assert "10 blocks with 10 transactions, because of --until" in result.stdout
+    assert bytes_of(member_chain.blocks[:21]) == chain_of(survivor.folder)[:-1]
+
+
+def test_an_old_full_backup_is_rolled_forward(survivor, member_chain, tmp_path):
+    survivor.back_up(member_chain.blocks)
+    assert 0 == run("backup", "--data-dir", survivor.folder, "--output", tmp_path / "full").code
+    shutil.rmtree(survivor.folder / "chain")
+    assert 0 == survivor.recover("--from-backup", tmp_path / "full", "--yes").code
+    assert bytes_of(member_chain.blocks) == chain_of(survivor.folder)[:-1]
+
+
+@pytest.mark.parametrize("kinds", ["t" * 20, "e" * 3])
+def test_a_restore_resumes_after_a_passing_error_unless_the_backup_is_another_branch(
+    survivor, member_chain, monkeypatch, kinds
+):
+    monkeypatch.setattr("bitnexus.cluster.offline.chain_builder._SAVE_BLOCKS", 2)
+    monkeypatch.setattr("bitnexus.cluster.offline.pipeline.RANGE_BYTES", 1)
+    failing = segment_name(survivor.back_up(member_chain.blocks)[-2])
+    shutil.rmtree(survivor.folder / "chain")
+    options = "--from-backup", survivor.repository, "--yes", "--defer-audit"
+    read = DirectoryObjects.read
+
+    def fail_one(self, name):
+        if name == failing:
+            raise RepositoryUnavailableError("503")
+        return read(self, name)
+
+    with monkeypatch.context() as outage:
+        outage.setattr(DirectoryObjects, "read", fail_one)
+        failed = survivor.recover(*options)
+    assert (30, True) == (failed.code, "Run the same command to resume" in failed.stderr)
+    if "e" in kinds:
+        shutil.rmtree(survivor.repository)
+        branch(member_chain, kinds * 5)
+    else:
+        for _ in kinds:
+            member_chain.record()
+    survivor.back_up(member_chain.blocks)
+    assert ("t" in kinds) == ("resuming" in survivor.recover(*options).stderr)
+    assert bytes_of(member_chain.blocks) == chain_of(survivor.folder)[:-1]
+    assert not (survivor.folder / "chain.partial").exists()
