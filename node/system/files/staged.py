@@ -97,11 +97,8 @@ def staged_directory(
                 sync_directory(final.parent)
                 is_done = part is None
         finally:
-            if (building / RESUMABLE).exists():
-                with suppress(OSError, TargetExistsError):
-                    _empty(building, contents, but=(RESUMABLE,))
-            elif not is_done:
-                shutil.rmtree(building, ignore_errors=True)
+            if not is_done:
+                _discard(building, contents)
     finally:
         os.close(descriptor)
 
@@ -134,6 +131,15 @@ def names_in(directory: Path) -> set[str]:
     Only root can read lost+found, so its contents are not checked.
     """
     return {entry.name for entry in directory.iterdir()} - {_LOST_AND_FOUND}
+
+
+def _discard(building: Path, contents: Collection[str]) -> None:
+    """Delete a staging directory, except for the work from which the next run can resume."""
+    if (building / RESUMABLE).exists():
+        with suppress(OSError, TargetExistsError):
+            _empty(building, contents, but=(RESUMABLE,))
+    else:
+        shutil.rmtree(building, ignore_errors=True)
 
 
 def _empty(directory: Path, contents: Collection[str], *, but: Collection[str] = ()) -> None:
