@@ -313,9 +313,7 @@ class HttpClient:
         `on_connected` runs directly before the request is sent, and may raise to prevent that.
         A direct call moves to the loop if the response takes longer than `block_s`.
 
-        The connection is reused only if `is_expected` accepts the response. Otherwise, and after
-        any exception, the server's idle connections are closed too, because a gateway that has
-        forgotten one connection has probably forgotten all.
+        The connection is reused only if `is_expected` accepts the response.
         """
         origin, target = origin_of(url), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
@@ -331,9 +329,7 @@ class HttpClient:
             if is_sound:
                 self._release(origin, connection)
             else:
-                self._busy.discard(connection)
-                connection.stream.close()
-                self._close_idle(origin)
+                self._discard(origin, connection)
         return response
 
     @asynccontextmanager
@@ -353,8 +349,12 @@ class HttpClient:
         async with AsyncExitStack() as stack:
             async with wait:
                 connection = await self._acquire(url, origin, connect_s)
+                try:
+                    status, found = await connection.send(head)
+                except BaseException:
+                    self._discard(origin, connection)
+                    raise
                 stack.callback(self._release, origin, connection)
-                status, found = await connection.send(head)
             parts = await stack.enter_async_context(aclosing(connection.parts(status, found)))
             yield Response(hide_passwords(url) + target, status, found), parts
 
@@ -374,6 +374,12 @@ class HttpClient:
         self._idle.setdefault(origin, []).append(connection)
         if self._is_closed:  # checked last, because `aclose` can run in another thread
             self._close_idle(origin)
+
+    def _discard(self, origin: Origin, connection: _Connection) -> None:
+        """Close a failed connection, and the idle ones, which a gateway may have forgotten too."""
+        self._busy.discard(connection)
+        connection.stream.close()
+        self._close_idle(origin)
 
     async def _take(self, origin: Origin) -> _Connection | None:
         """Return the most recently used idle connection, closing any that are stale."""

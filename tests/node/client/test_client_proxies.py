@@ -22,8 +22,9 @@ from tests.node.client.test_client_retries import (
     record,
     watch_pauses,
 )
+from tests.node.http_line import until
 from tests.node.port_stage import port_stage
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode
+from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
 from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio
@@ -131,6 +132,20 @@ async def test_a_rejected_transfer_is_posted_if_the_retry_of_its_batch_records_i
     async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
         watch_pauses(client)
         assert ["posted"] * 2 == [one.status for one in await pay_twice(client)]
+
+
+@pytest.mark.parametrize("call", [record, lambda client: anext(client.events(0))])
+async def test_an_abandoned_request_closes_the_idle_connections_too(call):
+    script = [*[Answer(200, {"status": "unknown"})] * 8, Silence()]
+    async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
+        await asyncio.gather(*(client.receipt(ID) for _ in range(8)))
+        (idle,) = client._http._http._idle.values()
+        assert len(idle) > 1
+        waiting = asyncio.ensure_future(call(client))
+        await until(lambda: len(node.seen) == len(script))
+        waiting.cancel()
+        await asyncio.wait([waiting])
+        assert [] == idle
 
 
 async def test_a_client_port_connection_that_a_gateway_forgot_is_replaced():
