@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 SEEDS: Final = 1_000
+CLIENT_SEEDS: Final = 20
 PRODUCT: Final = (
     *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!tools/bench/results"),
     *(f":!tools/{name}" for name in ("bench", "c_library.py", "check.py", "packages.py")),
@@ -69,11 +70,13 @@ def plan() -> list[list[Step]]:
     # New code gets fresh seeds, but running the command again cannot avoid a failing seed.
     seed = int(digest(PRODUCT)[:7], 16)
     simulate = f"bitnexus simulate --seeds {seed}:{seed + SEEDS} --minutes 0.15 --nodes 3"
+    clients = "python -m tests.cluster.client_faults"
     return [
         [Step("static", "python -m tools.check static")],
         [
             Step("packages", "python -m tools.packages"),
             Step("without-c", "python -m tools.c_library absent"),
+            Step("client-faults", f"{clients} --seeds {seed}:{seed + CLIENT_SEEDS}"),
         ],
         [Step("tests", "python -m tools.check tests --thorough")],
         [

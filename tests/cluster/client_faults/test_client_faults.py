@@ -43,7 +43,7 @@ async def test_the_python_client_gives_no_false_answer(nodes, seed):
             [("drop_response", "narrow_token")],
             "reported as rejected",
         ),
-        ("responses_are_not_checked", "tasks", [("swap",)], "after a swapped response"),
+        thorough("responses_are_not_checked", "tasks", [("swap",)], "after a swapped response"),
     ],
 )
 async def test_a_planted_defect_is_found(nodes, defect, mode, profiles, violation):

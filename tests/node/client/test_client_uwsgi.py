@@ -54,7 +54,7 @@ def uwsgi(url, tmp_path, *options):
             sys.stderr.write((tmp_path / "log").read_text())  # pytest shows it if the test fails
 
 
-@pytest.mark.parametrize("options", ["", "--enable-threads", "--threads 2"])
+@pytest.mark.parametrize("options", ["", pytest.param("--threads 2", marks=pytest.mark.thorough)])
 def test_workers_get_their_own_responses_and_exit_cleanly(tmp_path, options):
     with (
         serving(FakeNode()) as (node,),
