@@ -1,4 +1,4 @@
-"""Runs the examples of docs/python.md, changing only the addresses of the nodes.
+"""Runs the examples of docs/python.md and docs/retries.md, changing only the nodes' addresses.
 
 test_unit_tests_page.py runs the unit tests.
 """
@@ -20,10 +20,12 @@ from tests.node.books_thread import served
 
 __all__ = ["served"]
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/python.md").read_text(encoding="utf-8")
-SCRIPT, BATCH, PAYMENT, EVENTS, PROOF, _UNIT_TESTS, FAULT_TEST, EMBEDDED = re.findall(
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+PAGE = (DOCS / "python.md").read_text(encoding="utf-8")
+SCRIPT, BATCH, EVENTS, PROOF, _UNIT_TESTS, FAULT_TEST, EMBEDDED = re.findall(
     r"```python\n(.*?)```", PAGE, re.DOTALL
 )
+(PAYMENT,) = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "retries.md").read_text("utf-8"))
 DEADLINE_S = 60.0
 
 
