@@ -22,6 +22,7 @@ from bitnexus.cluster.local.directory import free_ports
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from tools.bench.aging_cost import Cost, measured
 from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT
+from tools.bench.aging_takeover import from_snapshot, from_standby
 from tools.bench.old_ledger import FEES, USER
 
 if TYPE_CHECKING:
@@ -112,6 +113,8 @@ def all_jobs() -> dict[str, Callable[[Subject], Cost]]:
         "bulk/replace": _replace,
         "bulk/restore": partial(_restore, ""),
         "bulk/restore-deferred": partial(_restore, "--defer-audit"),
+        "takeover/standby": from_standby,
+        "takeover/snapshot": from_snapshot,
         "start/restart": lambda subject: _start(subject, subject.data_dir, "applied_index"),
         "start/upgrade": partial(_upgrade, "applied_index"),
         "disk/node": lambda subject: _disk(subject.data_dir),

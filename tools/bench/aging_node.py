@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
+    from bitnexus.node.config import NodeConfig
+
 LEDGER_PATH: Final = "/api/v1/ledger/"
 PAYMENT: Final = {"from": "customers:0500", "to": "merchants:50", "amount": "1", "currency": "EUR"}
 DATE_INDEX_METRIC: Final = "date_indexed_index"
@@ -49,18 +51,21 @@ class RunningNode:
 
     def wait_ready(self) -> None:
         """Wait until the node serves a linearizable read."""
-        self._wait(lambda: get(f"{self.url}/readyz") and get(f"{self.url}{LEDGER_PATH}head"))
+        self.wait_until(lambda: get(f"{self.url}/readyz") and get(f"{self.url}{LEDGER_PATH}head"))
 
     def wait_for(self, metric: str, index: int) -> None:
         """Wait until a metric reaches a block index, unless the release lacks that metric."""
         self.wait_ready()
-        self._wait(lambda: parse_metrics(get(f"{self.url}/metrics")).get(metric, math.inf) >= index)
+        self.wait_until(
+            lambda: parse_metrics(get(f"{self.url}/metrics")).get(metric, math.inf) >= index
+        )
 
     def post(self, path: str, body: object) -> None:
         """Send a write, and wait until it is committed."""
         post(self.url + LEDGER_PATH + path, json.dumps(body).encode())
 
-    def _wait(self, condition: Callable[[], object]) -> None:
+    def wait_until(self, condition: Callable[[], object]) -> None:
+        """Poll a condition, which may raise OSError or BenchError, until it is true."""
         started = time.monotonic()
         while self.process.poll() is None and (waited_s := time.monotonic() - started) < _WAIT_S:
             with suppress(OSError, BenchError):
@@ -149,9 +154,7 @@ class Subject:
     @contextmanager
     def running(self, data_dir: Path, **settings: object) -> Iterator[RunningNode]:
         """Run a node with these settings inside the `with` block."""
-        config, log = load_config(data_dir), self.scratch / f"{data_dir.name}.log"
-        settings |= {"name": config.name, "http_port": config.http_port}
-        (data_dir / NODE_FILE).write_text(dump_toml(settings), encoding="utf-8")
+        config, log = configure(data_dir, **settings), self.scratch / f"{data_dir.name}.log"
         self.evict(data_dir)
         command = self.python, "-P", "-m", "bitnexus.node", "--data-dir", data_dir
         with log.open("wb") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
@@ -171,20 +174,22 @@ class Subject:
     @contextmanager
     def database(self) -> Iterator[psycopg.Connection]:
         """Restart the PostgreSQL copy, and connect to it."""
-        with self._postgres(self._database_dir) as dsn, psycopg.connect(dsn) as connection:
+        with self.postgres(self.database_dir) as dsn, psycopg.connect(dsn) as connection:
             yield connection
 
     @cached_property
-    def _database_dir(self) -> Path:
+    def database_dir(self) -> Path:
+        """The files of a PostgreSQL with a copy of `data_dir`."""
         data_dir, path = self.data_dir, self.kept / "postgres"
-        with self._postgres(path) as dsn, psycopg.connect(dsn, autocommit=True) as connection:
+        with self.postgres(path) as dsn, psycopg.connect(dsn, autocommit=True) as connection:
             with self.running(data_dir, postgres_dsn=dsn) as node:
                 node.wait_for("checkpointed_index", self.ledger.last_index)
             connection.execute("VACUUM ANALYZE")
         return path
 
     @contextmanager
-    def _postgres(self, path: Path) -> Iterator[str]:
+    def postgres(self, path: Path) -> Iterator[str]:
+        """Run PostgreSQL inside the `with` block, and yield its DSN."""
         self.evict(path)
         with asyncio.Runner() as runner:
             server = EmbeddedPostgres(path, stop_timeout_s=_WAIT_S)
@@ -200,3 +205,11 @@ class Subject:
                 with path.open("rb") as file:
                     os.fsync(file)
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def configure(data_dir: Path, **settings: object) -> NodeConfig:
+    """Replace a node's settings, except for its name and port. Return its old configuration."""
+    config = load_config(data_dir)
+    settings |= {"name": config.name, "http_port": config.http_port}
+    (data_dir / NODE_FILE).write_text(dump_toml(settings), encoding="utf-8")
+    return config

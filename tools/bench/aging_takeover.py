@@ -1,0 +1,125 @@
+"""The jobs of `aging.py` that follow docs/site-loss.md after the loss of the only voter.
+
+Each job works on copies of the node, its backup repository and its PostgreSQL. The time runs from
+the operator's first command until the first new payment is committed.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bench.stage import get, parse_metrics
+from bitnexus.cluster.local.directory import free_ports
+from bitnexus.node.system.files.pending_audit import PENDING_AUDIT_FILE
+from tools.bench.aging_cost import measured, settle
+from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT, configure
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tools.bench.aging_cost import Cost
+    from tools.bench.aging_node import RunningNode, Subject
+
+SNAPSHOT_AGE: Final = 1_000
+"""The number of payments that the snapshot lacks. Each has its own block."""
+_STANDBY_PAYMENTS: Final = 10
+
+
+def from_standby(subject: Subject) -> Cost:
+    """Stop a running read replica, and recover it."""
+    with _site(subject, "node1", "standby") as settings, ExitStack() as standby:
+        data_dir = subject.scratch / "standby"
+        replica = standby.enter_context(subject.running(data_dir, **settings, read_replica=True))
+        last_id = _pay_and_lose(subject, settings, _STANDBY_PAYMENTS, replica)
+        return _take_over(subject, data_dir, settings | {"read_replica": True}, last_id, standby)
+
+
+def from_snapshot(subject: Subject) -> Cost:
+    """Recover a copy of the voter's directory that is `SNAPSHOT_AGE` payments old."""
+    with _site(subject, "node1") as settings:
+        data_dir = subject.copy(subject.scratch / "node1")
+        configure(data_dir, **settings)
+        last_id = _pay_and_lose(subject, settings, SNAPSHOT_AGE)
+        return _take_over(subject, data_dir, settings, last_id, ExitStack())
+
+
+def _take_over(
+    subject: Subject, data_dir: Path, settings: dict[str, object], last_id: str, running: ExitStack
+) -> Cost:
+    """Measure the procedure, which starts by closing `running`. Check that no payment is lost."""
+    os.sync()  # otherwise the first fsync would also write the copies
+    settle()
+    subject.evict(subject.scratch)
+    with ExitStack() as stack:
+        with measured() as cost:
+            running.close()
+            for options in ("", "--yes"):
+                subject.run(f"node recover --unsafe --defer-audit {options} --data-dir", data_dir)
+            node = stack.enter_context(subject.running(data_dir, **settings))
+            node.wait_ready()
+            node.post("transfers", PAYMENT)
+        get(f"{node.url}{LEDGER_PATH}transfers/{last_id}")  # raises BenchError if it is lost
+    return cost
+
+
+def _pay_and_lose(
+    subject: Subject, settings: dict[str, object], count: int, replica: RunningNode | None = None
+) -> str:
+    """Pay until the copies have `count` more payments, kill the voter, and return the last id."""
+    with subject.running(subject.scratch / "node1", **settings) as voter:
+        voter.wait_ready()
+        for number in range(count):
+            voter.post("transfers", {"id": f"site-{number}", **PAYMENT})
+        last_index = _applied_index(voter)
+        for metric in ("backup_index", "checkpointed_index"):
+            voter.wait_for(metric, last_index)
+        if replica is not None:
+            replica.wait_for("applied_index", last_index)
+        voter.process.kill()
+    return f"site-{count - 1}"
+
+
+@contextmanager
+def _site(subject: Subject, *nodes: str) -> Iterator[dict[str, object]]:
+    """Copy the site to the job's directory, run its PostgreSQL, and yield the nodes' settings."""
+    site = subject.kept / "site"
+    if not site.exists():
+        _build_site(subject, site)
+    _copy([site / name for name in (*nodes, "repository", "postgres")], subject.scratch)
+    with subject.postgres(subject.scratch / "postgres") as dsn:
+        repository = str(subject.scratch / "repository")
+        yield {"postgres_dsn": dsn, "backup_repository": repository, "backup_interval_s": 1}
+
+
+def _build_site(subject: Subject, site: Path) -> None:
+    """Keep a voter, its copies, and a read replica that has finished its audit and indexes."""
+    copies = [subject.database_dir, subject.repository]
+    building = site.with_suffix(".partial")
+    shutil.rmtree(building, ignore_errors=True)
+    building.mkdir()
+    _copy([subject.data_dir, *copies], building)
+    standby = building / "standby"
+    with subject.running(building / "node1") as voter:
+        voter.wait_ready()
+        peer, http = (f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 2))
+        addresses = "--peer", peer, "--http", http, "--join", voter.url
+        subject.run("node init --name standby --data-dir", standby, *addresses)
+        with subject.running(standby, read_replica=True) as replica:
+            subject.run("member add --wait --file", standby / "member.json", "--node", voter.url)
+            replica.wait_for(DATE_INDEX_METRIC, subject.ledger.last_index)
+            replica.wait_until(lambda: not (standby / PENDING_AUDIT_FILE).exists())
+    building.rename(site)
+
+
+def _applied_index(node: RunningNode) -> int:
+    return int(parse_metrics(get(f"{node.url}/metrics"))["applied_index"])
+
+
+def _copy(directories: list[Path], target: Path) -> None:
+    """Copy directories with their owners, because PostgreSQL may run as another user."""
+    subprocess.run(["cp", "-a", *directories, target], check=True)  # noqa: S607 - any `cp` will do
