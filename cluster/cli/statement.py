@@ -44,6 +44,9 @@ from bitnexus.node.system.printable import printable
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
 
+    from xlsxwriter import Workbook
+
+    from bitnexus.cluster.bookkeeping.reports.workbook import Sheet
     from bitnexus.cluster.cli.proof_report import OnEntry
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
@@ -365,21 +368,32 @@ async def write_file(
         async for row in rows:
             stream.write(tables.csv_line(row))
         return
+    from bitnexus.cluster.bookkeeping.reports.workbook import add_table
+
+    with writing_workbook(stream) as (book, sheets):
+        sheets.append(sheet := add_table(book, columns, sheet_name))
+        async for row in rows:
+            sheet.add(row)
+
+
+@contextmanager
+def writing_workbook(stream: BinaryIO) -> Iterator[tuple[Workbook, list[Sheet]]]:
+    """Yield a new workbook, and a list to which the caller adds its sheets. Raises CommandError."""
     from bitnexus.cluster.bookkeeping.reports.workbook import (
         EXACT_DIGITS,
         WorkbookLimitError,
-        new_sheet,
+        new_workbook,
     )
 
+    sheets: list[Sheet] = []
     try:
-        with new_sheet(stream, columns, sheet_name) as sheet:
-            async for row in rows:
-                sheet.add(row)
+        with new_workbook(stream) as book:
+            yield book, sheets
     except WorkbookLimitError as error:
         raise CommandError(str(error), ExitCode.USAGE) from error
-    if sheet.inexact:
+    if inexact := sum(one.inexact for one in sheets):
         print_note(
-            f"wrote {counted(sheet.inexact, 'amount')} as text, which sums ignore, because a "
+            f"wrote {counted(inexact, 'amount')} as text, which sums ignore, because a "
             f"spreadsheet would round numbers with more than {EXACT_DIGITS} digits"
         )
 

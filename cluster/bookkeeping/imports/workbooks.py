@@ -1,4 +1,4 @@
-"""Reads the rows of one sheet of an Excel or OpenDocument workbook."""
+"""Reads the rows of the sheets of an Excel or OpenDocument workbook."""
 
 from __future__ import annotations
 
@@ -46,10 +46,7 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
         SheetVisibleEnum,
     )
 
-    scans = scan_workbook(stream)
-    for number, scan in enumerate(scans, 1):
-        _check_range(number, scan)
-    stream.seek(0)
+    scans = _checked_scans(stream)
     try:
         book = CalamineWorkbook.from_filelike(stream)
         by_name = dict(zip(book.sheet_names, scans, strict=True))
@@ -67,6 +64,27 @@ def sheet_rows(stream: BinaryIO, name: str | None) -> RowSource:
     except (CalamineError, ValueError) as error:
         raise TableError(f"cannot be read as a workbook: {error}") from error
     return lambda: _rows(sheet, scan)
+
+
+def all_sheets(stream: BinaryIO) -> list[tuple[str, Iterator[Row]]]:
+    """Return the name and the rows of every sheet. Raises TableError."""
+    from python_calamine import CalamineError, CalamineWorkbook  # noqa: PLC0415 - as above
+
+    scans = _checked_scans(stream)
+    try:
+        book = CalamineWorkbook.from_filelike(stream)
+        sheets = zip(book.sheet_names, scans, strict=True)
+        return [(name, _rows(book.get_sheet_by_name(name), scan)) for name, scan in sheets]
+    except (CalamineError, ValueError) as error:
+        raise TableError(f"cannot be read as a workbook: {error}") from error
+
+
+def _checked_scans(stream: BinaryIO) -> list[SheetScan]:
+    scans = scan_workbook(stream)
+    for number, scan in enumerate(scans, 1):
+        _check_range(number, scan)
+    stream.seek(0)
+    return scans
 
 
 def _check_range(number: int, scan: SheetScan) -> None:

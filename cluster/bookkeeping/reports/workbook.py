@@ -19,7 +19,7 @@ from bitnexus.cluster.bookkeeping.reports.tables import cell_text
 from bitnexus.node.protocol.errors import LedgerError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from bitnexus.cluster.bookkeeping.reports.tables import Cell
 
@@ -49,67 +49,85 @@ class WorkbookLimitError(LedgerError):
 
 
 class Sheet:
-    """The only sheet of a workbook. It has a frozen header and prints one page wide."""
+    """A sheet whose rows are written from top to bottom."""
 
-    def __init__(self, book: Workbook, columns: Sequence[str], title: str) -> None:
+    def __init__(self, book: Workbook, title: str) -> None:
         self.inexact = 0
         """How many amounts were written as text."""
+        self.rows = 0
+        self.worksheet = book.add_worksheet(title)
         self._book = book
-        self._sheet = sheet = book.add_worksheet(title)
-        self._formats: dict[str, object] = {}
-        self._row = 0
-        for at, name in enumerate(columns):
-            sheet.set_column(at, at, _WIDTHS.get(name, _WIDTH))
-        sheet.write_row(0, 0, columns, book.add_format({"bold": True, "bottom": 1}))
+        self._formats: dict[object, object] = {}
+
+    def add_header(self, widths: Mapping[str, int]) -> None:
+        """Write the column names as a frozen first row, and print the sheet one page wide."""
+        sheet = self.worksheet
+        for at, width in enumerate(widths.values()):
+            sheet.set_column(at, at, width)
+        self.add(list(widths), bold=True, bottom=1)
         sheet.freeze_panes(1, 0)
         sheet.repeat_rows(0)
         sheet.set_landscape()
         sheet.fit_to_pages(1, 0)
 
-    def add(self, cells: Sequence[Cell]) -> None:
-        """Append a row. Raises WorkbookLimitError."""
-        self._row += 1
-        if self._row >= MAX_ROWS:
+    def add(self, cells: Sequence[Cell], *, aligns_right: bool = False, **style: object) -> None:
+        """Append a row with XlsxWriter's format properties. Raises WorkbookLimitError.
+
+        `aligns_right` applies to all cells but the first.
+        """
+        if self.rows >= MAX_ROWS:
             detail = f"a sheet holds at most {MAX_ROWS:,} rows. Choose a shorter period, or CSV"
             raise WorkbookLimitError(detail)
         for at, cell in enumerate(cells):
-            if isinstance(cell, dt.date) and cell.year >= _FIRST_YEAR:
-                form = "yyyy-mm-dd" + " hh:mm:ss" * isinstance(cell, dt.datetime)
-                self._sheet.write_datetime(self._row, at, cell, self._format(form))
-                continue
-            text = cell_text(cell)
-            if isinstance(cell, Decimal) and _is_exact(text):
-                form = f"#,##0.{'0' * len(text.partition('.')[2])}".removesuffix(".")
-                self._sheet.write_number(self._row, at, float(cell), self._format(form))
-            elif text:
-                self.inexact += isinstance(cell, Decimal)
-                self._write_text(at, text)
+            self._write(at, cell, style | {"align": "right"} if aligns_right and at else style)
+        self.rows += 1
 
-    def _write_text(self, at: int, text: str) -> None:
+    def _write(self, at: int, cell: Cell, style: dict[str, object]) -> None:
+        sheet, text = self.worksheet, cell_text(cell)
+        if isinstance(cell, dt.date) and cell.year >= _FIRST_YEAR:
+            form = "yyyy-mm-dd" + " hh:mm:ss" * isinstance(cell, dt.datetime)
+            sheet.write_datetime(self.rows, at, cell, self._format(form, style))
+        elif isinstance(cell, Decimal) and _is_exact(text):
+            form = f"#,##0.{'0' * len(text.partition('.')[2])}".removesuffix(".")
+            sheet.write_number(self.rows, at, float(cell), self._format(form, style))
+        elif text:
+            self.inexact += isinstance(cell, Decimal)
+            self._write_text(at, text, self._format("@", style))
+        elif style:
+            sheet.write_blank(self.rows, at, None, self._format("@", style))
+
+    def _write_text(self, at: int, text: str, form: object) -> None:
         if len(text.encode("utf-16-le")) > 2 * MAX_CHARACTERS:
-            detail = f"row {self._row + 1} has a cell with more than {MAX_CHARACTERS:,} characters"
+            detail = f"row {self.rows + 1} has a cell with more than {MAX_CHARACTERS:,} characters"
             raise WorkbookLimitError(f"{detail}, which a sheet cannot hold. Choose CSV")
         if text.startswith("<r>") and text.endswith("</r>"):
             # `write_string` would copy such text into the file as XML.
-            self._sheet.write_rich_string(self._row, at, text[0], text[1], text[2:])
+            self.worksheet.write_rich_string(self.rows, at, text[0], text[1], text[2:])
         else:
-            self._sheet.write_string(self._row, at, text, self._format("@"))
+            self.worksheet.write_string(self.rows, at, text, form)
 
-    def _format(self, form: str) -> object:
-        if form not in self._formats:
-            self._formats[form] = self._book.add_format({"num_format": form})
-        return self._formats[form]
+    def _format(self, form: str, style: dict[str, object]) -> object:
+        if (key := (form, *style.items())) not in self._formats:
+            self._formats[key] = self._book.add_format({"num_format": form, **style})
+        return self._formats[key]
 
 
 @contextmanager
-def new_sheet(stream: BinaryIO, columns: Sequence[str], title: str) -> Iterator[Sheet]:
-    """Yield an empty sheet, and write its workbook to `stream` if no error occurs."""
+def new_workbook(stream: BinaryIO) -> Iterator[Workbook]:
+    """Yield an empty workbook, and write it to `stream` if no error occurs."""
     with TemporaryDirectory() as directory:
         path = Path(directory, "statement.xlsx")
         with Workbook(path, {"constant_memory": True, "tmpdir": directory}) as book:
-            yield Sheet(book, columns, title)
+            yield book
         with path.open("rb") as written:
             shutil.copyfileobj(written, stream)
+
+
+def add_table(book: Workbook, columns: Sequence[str], title: str) -> Sheet:
+    """Add a sheet with a header and the usual column widths."""
+    sheet = Sheet(book, title)
+    sheet.add_header({name: _WIDTHS.get(name, _WIDTH) for name in columns})
+    return sheet
 
 
 def _is_exact(number: str) -> bool:
