@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from contextlib import ExitStack
 from decimal import Decimal
 from itertools import groupby
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from bitnexus.cluster.bookkeeping.imports.tables import IMPORT_COLUMNS
-from bitnexus.cluster.bookkeeping.reconcile.items import date_of
+from bitnexus.cluster.bookkeeping.reconcile.items import date_of, total
 from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES
-from bitnexus.cluster.bookkeeping.reports.tables import cell_text
+from bitnexus.cluster.bookkeeping.reports.tables import BYTE_ORDER_MARK, cell_text, csv_line
 from bitnexus.cluster.cli.output import counted, cut, print_line, print_table, write_json
-from bitnexus.cluster.cli.statement import SUFFIXES, new_output, write_file
+from bitnexus.cluster.cli.statement import new_output, writing_workbook
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
     from pathlib import Path
 
     from bitnexus.cluster.bookkeeping.reconcile.items import Item
@@ -27,15 +26,31 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.reports.tables import Cell
     from bitnexus.node.protocol.account_types import Statement
 
-_TITLES: Final = {
+_STEPS: Final = {
+    "in_transit_at_end": "in transit at the end",
     "bank_only": "only at the bank",
     "ledger_only": "only in the ledger",
     "amount_differs": "amounts differ",
-    "ambiguous": "several candidates",
-    "in_transit_at_start": "in transit at the start, now cleared",
-    "in_transit_at_end": "in transit at the end",
+    "ambiguous": "to be decided",
 }
-_ORDER: Final = (*_TITLES, "reversed", "matched")
+"""The labels of the statuses in the reconciliation statement."""
+_TITLES: Final = {
+    "bank_only": _STEPS["bank_only"],
+    "ledger_only": _STEPS["ledger_only"],
+    "amount_differs": _STEPS["amount_differs"],
+    "suggested": "suggested match",
+    "misnamed": "names another payment",
+    "ambiguous": "several candidates",
+    "explained": "explained",
+    "by_amount": "matched by amount",
+    "in_transit_at_start": "open at the start, now cleared",
+    "in_transit_at_end": _STEPS["in_transit_at_end"],
+    "reversed": "reversed",
+    "matched": "matched",
+}
+"""The sections of a report in their order. The text omits the last two."""
+_ORDER: Final = tuple(_TITLES)
+_AGES: Final = {"up to 30 days": 30, "31 to 60 days": 60, "61 to 90 days": 90}
 _SIGNS: Final = {
     True: "the account mirrors the bank's sign, so its amounts are shown negated",
     False: "the account has the bank's sign",
@@ -43,34 +58,35 @@ _SIGNS: Final = {
 }
 _COLUMNS: Final = (
     *("status", "item", "date", "bank", "ledger", "statement", "reference", "memo", "details"),
-    *("row", "transfer", "matched_by"),
+    *("row", "transfer", "matched_by", "difference", "age", "key", "decision"),
 )
-_SHOWN: Final = ("item", "date", "bank", "ledger", "reference", "memo", "source")
 _SHOWN_CHARACTERS: Final = 50
 
 
 class ReportWriter:
     """Writes the report on the account of `page`. Every format numbers the findings alike."""
 
-    def __init__(self, report: Report, page: Statement) -> None:
-        self._report, self._page = report, page
+    def __init__(self, report: Report, page: Statement, cluster_id: str) -> None:
+        self._report, self._page, self._cluster_id = report, page, cluster_id
         self._findings = sorted(
-            report.findings,
-            key=lambda one: (_ORDER.index(one.status), (one.lines or one.entries)[0].day),
+            report.findings, key=lambda one: (_ORDER.index(self._section(one)), one.members[0].day)
         )
         self._first, self._last = date_of(report.window.first), date_of(report.window.last)
         self._is_locked = self._last.isoformat() <= (page.locked_through or "")
 
     def print_text(self, *, has_items: bool) -> None:
-        """Print the findings that are not plain matches, and the reconciliation statement."""
+        """Print the findings that need attention, and the reconciliation statement.
+
+        Matches by amount are printed even without `has_items`, because they cause no exit code.
+        """
         for line in self._heading():
             print_line(line)
-        for status, findings in groupby(enumerate(self._findings, 1), lambda one: one[1].status):
-            if has_items and status in _TITLES:
+        numbered = enumerate(self._findings, 1)
+        for section, findings in groupby(numbered, lambda one: self._section(one[1])):
+            if section == "by_amount" or (has_items and section not in {"reversed", "matched"}):
                 print_line("")
-                print_line(f"{_TITLES[status]}:")
-                rows = (row for one in findings for row in self._text_rows(*one))
-                print_table(_SHOWN, rows, right="item bank ledger")
+                print_line(f"{_TITLES[section]}:")
+                self._print_items(list(findings))
         print_line("")
         currency = self._page.currency
         steps = [(label, f"{amount:f}") for _, label, amount in self._statement()]
@@ -78,14 +94,17 @@ class ReportWriter:
         print_line(self._verdict())
 
     def print_json(self) -> None:
-        """Print the whole report as one object."""
+        """Print the whole report as one object. `previous.py` reads it in the next period."""
         report, page = self._report, self._page
         items = [
             {
                 "status": one.status,
                 "matched_by": one.basis,
-                "bank": [self._fields(line) | {"row": line.row} for line in one.lines],
-                "ledger": [self._fields(own) | {"transfer": own.transfer} for own in one.entries],
+                "explained": report.is_explained(one),
+                "difference": self._amount(report.difference(one)) if one.is_open else None,
+                "age": report.age(one) if one.is_open else None,
+                "bank": [self._fields(line, one) for line in one.lines],
+                "ledger": [self._fields(own, one) for own in one.entries],
             }
             for one in self._findings
         ]
@@ -93,6 +112,7 @@ class ReportWriter:
             {
                 "account": page.account,
                 "currency": page.currency,
+                "cluster_id": self._cluster_id,
                 "from": self._first,
                 "to": self._last,
                 "read_index": page.read_index,
@@ -106,35 +126,48 @@ class ReportWriter:
 
     def save(self, output: Path | None, bank_only: Path | None) -> None:
         """Write the requested files, or neither if one fails. Raises CommandError."""
-        files = (output, _COLUMNS, self._file_rows), (bank_only, IMPORT_COLUMNS, self._import_rows)
         with ExitStack() as stack:
-            for path, columns, rows in files:
-                if path is not None:
-                    stream, form = stack.enter_context(new_output(path)), path.suffix.lower()
-                    asyncio.run(
-                        write_file(stream, columns, rows(), SUFFIXES[form], "Reconciliation")
-                    )
+            if output is not None:
+                stream = stack.enter_context(new_output(output))
+                if output.suffix.lower() == ".xlsx":
+                    self._write_workbook(stream)
+                else:
+                    _write_csv(stream, _COLUMNS, self._csv_rows())
+            if bank_only is not None:
+                stream = stack.enter_context(new_output(bank_only))
+                _write_csv(stream, IMPORT_COLUMNS, self._import_rows())
+
+    def _section(self, finding: Finding) -> str:
+        if self._report.is_explained(finding):
+            return "explained"
+        if finding.status == "ambiguous" and total(finding.lines) == total(finding.entries):
+            is_misnamed = self._report.references.name_others(finding.lines, finding.entries)
+            return "misnamed" if is_misnamed else "suggested"
+        if finding.status not in DIFFERENCES and finding.basis == "amount":
+            return "by_amount"
+        return finding.status
 
     def _heading(self) -> list[str]:
         page, report = self._page, self._report
         counts = Counter(
             None if one.status in DIFFERENCES else one.basis
             for one in self._findings
-            for _ in one.lines
+            for line in one.lines
+            if line.day >= report.window.first
         )
         matched = f"{counts['reference']:,} matched by reference, {counts['amount']:,} by amount"
+        decided = f", {counts['decision']:,} by decision" * bool(counts["decision"])
         return [
             f"{page.account} in {page.currency}, from {self._first} to {self._last}",
             _SIGNS[report.is_mirrored],
-            f"{counted(counts.total(), 'bank line')}: {matched}",
+            f"{counted(counts.total(), 'bank line')}: {matched}{decided}",
         ]
 
     def _statement(self) -> list[tuple[str, str, Decimal]]:
         """Return the name, the label and the amount of each step. The last step is the sum."""
         report = self._report
         steps = [("ledger_balance", f"ledger balance on {self._last}", report.ledger_balance)]
-        statuses = ("in_transit_at_end", *DIFFERENCES)
-        steps += ((status, _TITLES[status], report.adjustments[status]) for status in statuses)
+        steps += ((status, label, report.adjustments[status]) for status, label in _STEPS.items())
         if report.bank_balance is None:
             label = "expected bank balance (the file has none)"
             steps.append(("expected_bank_balance", label, report.expected_balance))
@@ -148,39 +181,153 @@ class ReportWriter:
         verdict = "reconciled" if self._report.bank_balance is not None else "all lines match"
         if count := self._report.differences:
             verdict = counted(count, "difference")
+        if count := sum(map(self._report.is_explained, self._findings)):
+            verdict += f", with {counted(count, 'explained item')},"
         return f"{verdict} as of block {self._page.read_index}{', locked' * self._is_locked}"
 
-    def _text_rows(self, number: int, finding: Finding) -> Iterator[list[str]]:
-        for one in (*finding.lines, *finding.entries):
-            texts = one.reference, one.memo or ", ".join(one.details)
-            yield [
-                *map(cell_text, (str(number), date_of(one.day), *self._sides(one))),
-                *(cut(text, _SHOWN_CHARACTERS) for text in texts),
-                one.transfer or f"row {one.row}",
-            ]
+    def _print_items(self, findings: list[tuple[int, Finding]]) -> None:
+        rows = []
+        for number, finding in findings:
+            for one, row in zip(finding.members, self._rows(number, finding), strict=True):
+                is_carried = one.day < self._report.window.first
+                row["source"] = one.transfer or f"row {one.row}{' of an earlier file' * is_carried}"
+                row["reference"] = cut(one.reference, _SHOWN_CHARACTERS)
+                row["memo"] = cut(one.memo or ", ".join(one.details), _SHOWN_CHARACTERS)
+                rows.append(row | {"note": self._note(one, finding) or ""})
+        optional = [
+            name for name in ("age", "note") if any(one.get(name, "") != "" for one in rows)
+        ]
+        shown = ("item", "date", "bank", "ledger", "reference", "memo", *optional, "source")
+        cells = ([cell_text(row.get(name, "")) for name in shown] for row in rows)
+        print_table(shown, cells, right="item bank ledger age")
 
-    async def _file_rows(self) -> AsyncIterator[Sequence[Cell]]:
-        def summary(status: str, memo: str, amount: Cell = "") -> list[Cell]:
-            cells = {"status": status, "memo": memo, "statement": amount}
-            return [cells.get(name, "") for name in _COLUMNS]
+    def _rows(self, number: int, finding: Finding) -> Iterator[dict[str, Cell]]:
+        """Yield a row for each line and entry. Only the first has the difference, for sums."""
+        shared: dict[str, Cell] = {
+            "status": finding.status,
+            "finding": _TITLES[self._section(finding)],
+            "item": Decimal(number),
+            "matched_by": finding.basis or "",
+        }
+        if finding.is_open:
+            shared["age"] = Decimal(self._report.age(finding))
+            shared["difference"] = self._amount(self._report.difference(finding))
+        for one in finding.members:
+            yield shared | {
+                "date": date_of(one.day),
+                "ledger" if one.transfer else "bank": self._amount(one.amount),
+                "reference": one.reference,
+                "memo": one.memo,
+                "details": ", ".join(one.details),
+                "row": "" if one.transfer else Decimal(one.row),
+                "transfer": one.transfer,
+                "key": one.key,
+                "decision": self._decision(one, finding),
+            }
+            shared.pop("difference", None)
+
+    def _decision(self, item: Item, finding: Finding) -> str:
+        """Return a decision that has the same effect if this file is passed as `--decisions`."""
+        if finding.basis == "decision":
+            return f"pair {(finding.lines or finding.entries)[0].key}"
+        if self._report.is_explained(finding):
+            return f"explain {self._note(item, finding)}"
+        return ""
+
+    def _rejections(self) -> Iterator[dict[str, Cell]]:
+        """Yield a row for each rejected pair, so that later decisions do not overwrite it."""
+        items, rejected = self._report.items, self._report.decisions.rejected
+        for number, finding in enumerate(self._findings, 1):
+            for line in finding.lines:
+                for entry in filter(None, map(items.get, sorted(rejected.get(line.key, ())))):
+                    yield {
+                        "item": Decimal(number),
+                        "date": date_of(line.day),
+                        "memo": line.memo,
+                        "reference": entry.reference,
+                        "transfer": entry.transfer,
+                        "key": line.key,
+                        "decision": f"reject {entry.key}",
+                    }
+
+    def _note(self, item: Item, finding: Finding) -> str | None:
+        return self._report.decisions.notes.get(item.key) if finding.is_open else None
+
+    def _csv_rows(self) -> Iterator[Sequence[Cell]]:
+        def cells(**row: Cell) -> list[Cell]:
+            return [row.get(name, "") for name in _COLUMNS]
 
         for line in self._heading():
-            yield summary("heading", line)
-        for number, finding in enumerate(self._findings, 1):
-            for one in (*finding.lines, *finding.entries):
-                yield (
-                    *(finding.status, Decimal(number), date_of(one.day), *self._sides(one), ""),
-                    *(one.reference, one.memo, ", ".join(one.details)),
-                    *("" if one.transfer else Decimal(one.row), one.transfer, finding.basis or ""),
-                )
+            yield cells(status="heading", memo=line)
+        for numbered in enumerate(self._findings, 1):
+            yield from (cells(**row) for row in self._rows(*numbered))
+        yield from (cells(status="rejection", **row) for row in self._rejections())
         for _, label, amount in self._statement():
-            yield summary("statement", label, amount)
-        yield summary("result", self._verdict())
+            yield cells(status="statement", memo=label, statement=amount)
+        yield cells(status="result", memo=self._verdict())
 
-    async def _import_rows(self) -> AsyncIterator[Sequence[Cell]]:
+    def _write_workbook(self, stream: BinaryIO) -> None:
+        from bitnexus.cluster.bookkeeping.reconcile import workbook
+
+        def rows(*, is_open: bool) -> Iterator[dict[str, Cell]]:
+            for number, finding in enumerate(self._findings, 1):
+                if finding.is_open == is_open:
+                    yield from self._rows(number, finding)
+
+        heading = [*self._heading(), f"cluster {self._cluster_id}"]
+        with writing_workbook(stream) as (book, sheets):
+            added = (
+                workbook.add_summary(book, heading, self._summary()),
+                workbook.add_items(book, "Open items", workbook.OPEN_COLUMNS, rows(is_open=True)),
+                workbook.add_items(book, "Matches", workbook.MATCH_COLUMNS, rows(is_open=False)),
+            )
+            sheets.extend(added)
+            if rejections := list(self._rejections()):
+                workbook.add_items(book, "Rejections", workbook.REJECTION_COLUMNS, rejections)
+
+    def _summary(self) -> Iterator[list[Sequence[Cell]]]:
+        """Yield the reconciliation statement, the open items by age, and the result."""
+        report, currency = self._report, self._page.currency
+        counts = Counter(one.status for one in self._findings)
+        yield [
+            ("Reconciliation statement", "items", currency),
+            *(
+                (label, Decimal(counts[name]) if name in _STEPS else "", amount)
+                for name, label, amount in self._statement()
+            ),
+        ]
+
+        def summed(label: str, findings: list[Finding]) -> Sequence[Cell]:
+            amount = self._amount(sum(map(report.difference, findings)))
+            return label, Decimal(len(findings)), amount
+
+        listed = [one for one in self._findings if one.is_open]
+        ages: dict[str, list[Finding]] = {label: [] for label in (*_AGES, "older")}
+        for one in listed:
+            age = report.age(one)
+            ages[next((name for name, most in _AGES.items() if age <= most), "older")].append(one)
+        yield [
+            ("Open items by age", "items", currency),
+            *(summed(label, findings) for label, findings in ages.items()),
+            summed("all open items", listed),
+        ]
+        yield [
+            ("Result", "items", currency),
+            summed("in transit", [one for one in listed if one.status not in DIFFERENCES]),
+            *(
+                summed(label, [one for one in listed if one.status in DIFFERENCES and test(one)])
+                for label, test in (
+                    ("explained differences", report.is_explained),
+                    ("differences to resolve", lambda one: not report.is_explained(one)),
+                )
+            ),
+            (self._verdict(), "", ""),
+        ]
+
+    def _import_rows(self) -> Iterator[Sequence[Cell]]:
         """Yield the lines that only the bank has, with the account's sign."""
         is_mirrored = self._report.is_mirrored
-        for line in (one.lines[0] for one in self._findings if one.status == "bank_only"):
+        for line in (one.lines[0] for one in self._findings if self._section(one) == "bank_only"):
             if is_mirrored is None:
                 detail = f"{_SIGNS[None]}. For --bank-only, pass `--mirrored` or `--not-mirrored`"
                 raise CommandError(detail, ExitCode.USAGE)
@@ -191,18 +338,28 @@ class ReportWriter:
             memo = line.memo or cut(", ".join(line.details), _SHOWN_CHARACTERS)
             yield date_of(line.day), *sides, self._page.currency, memo, line.reference
 
-    def _fields(self, item: Item) -> dict[str, object]:
+    def _fields(self, item: Item, finding: Finding) -> dict[str, object]:
+        optional = {
+            "note": self._note(item, finding),
+            "rejected": sorted(self._report.decisions.rejected.get(item.key, ())),
+            "partner": item.partner,
+            "may_have_cleared": finding.is_open and item in self._report.doubtful,
+        }
         return {
             "date": date_of(item.day),
             "amount": self._amount(item.amount),
             "reference": item.reference or None,
             "memo": item.memo or None,
             "details": item.details,
+            **({"transfer": item.transfer} if item.transfer else {"row": item.row}),
+            "key": item.key,
+            **{name: value for name, value in optional.items() if value},
         }
-
-    def _sides(self, item: Item) -> tuple[Cell, Cell]:
-        """Return the cells `bank` and `ledger`."""
-        return ("", self._amount(item.amount)) if item.transfer else (self._amount(item.amount), "")
 
     def _amount(self, units: int) -> Decimal:
         return Decimal(units).scaleb(-self._page.decimals, EXACT)
+
+
+def _write_csv(stream: BinaryIO, columns: Sequence[str], rows: Iterable[Sequence[Cell]]) -> None:
+    stream.write(BYTE_ORDER_MARK + csv_line(columns))
+    stream.writelines(map(csv_line, rows))

@@ -1,6 +1,10 @@
-"""Runs the commands of docs/reconciliation.md against a real cluster, and compares their output."""
+"""Runs the commands of docs/reconciliation.md in a shell, and compares their output."""
 
+import json
+import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,17 +17,32 @@ PAGE = (Path(__file__).resolve().parents[2] / "docs/reconciliation.md").read_tex
 
 
 @pytest.mark.cluster
-def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
+def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monkeypatch):
+    def run(line):
+        words, _, saved = line.removeprefix("bitnexus ").partition(" > ")
+        output = command(words, int(line.partition("# exit code")[2] or 0)).stdout
+        if saved:
+            Path(saved).write_text(output)
+        return output
+
     monkeypatch.chdir(tmp_path)
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "BITNEXUS_NODES": served.url,
+        "BITNEXUS_TOKEN": served.tokens["admin"],
+    }
     for name, text in re.findall(r"(?s)`(\w+\.csv)`:\n\n```csv\n(.*?)```", PAGE):
         Path(name).write_text(text)
     for language, text in re.findall(r"(?s)```(sh|console)\n(.*?)```", PAGE):
-        if language == "sh":
+        if "$?" in text:
+            subprocess.run(["sh", "-c", text], env=environment, check=True, timeout=120)
+        elif language == "sh":
             for line in text.splitlines():
-                command(line.removeprefix("bitnexus "))
-            continue
-        line, _, shown = text.partition("\n")
-        code = int(line.partition("# exit code")[2] or 0)
-        output = command(line.removeprefix("$ bitnexus "), code).stdout
-        assert re.fullmatch(".*".join(map(re.escape, shown.split("…"))), output, re.DOTALL), output
+                run(line)
+        else:
+            line, _, shown = text.partition("\n")
+            output = run(line.removeprefix("$ "))
+            pattern = ".*".join(map(re.escape, shown.split("…")))
+            assert re.fullmatch(pattern, output, re.DOTALL), output
     assert Path("march.xlsx").exists()
+    assert "2026-05-04" == json.loads(Path("last.json").read_text())["to"]

@@ -5,11 +5,15 @@ A day is a `date.toordinal()`, and an amount is an integer in the account's smal
 
 from __future__ import annotations
 
+from base64 import b32encode
 from collections import Counter
 from dataclasses import dataclass, replace
 from datetime import date
 from enum import IntEnum
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
@@ -17,12 +21,12 @@ from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
     from decimal import Decimal
 
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Statement
+    from bitnexus.node.protocol.account_types import Entry, Statement
 
 DEFAULT_DAYS: Final = 5
 """Covers a payment that is sent on the day before a weekend with two bank holidays."""
@@ -60,6 +64,8 @@ class Item:
     partner: str = ""
     """The transfer that reverses this entry in full, or that this entry reverses in full."""
     rank: Rank = Rank.EXPECTED
+    key: str = ""
+    """Identifies the item in every report and in a decisions file."""
 
     @property
     def content(self) -> tuple[object, ...]:
@@ -74,11 +80,22 @@ class Books(NamedTuple):
     entries: list[Item]
     closing: int
     """The balance at the end of the period."""
+    older: Sequence[Item] = ()
+    """Entries before the period that have probably cleared. Only a person can match them."""
+
+    def with_older(self, entries: Iterable[Item]) -> Books:
+        """Return a copy whose `older` also has those of `entries` that it lacks."""
+        own = {one.transfer for one in self.entries}
+        older = {one.transfer: one for one in (*entries, *self.older) if one.transfer not in own}
+        return self._replace(older=list(older.values()))
 
     def with_sign(self, sign: int) -> Books:
         """Return a copy whose amounts are multiplied by `sign`."""
-        entries = [replace(one, amount=sign * one.amount) for one in self.entries]
-        return Books(self.page, entries, sign * self.closing)
+        entries, older = (
+            [replace(one, amount=sign * one.amount) for one in some]
+            for some in (self.entries, self.older)
+        )
+        return Books(self.page, entries, sign * self.closing, older)
 
 
 async def read_books(
@@ -95,23 +112,43 @@ async def read_books(
     async for page in ledger.statement(
         account, since=date_of(since), until=date_of(until), at_index=at_index, page_size=PAGE_SIZE
     ):
-        entries += (
-            Item(
-                day_of(row.date),
-                units(row.amount, page.decimals),
-                row.reference or "",
-                row.memo or "",
-                tuple(row.counterparties),
-                transfer=row.transfer or "",
-                partner=row.ended_by or "",
-            )
-            for row in page.rows
-            if row.amount
-        )
+        entries += (entry_of(row, page.decimals, row.ended_by) for row in page.rows if row.amount)
     later = total(one for one in entries if one.day > window.last)
     rank_entries(entries, window)
     closing = units(page.closing_balance, page.decimals) - later
     return Books(page, _without_openings(entries), closing)
+
+
+async def read_older(
+    ledger: LedgerClient, books: Books, window: Window, lines: list[Item]
+) -> Books:
+    """Add all entries before the period that have the amount of a line, with either sign."""
+    page, amounts, found = books.page, {abs(one.amount) for one in lines}, []
+    async for older in ledger.statement(
+        page.account, until=date_of(window.first - 1), at_index=page.read_index, page_size=PAGE_SIZE
+    ):
+        entries = (entry_of(row, page.decimals) for row in older.rows)
+        found += [one for one in entries if abs(one.amount) in amounts]
+    return books.with_older(one for one in found if not one.memo.startswith(OPENING_MEMO))
+
+
+def entry_of(row: Entry, decimals: int, partner: str | None = None) -> Item:
+    """Convert an entry of the account."""
+    texts = row.reference or "", row.memo or "", tuple(row.counterparties)
+    amount = units(row.amount, decimals)
+    return Item(
+        day_of(row.date), amount, *texts, transfer=row.transfer or "", partner=partner or ""
+    )
+
+
+def assign_keys(items: Iterable[Item]) -> None:
+    """Give each item without a key a letter and a hash, which no spreadsheet reads as a number."""
+    occurrences: Counter[object] = Counter()
+    for one in items:
+        if not one.key:
+            occurrences[identity := one.transfer or one.content] += 1
+            digest = sha256(msgspec.json.encode((identity, occurrences[identity]))).digest()
+            one.key = ("L" if one.transfer else "B") + b32encode(digest[:10])[:11].decode()
 
 
 def rank_entries(entries: list[Item], window: Window) -> None:
@@ -126,8 +163,9 @@ def rank_entries(entries: list[Item], window: Window) -> None:
     for one in entries:
         if one.partner:
             one.rank = Rank.REVERSED
-        elif not window.first <= one.day <= window.last:
-            one.rank = Rank.OTHER_PERIOD
+        else:
+            is_inside = window.first <= one.day <= window.last
+            one.rank = Rank.EXPECTED if is_inside else Rank.OTHER_PERIOD
 
 
 def _without_openings(entries: list[Item]) -> list[Item]:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.reconcile.references import References
 
 Outcome = Literal["matched", "amount_differs", "ambiguous"]
-Basis = Literal["reference", "amount"]
+Basis = Literal["reference", "amount", "decision"]
 _Cluster = tuple[list[Item], list[Item]]
 """Lines and entries, both sorted by day."""
 _Key = TypeVar("_Key")
@@ -102,9 +102,9 @@ class _Matcher:
 
     def _match_daily_sums(self, lines: list[Item], entries: list[Item], days: int) -> None:
         """Match batches that reuse a reference, if each has the entries of one day."""
-        batches = {Item(day, total(some)): some for day, some in _grouped(entries, _DAY).items()}
-        by_sum, single = _grouped(batches, attrgetter("amount")), {one.amount for one in entries}
-        for amount, equal in _grouped(lines, attrgetter("amount")).items():
+        batches = {Item(day, total(some)): some for day, some in grouped(entries, _DAY).items()}
+        by_sum, single = grouped(batches, attrgetter("amount")), {one.amount for one in entries}
+        for amount, equal in grouped(lines, attrgetter("amount")).items():
             for near, sums in _clusters(equal, by_sum[amount], days):
                 if len(near) == len(sums) == 1 and amount not in single:
                     self._take("matched", "reference", near, batches[sums[0]])
@@ -119,14 +119,14 @@ class _Matcher:
                 )
 
     def _by(self, key: Callable[[Item], object], days: int) -> Iterator[_Cluster]:
-        entries = _grouped(self._open(self._entries), key)
-        for value, lines in _grouped(self._open(self._lines), key).items():
+        entries = grouped(self._open(self._entries), key)
+        for value, lines in grouped(self._open(self._lines), key).items():
             yield from _clusters(lines, entries[value], days)
 
     def _by_reference(self, days: int) -> Iterator[_Cluster]:
         """Cluster the lines that mention the same references with the entries of those."""
-        entries = _grouped(self._open(self._entries), attrgetter("transfer"), self._key_of)
-        groups = _grouped(self._mentioning(days), lambda one: self._mentions[one].keys)
+        entries = grouped(self._open(self._entries), attrgetter("transfer"), self._key_of)
+        groups = grouped(self._mentioning(days), lambda one: self._mentions[one].keys)
         uses = Counter(key for keys in groups for key in keys)
         for keys, lines in groups.items():
             # Next to an invoice number, ignore a customer number that other lines have too.
@@ -135,7 +135,7 @@ class _Matcher:
             yield from _clusters(lines, sorted(found, key=_DAY), days)
 
     def _by_reference_and_amount(self, days: int) -> Iterator[_Cluster]:
-        entries = _grouped(
+        entries = grouped(
             self._open(self._entries),
             lambda one: (one.transfer, one.amount),
             lambda one: (self._key_of(one), one.amount),
@@ -145,7 +145,7 @@ class _Matcher:
             wanted = ((key, line.amount) for key in self._mentions[line].keys)
             return tuple(place for place in wanted if place in entries)
 
-        for found, lines in _grouped(self._mentioning(days), places).items():
+        for found, lines in grouped(self._mentioning(days), places).items():
             if len(found) == 1:
                 yield from _clusters(lines, self._open(entries[found[0]]), days)
 
@@ -166,7 +166,7 @@ class _Matcher:
         self._matches.append(Match(outcome, basis, lines, entries))
 
 
-def _grouped(items: Iterable[Item], *keys: Callable[[Item], _Key]) -> defaultdict[_Key, list[Item]]:
+def grouped(items: Iterable[Item], *keys: Callable[[Item], _Key]) -> defaultdict[_Key, list[Item]]:
     """Group items under each of their keys."""
     groups = defaultdict(list)
     for item in items:

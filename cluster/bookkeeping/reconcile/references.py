@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 from unicodedata import normalize
 
@@ -25,6 +26,8 @@ _DIGIT: Final = re.compile(r"\d")
 _GAP: Final = re.compile(r"(?<!\d) | (?!\d)")
 _SERIES: Final = re.compile(r"(?<![^\W_])([^\W\d_]{2,})[\W_]?\d")
 _DATE_OR_AMOUNT: Final = re.compile(r"[+-]?\d+[.,]\d\d|\d{4}-\d\d-\d\d|\d\d[./]\d\d[./]\d{2,4}")
+_PREFIX: Final = re.compile(r"(?<![^\W_])([^\W\d_]+)[\W_]{0,3}\d")
+_NUMBER: Final = re.compile(r"\d+(?:[-/.]\d+)*")
 _LONG_KEY: Final = 12
 """From this length on, gaps between digits are ignored too, as in `RF18 5390 0754 7034`."""
 _DISTINCTIVE_DIGITS: Final = 5
@@ -51,6 +54,36 @@ class References:
             self._longest[key[0]] = max(len(key), self._longest.get(key[0], 0))
         self._ids = {one.transfer for one in entries}
         self.mentions = {line: found for line in lines if (found := self._mention(line)).keys}
+
+    def contradict(self, lines: list[Item], entries: list[Item]) -> bool:
+        """Return whether a line appears to name another payment than these entries."""
+        has_reference = any(one.reference for one in entries)
+        return self.name_others(lines, entries) or (
+            has_reference and any(not self._forms.isdisjoint(_forms_in(one)) for one in lines)
+        )
+
+    def name_others(self, lines: list[Item], entries: list[Item]) -> bool:
+        """Return whether a line has the id or the distinctive reference of only other entries."""
+        own = {key for one in entries for key in (one.transfer, self.keys[one.reference])}
+        found = filter(None, map(self.mentions.get, lines))
+        return any(one.is_distinctive and own.isdisjoint(one.keys) for one in found)
+
+    def named(self, lines: list[Item], entries: list[Item]) -> list[Item]:
+        """Return the entries whose id or distinctive reference is in one of the lines."""
+        found = filter(None, map(self.mentions.get, lines))
+        keys = {key for one in found if one.is_distinctive for key in one.keys}
+        return [one for one in entries if one.transfer in keys or self.keys[one.reference] in keys]
+
+    @cached_property
+    def _forms(self) -> set[str | int]:
+        """The series of the references, and the lengths of the distinctive numeric references."""
+        forms: set[str | int] = set()
+        for text, key in self.keys.items():
+            if not (digits := key.replace(" ", "")).isdecimal():
+                forms.update(_PREFIX.findall(" ".join(_words(text)))[:1])
+            elif _is_distinctive(key):
+                forms.add(len(digits))
+        return forms
 
     def _mention(self, line: Item) -> Mention:
         details = (cell for cell in line.details if not _DATE_OR_AMOUNT.fullmatch(cell))
@@ -97,6 +130,16 @@ def series_of(entry: Item) -> str:
 def series_in(line: Item) -> set[str]:
     """Return the series of everything in a line that has the form of a numbered reference."""
     return set(_SERIES.findall("  ".join((line.reference, line.memo, *line.details)).casefold()))
+
+
+def _forms_in(line: Item) -> Iterator[str | int]:
+    """Yield the letters before each number in a line, and the length of each number."""
+    for cell in (line.reference, line.memo, *line.details):
+        yield from _PREFIX.findall(" ".join(_words(cell)))
+        for number in _NUMBER.findall(cell):
+            if not _DATE_OR_AMOUNT.fullmatch(number):
+                lengths = list(map(len, _words(number)))
+                yield from (*lengths, sum(lengths))
 
 
 def _words(text: str) -> list[str]:

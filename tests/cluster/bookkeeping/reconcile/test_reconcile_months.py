@@ -98,6 +98,8 @@ def test_exactly_the_planted_differences_are_reported(seed, is_equal):
     wrong = random.choice([one for one in inside if one[0].memo != "Transfer"])
     lost, unbooked, twice = random.sample([one for one in inside if one != wrong], 3)
     lines.remove(lost[0])
+    if is_equal:  # A line with the amount of an open entry would be ambiguous.
+        unbooked[0].amount = 998
     entries.remove(unbooked[1])
     entries.append(twice[1])
     wrong[0].amount += 9
@@ -113,7 +115,38 @@ CASES = {
     "two candidates": ([line(110, 5)], [entry(109, 5), entry(110, 5)], "ambiguous"),
     "two lines": ([line(110, 5, "a"), line(110, 5, "b")], [entry(110, 5)], "ambiguous"),
     "as many": ([line(110, 5), line(111, 5)], [entry(109, 5), entry(110, 5)], "matched"),
-    "too late": ([line(116, 5)], [entry(110, 5)], "bank_only ledger_only"),
+    "too late": ([line(116, 5)], [entry(110, 5)], "ambiguous"),
+    "just in time": ([line(115, 5)], [entry(110, 5)], "matched"),
+    "just early enough": ([line(105, 5)], [entry(110, 5)], "matched"),
+    "too early": ([line(104, 5)], [entry(110, 5)], "ambiguous"),
+    "first and last day": (
+        [line(100, 5), line(129, 6)],
+        [entry(100, 5), entry(129, 6)],
+        "matched matched",
+    ),
+    "another series": ([line(110, 5, "mandate M-7")], [entry(110, 5, "R-1")], "matched"),
+    "the same series": ([line(110, 5, "r 2")], [entry(110, 5, "R-1")], "ambiguous"),
+    "a number as long": ([line(110, 5, "no. 12354")], [entry(110, 5, "12345")], "ambiguous"),
+    "a grouped number": ([line(110, 5, "2026/18")], [entry(110, 5, "2026-17")], "ambiguous"),
+    "a shorter number": ([line(110, 5, "1234")], [entry(110, 5, "12345")], "matched"),
+    "a short reference": ([line(110, 5, "1243")], [entry(110, 5, "1234")], "matched"),
+    "a date is no number": ([line(110, 5, "2026-03-01")], [entry(110, 5, "20260017")], "matched"),
+    "a return and another refund": (
+        [line(103, 5, "A1"), line(110, -5, "Return A1")],
+        [entry(102, 5, "A1"), entry(110, -5)],
+        "ambiguous matched",
+    ),
+    "a garbled batch": (
+        [line(110, 9, "RUN")],
+        [entry(109, 4, "RUN-1"), entry(109, 5, "RUN-1")],
+        "ambiguous",
+    ),
+    "a garbled instalment": (
+        [line(110, 4, "A1"), line(120, 5, "rest")],
+        [entry(109, 9, "A1")],
+        "ambiguous",
+    ),
+    "recorded much later": ([line(120, 5)], [entry(134, 5)], "ambiguous"),
     "late with a reference": ([line(120, 5, "A1")], [entry(80, 5, "A1")], "in_transit_at_start"),
     "never arrived": ([], [entry(98, 5)], "ledger_only"),
     "last day in transit": ([], [entry(124, 5), entry(125, 6)], "in_transit_at_end ledger_only"),

@@ -1,0 +1,157 @@
+"""Restricts the matcher to safe matches, and finds the entries that an unmatched line could be.
+
+A garbled reference cannot be distinguished from a missing reference. A line with the amount of an
+open entry is therefore ambiguous until a person decides.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bookkeeping.reconcile.items import total
+from bitnexus.cluster.bookkeeping.reconcile.matcher import Match, grouped, match
+
+if TYPE_CHECKING:
+    from collections import defaultdict
+    from collections.abc import Iterable
+
+    from bitnexus.cluster.bookkeeping.reconcile.items import Item
+    from bitnexus.cluster.bookkeeping.reconcile.references import References
+
+_DAY: Final = attrgetter("day")
+_AMOUNT: Final = attrgetter("amount")
+_IMPORTED_FIELDS: Final = attrgetter("day", "amount", "memo", "reference")
+
+
+@dataclass(slots=True)
+class Decisions:
+    """The decisions of a person, by the keys of lines and entries."""
+
+    pairs: list[set[str]] = field(default_factory=list)
+    rejected: dict[str, set[str]] = field(default_factory=dict)
+    """For each line, the entries that are other payments."""
+    notes: dict[str, str] = field(default_factory=dict)
+
+    def allows(self, line: Item, entry: Item) -> bool:
+        """Return whether the line and the entry can still be the same payment."""
+        return entry.key not in self.rejected.get(line.key, ())
+
+
+def paired(items: dict[str, Item], decisions: Decisions) -> list[Match]:
+    """Return the matches that a person made. A pair ends if the bank changes one of its lines."""
+    matches = []
+    for keys in decisions.pairs:
+        if keys <= items.keys():
+            members = sorted((items[key] for key in sorted(keys)), key=_DAY)
+            lines = [one for one in members if not one.transfer]
+            entries = [one for one in members if one.transfer]
+            matches.append(Match("matched", "decision", lines, entries))
+    return matches
+
+
+def safe_matches(
+    lines: list[Item], entries: list[Item], references: References, days: int, decisions: Decisions
+) -> list[Match]:
+    """Match no rejected pair, and no line by amount that appears to name another payment."""
+    disputed = [one for one in lines if one.key in decisions.rejected]
+    rejected = {key for one in disputed for key in decisions.rejected[one.key]}
+    allowed = [one for one in entries if one.key not in rejected]
+    imported = set(map(_IMPORTED_FIELDS, disputed))
+    rounds = (
+        (disputed, [one for one in allowed if _IMPORTED_FIELDS(one) in imported]),
+        ([one for one in lines if one.key not in decisions.rejected], entries),
+        (disputed, allowed),
+    )
+    matches: list[Match] = []
+    for some_lines, some_entries in rounds:
+        if rest := unmatched(some_lines, matches):
+            matches += match(rest, unmatched(some_entries, matches), references, days)
+    return [
+        one._replace(outcome="ambiguous")
+        if is_guess(one) and references.contradict(one.lines, one.entries)
+        else one
+        for one in matches
+    ]
+
+
+def is_guess(found: Match) -> bool:
+    """Return whether only the amounts connect the lines with the entries."""
+    return found.basis == "amount" and not is_imported(found.lines, found.entries)
+
+
+def is_imported(lines: list[Item], entries: list[Item]) -> bool:
+    """Return whether the entries have exactly the dates, amounts and texts of the lines."""
+    is_equal = sorted(map(_IMPORTED_FIELDS, lines)) == sorted(map(_IMPORTED_FIELDS, entries))
+    return is_equal and all(one.memo or one.reference for one in lines)
+
+
+def unmatched(items: Iterable[Item], matches: list[Match]) -> list[Item]:
+    """Return the items that are in none of the matches."""
+    taken = {one for found in matches for one in (*found.lines, *found.entries)}
+    return [one for one in items if one not in taken]
+
+
+def with_open_entries(
+    matches: list[Match], lines: list[Item], entries: list[Item], decisions: Decisions
+) -> list[Match]:
+    """Add each unmatched line to the open entries of its amount. `entries` are unmatched too."""
+    groups = [
+        one._replace(lines=[*one.lines], entries=[*one.entries])
+        for one in matches
+        if one.outcome != "matched"
+    ]
+    fitting = _by_open_amount(groups, entries)
+    groups += (Match("ambiguous", "amount", [], [one]) for one in entries)
+    place = {entry: at for at, group in enumerate(groups) for entry in group.entries}
+    for amount, equal in grouped(lines, _AMOUNT).items():
+        found = fitting[amount]
+        near = [line for line in equal if any(decisions.allows(line, one) for one in found)]
+        places = {place[one] for one in found if any(decisions.allows(line, one) for line in near)}
+        if not places:
+            continue
+        # An entry whose reference is in another line is the last resort.
+        places = {at for at in places if groups[at].basis == "amount"} or places
+        largest = max(sorted(places), key=lambda at: len(groups[at].entries))
+        groups[largest] = merged = groups[largest]._replace(outcome="ambiguous")
+        merged.lines.extend(near)
+        for at in sorted(places - {largest}):
+            merged.lines.extend(groups[at].lines)
+            merged.entries.extend(groups[at].entries)
+            place.update(dict.fromkeys(groups[at].entries, largest))
+            groups[at].lines.clear()
+    for group in groups:
+        group.lines.sort(key=_DAY)
+        group.entries.sort(key=_DAY)
+    return [one for one in matches if one.outcome == "matched"] + [g for g in groups if g.lines]
+
+
+def _by_open_amount(groups: list[Match], entries: list[Item]) -> defaultdict[int, list[Item]]:
+    """List the entries under their own amount, their batch's sum and their unpaid remainder."""
+    fitting = grouped((*entries, *(one for group in groups for one in group.entries)), _AMOUNT)
+    for reference, batch in grouped(entries, attrgetter("reference")).items():
+        if reference and len(batch) > 1:
+            fitting[total(batch)] += batch
+    for group in groups:
+        fitting[total(group.entries) - total(group.lines)] += group.entries
+    return fitting
+
+
+def older_candidates(
+    lines: list[Item], older: list[Item], references: References, decisions: Decisions
+) -> list[Match]:
+    """List unmatched lines with the likeliest of the older entries that have their amount.
+
+    One rejection releases a line, because a fee or a price can have any number of older entries.
+    """
+    by_amount, matches = grouped(older, _AMOUNT), []
+    for amount, equal in grouped(lines, _AMOUNT).items():
+        keys = {one.key for one in by_amount[amount]}
+        near = [one for one in equal if keys.isdisjoint(decisions.rejected.get(one.key, ()))]
+        if keys and near:
+            named = set(references.named(near, by_amount[amount]))
+            ranked = sorted((one in named, one.day, one.key, one) for one in by_amount[amount])
+            likeliest = sorted((one[-1] for one in ranked[-len(near) :]), key=_DAY)
+            matches.append(Match("ambiguous", "amount", sorted(near, key=_DAY), likeliest))
+    return matches

@@ -1,0 +1,232 @@
+"""Reads a person's decisions from a saved CSV file or workbook, and applies them to a report.
+
+Only the columns `key` and `decision` are read, because a spreadsheet rewrites dates and numbers.
+A decision applies only to lines and entries that the person could see, so a file that is passed
+again does not affect an entry that was recorded in the meantime.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
+
+from bitnexus.cluster.bookkeeping.imports.csv_rows import csv_rows
+from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.header import typed_name, used_width
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.cluster.bookkeeping.imports.rows import XLS_SIGNATURE, ZIP_SIGNATURE
+from bitnexus.cluster.bookkeeping.imports.workbooks import all_sheets
+from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions, is_imported
+from bitnexus.cluster.bookkeeping.reconcile.items import total
+from bitnexus.cluster.bookkeeping.reconcile.matcher import grouped
+from bitnexus.node.system.files.text import TextFileError, utf8_chunks
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from bitnexus.cluster.bookkeeping.imports.rows import Row
+    from bitnexus.cluster.bookkeeping.reconcile.items import Item
+    from bitnexus.cluster.bookkeeping.reconcile.report import Finding, Report
+
+_COLUMNS: Final = ("key", "decision")
+_DECISION: Final = re.compile(
+    r"(?is)(accept)|(reject)(\s+[BL]\w{11})?|(pair)(?![a-z])[:\s]*(.*)|(explain)[:\s]+(\S.*)"
+)
+_CHOICES: Final = "`accept`, `reject`, `pair NAME` or `explain NOTE`"
+
+
+class Mark(NamedTuple):
+    """The decision in one row."""
+
+    verb: str
+    text: str
+    """The name of a pair, a note, or the key after `reject`."""
+    place: str
+
+
+class DecisionFile:
+    """The rows of a decisions file. Raises TableError or TextFileError."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self.marks: dict[str, Mark] = {}
+        self._undecided: set[str] = set()
+        self._rejections: list[list[str]] = []
+        """The key of the line and the key of the entry in each `reject KEY`."""
+        self._places: dict[str, str] = {}
+        self.encoding: str | None = None
+        """The guessed encoding of a CSV file that is not Unicode. It affects only the notes."""
+        try:
+            tables = [self._read(name, rows) for name, rows in _tables(stream, None)]
+        except TextFileError as error:
+            if not error.likely:
+                raise
+            self.encoding = error.likely[0]
+            self.marks.clear()
+            tables = [self._read(name, rows) for name, rows in _tables(stream, self.encoding)]
+        if not any(tables):
+            raise TableError(
+                "no header row has the columns `key` and `decision`. Fill in a file that "
+                "`reconcile --output` wrote"
+            )
+        self._sides = {(key[0], mark.verb) for key, mark in self.marks.items()}
+
+    def apply(self, draft: Report, compare: Callable[[Decisions], Report]) -> Report:
+        """Return the report with these decisions, which replace those of `draft`.
+
+        Pairs and rejections change the suggestions, so they take effect before acceptances.
+        """
+        for key, place in self._places.items():
+            if key not in draft.items:
+                raise TableError(
+                    f"{place}: no line or entry of this reconciliation has the key {key!r}. "
+                    "Check that the file is for this statement, or clear the decision"
+                )
+        earlier, marks = draft.decisions, self.marks.keys()
+        changed = {key for key, mark in self.marks.items() if mark.verb != "accept"}
+        decisions = Decisions(
+            [keys for keys in earlier.pairs if changed.isdisjoint(keys)] + self._pairs(draft),
+            {key: set(others) for key, others in earlier.rejected.items()},
+            {key: note for key, note in earlier.notes.items() if key not in marks},
+        )
+        for line, entry in self._rejections:
+            decisions.rejected.setdefault(line, set()).add(entry)
+        report = draft if decisions == earlier else compare(decisions)
+        verbs = {mark.verb for mark in self.marks.values()}
+        for verb, decide in (("reject", self._reject), ("accept", self._accept)):
+            if verb in verbs:
+                decide(report, decisions)
+                report = compare(decisions)
+        self._explain(report)
+        return report
+
+    def _read(self, sheet: str, rows: Iterable[Row]) -> bool:
+        """Read the rows below the header. Return False if the table has no such header."""
+        header: list[str] = []
+        for number, cells in rows:
+            place = f"sheet {sheet!r}, row {number}" if sheet else f"row {number}"
+            names = list(map(typed_name, cells))
+            if set(_COLUMNS) <= set(names):
+                if any(names.count(name) > 1 for name in _COLUMNS):
+                    raise TableError(f"{place}: the column `key` or `decision` occurs twice")
+                header = names
+            elif header:
+                if used_width(cells) > len(header):
+                    raise TableError(f"{place} has more cells than the header. Quote the note")
+                row = dict(zip(header, map(str.strip, cells), strict=False))
+                self._add(row.get("key", "").upper(), row.get("decision", ""), place)
+        return bool(header)
+
+    def _add(self, key: str, text: str, place: str) -> None:
+        if not text:
+            self._undecided.update(filter(None, [key]))
+            return
+        if (found := _DECISION.fullmatch(text)) is None:
+            raise TableError(f"{place}: {text!r} is not a decision. Write {_CHOICES}")
+        if not key:
+            raise TableError(f"{place}: the decision {text!r} has no key. Clear the decision")
+        verb, *rest = filter(None, found.groups())
+        mark = Mark(verb.lower(), " ".join("".join(rest).split()), place)
+        self._places[key] = place
+        if mark.verb == "reject" and mark.text:
+            self._places[mark.text.upper()] = place
+            self._rejections.append(sorted((key, mark.text.upper())))
+        elif (other := self.marks.setdefault(key, mark))[:2] != mark[:2]:
+            raise TableError(f"{place}: {other.place} has another decision for the key {key!r}")
+
+    def _pairs(self, report: Report) -> list[set[str]]:
+        named = defaultdict(list)
+        for one in self._marked(report.items.values(), "pair"):
+            named[self.marks[one.key].text.casefold()].append(one)
+        for members in named.values():
+            if not _adds_up(members):
+                places = "; ".join(self.marks[one.key].place for one in members[:10])
+                raise TableError(
+                    f"{places}: the bank's amounts of this pair do not equal the ledger's. Add the "
+                    "missing rows to the pair, or record the difference first"
+                )
+        return [{one.key for one in members} for members in named.values()]
+
+    def _reject(self, report: Report, decisions: Decisions) -> None:
+        groups = [
+            [self._marked(side, "reject") or self._seen(side, "reject") for side in sides]
+            for found, _ in self._findings(report, "reject")
+            if not is_imported(*(sides := (found.lines, found.entries)))
+        ]
+        # A rejection can reveal another candidate. Marking that row too rejects it as well.
+        marked = self._marked(report.items.values(), "reject")
+        groups += map(_sides, grouped(marked, lambda one: one.amount).values())
+        for lines, entries in groups:
+            for line in lines if entries else ():
+                decisions.rejected.setdefault(line.key, set()).update(one.key for one in entries)
+
+    def _accept(self, report: Report, decisions: Decisions) -> None:
+        for found, marked in self._findings(report, "accept"):
+            if found.basis == "decision":
+                continue
+            place, members = self.marks[marked[0].key].place, found.members
+            if not (found.lines and found.entries):
+                raise TableError(
+                    f"{place}: this item has no match to accept. Clear the decision, or write "
+                    "`pair NAME` or `explain NOTE`"
+                )
+            if _adds_up(marked):
+                members = marked
+            elif not _adds_up(members):
+                raise TableError(
+                    f"{place}: the bank's amounts of this item do not equal the ledger's. Accept "
+                    "only the rows that belong together, or write `explain NOTE`"
+                )
+            elif len(self._seen(members, "accept")) < len(members):
+                keys = ", ".join(one.key for one in members[:10])
+                raise TableError(f"{place}: the file lacks a row of this match, which has {keys}")
+            decisions.pairs.append({one.key for one in members})
+
+    def _explain(self, report: Report) -> None:
+        for found, marked in self._findings(report, "explain"):
+            for one in self._seen(found.members, "explain"):
+                source = one if one in marked else marked[0]
+                report.decisions.notes[one.key] = self.marks[source.key].text
+
+    def _findings(self, report: Report, verb: str) -> Iterator[tuple[Finding, list[Item]]]:
+        for found in report.findings:
+            if marked := self._marked(found.members, verb):
+                yield found, marked
+
+    def _marked(self, items: Iterable[Item], verb: str) -> list[Item]:
+        marks = ((one, self.marks.get(one.key)) for one in items)
+        return [one for one, mark in marks if mark and mark.verb == verb]
+
+    def _seen(self, items: list[Item], verb: str) -> list[Item]:
+        """Return the items that the file lists. A handwritten file may list only one side."""
+        return [
+            one
+            for one in items
+            if one.key in self.marks
+            or one.key in self._undecided
+            or not (self._undecided or (one.key[0], verb) in self._sides)
+        ]
+
+
+def _tables(stream: BinaryIO, encoding: str | None) -> Iterator[tuple[str, Iterator[Row]]]:
+    def chunks() -> Iterator[bytes]:
+        stream.seek(0)
+        return utf8_chunks(stream, encoding)
+
+    stream.seek(0)
+    is_workbook = stream.read(len(ZIP_SIGNATURE)) in {ZIP_SIGNATURE, XLS_SIGNATURE}
+    stream.seek(0)
+    if is_workbook:
+        yield from all_sheets(stream)
+    else:  # The options name the columns that identify the header, and so the delimiter.
+        yield "", csv_rows(chunks, FileOptions(reference="key", memo="decision"))()
+
+
+def _sides(items: list[Item]) -> list[list[Item]]:
+    """Return the lines and the entries."""
+    return [[one for one in items if not one.transfer], [one for one in items if one.transfer]]
+
+
+def _adds_up(items: list[Item]) -> bool:
+    lines, entries = _sides(items)
+    return total(lines) == total(entries)

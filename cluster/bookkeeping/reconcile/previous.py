@@ -1,0 +1,195 @@
+"""Reads the JSON report of the last reconciliation, and carries its open items forward."""
+
+from __future__ import annotations
+
+import datetime as dt
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+import msgspec
+
+from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
+from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
+from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions
+from bitnexus.cluster.bookkeeping.reconcile.items import (
+    Item,
+    date_of,
+    entry_of,
+    rank_entries,
+    units,
+)
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.system.files.text import utf8_chunks
+
+if TYPE_CHECKING:
+    from bitnexus.cluster.bookkeeping.reconcile.items import Books, Window
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import Statement
+
+_CLEARED: Final = ("matched", "in_transit_at_start", "reversed")
+
+
+class _Member(msgspec.Struct):
+    """A line or an entry of a saved report."""
+
+    key: str
+    date: dt.date
+    amount: Decimal
+    reference: str | None
+    memo: str | None
+    details: tuple[str, ...]
+    row: int = 0
+    transfer: str = ""
+    note: str | None = None
+    rejected: set[str] = set()
+    partner: str | None = None
+    may_have_cleared: bool = False
+
+    def item(self, decimals: int, sign: int) -> Item:
+        amount = units(self.amount, decimals, "the previous report's amount")
+        texts = self.reference or "", self.memo or "", self.details
+        signed = sign * amount if self.transfer else amount
+        return Item(self.date.toordinal(), signed, *texts, self.row, self.transfer, key=self.key)
+
+
+class _Finding(msgspec.Struct):
+    status: str
+    matched_by: str | None
+    bank: list[_Member]
+    ledger: list[_Member]
+
+
+class SavedReport(msgspec.Struct, rename={"first": "from", "last": "to"}):
+    """The fields of `reconcile --json` that the next period needs."""
+
+    account: str
+    currency: str
+    cluster_id: str
+    first: dt.date
+    last: dt.date
+    read_index: int
+    mirrored: bool | None
+    items: list[_Finding]
+
+    def mismatch(self, page: Statement, cluster_id: str, window: Window) -> str | None:
+        """Return why a reconciliation cannot continue this report, or None if it can."""
+        for name, saved, own in (
+            ("account", self.account, page.account),
+            ("currency", self.currency, page.currency),
+            ("cluster", self.cluster_id, cluster_id),
+        ):
+            if saved != own:
+                return f"the report is for the {name} {saved}, not {own}"
+        if self.read_index > page.read_index:
+            return (
+                f"the report is as of block {self.read_index}, but the account was read as of "
+                f"block {page.read_index}. Pass an earlier report"
+            )
+        first, last = date_of(window.first), date_of(window.last)
+        if first < self.first or last < self.last:
+            return (
+                f"the report covers {self.first} to {self.last}, and this period, {first} to "
+                f"{last}, starts or ends earlier. Pass an earlier report, or `--from` and `--to`"
+            )
+        if window.first > self.last.toordinal() + 1:
+            return (
+                f"the report ends on {self.last}, but this period starts on {first}. Reconcile the "
+                "days between first. If the bank has no lines on those days, pass "
+                f"`--from {self.last + dt.timedelta(days=1)}`"
+            )
+        return None
+
+
+@dataclass(slots=True)
+class Carried:
+    """The part of the previous report that still matters. Entries have the account's sign."""
+
+    lines: list[Item] = field(default_factory=list)
+    entries: list[Item] = field(default_factory=list)
+    candidates: list[Item] = field(default_factory=list)
+    """Older entries that were suggested for a line, but may have cleared long ago."""
+    early: set[str] = field(default_factory=set)
+    """The keys of entries of the period that the bank had before the first report."""
+    decisions: Decisions = field(default_factory=Decisions)
+
+
+def read_report(stream: BinaryIO) -> SavedReport:
+    """Decode a saved report. Raises TableError or TextFileError."""
+    try:
+        return msgspec.json.decode(b"".join(utf8_chunks(stream)), type=SavedReport)
+    except msgspec.DecodeError as error:
+        raise TableError(
+            f"not a report of `bitnexus reconcile --json`, version 0.6 or later ({error}). "
+            "Reconcile that period again, and save the output under a new name"
+        ) from error
+
+
+def carry(report: SavedReport, window: Window, decimals: int) -> Carried:
+    """Return the items before the period that have not cleared wholly before it."""
+    carried, first, sign = Carried(), date_of(window.first), -1 if report.mirrored else 1
+    recent = {one.transfer for found in report.items for one in found.ledger if one.date >= first}
+    for found in report.items:
+        members = [*found.bank, *found.ledger]
+        is_recent = any(one.date >= first for one in members)
+        is_recent |= found.status == "reversed" and members[0].partner in recent
+        if found.status in _CLEARED and not is_recent:
+            continue
+        if found.matched_by == "decision":
+            carried.decisions.pairs.append({one.key for one in members})
+        elif found.status == "in_transit_at_start" and not found.bank:
+            carried.early.update(one.key for one in members)
+        for one in members:
+            if one.note:
+                carried.decisions.notes[one.key] = one.note
+            if one.rejected:
+                carried.decisions.rejected[one.key] = one.rejected
+            if one.date < first:
+                entries = carried.candidates if one.may_have_cleared else carried.entries
+                (entries if one.transfer else carried.lines).append(one.item(decimals, sign))
+    return carried
+
+
+async def with_carried(
+    ledger: LedgerClient, books: Books, window: Window, carried: Carried, since_index: int
+) -> Books:
+    """Replace the entries before the period with those that are carried or were backdated."""
+    earlier = [*carried.entries, *await _backdated(ledger, books.page, window, since_index)]
+    entries = sorted(earlier, key=lambda one: one.day)
+    entries += (
+        one
+        for one in books.entries
+        if one.day > window.first or (one.day == window.first and not _is_opening(one))
+    )
+    amounts = {one.amount for one in entries}
+
+    async def find_reversal(entry: Item) -> None:
+        try:
+            entry.partner = (await ledger.get_transfer(entry.transfer)).ended_by or ""
+        except NotFoundError as error:
+            detail = f"the ledger lacks transfer {entry.transfer} of the previous report"
+            raise TableError(f"{detail}. Reconcile that period again") from error
+
+    await for_each((one for one in earlier if -one.amount in amounts), find_reversal)
+    rank_entries(entries, window._replace(first=0))
+    return books._replace(entries=entries).with_older([*books.entries, *carried.candidates])
+
+
+async def _backdated(
+    ledger: LedgerClient, page: Statement, window: Window, since_index: int
+) -> list[Item]:
+    """Read the entries that were recorded after a block and are dated before the period."""
+    found = []
+    async with aclosing(ledger.entries(page.account, page_size=PAGE_SIZE)) as newest_first:  # type: ignore[type-var] # it is a generator
+        async for row in newest_first:
+            if row.index <= since_index:
+                break
+            if row.amount and row.index <= page.read_index:
+                found.append(entry_of(row, page.decimals))
+    return [one for one in reversed(found) if one.day < window.first and not _is_opening(one)]
+
+
+def _is_opening(entry: Item) -> bool:
+    return entry.memo.startswith(OPENING_MEMO)

@@ -1,0 +1,71 @@
+"""Lays out a reconciliation as a workbook to sign: a one-page summary and tables with filters."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.bookkeeping.reports.workbook import Sheet
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from xlsxwriter import Workbook
+
+    from bitnexus.cluster.bookkeeping.reports.tables import Cell
+
+_SOURCE: Final = {"key": 16, "details": 40, "row": 7, "transfer": 38}
+"""The columns that are not printed."""
+_SHARED: Final = {"date": 11, "bank": 14, "ledger": 14}
+_TEXTS: Final = {"reference": 16, "memo": 36, "decision": 22}
+OPEN_COLUMNS: Final = {"finding": 21, "item": 7, **_SHARED, "difference": 14, "age": 7, **_TEXTS}
+MATCH_COLUMNS: Final = {"finding": 21, "item": 7, **_SHARED, "matched_by": 14, **_TEXTS}
+REJECTION_COLUMNS: Final = {"item": 7, "date": 11, **_TEXTS}
+_A4: Final = 9
+_SIGNATURE_POINTS: Final = 42
+
+
+def add_summary(
+    book: Workbook, heading: Sequence[str], tables: Iterable[Sequence[Sequence[Cell]]]
+) -> Sheet:
+    """Add the page to sign. Each table has a header, three columns and a last row in bold."""
+    sheet = Sheet(book, "Summary")
+    page = sheet.worksheet
+    for at, width in enumerate((52, 12, 22)):
+        page.set_column(at, at, width)
+    page.set_paper(_A4)
+    page.fit_to_pages(1, 1)
+    page.hide_gridlines(2)
+    sheet.add(["Bank reconciliation"], bold=True, font_size=16)
+    for line in heading:
+        sheet.add([line])
+    for header, *rows, last in tables:
+        sheet.add([])
+        sheet.add(header, bold=True, bottom=1, aligns_right=True)
+        for row in rows:
+            sheet.add(row)
+        sheet.add(last, bold=True, top=1)
+    for role in ("Prepared by", "Reviewed by"):
+        page.set_row(sheet.rows, _SIGNATURE_POINTS)
+        sheet.add([])
+        sheet.add([f"{role} (name and signature)", "", "Date"], top=1)
+    return sheet
+
+
+def add_items(
+    book: Workbook, title: str, printed: Mapping[str, int], rows: Iterable[Mapping[str, Cell]]
+) -> Sheet:
+    """Add a table of lines and entries. `printed` has the widths of its first columns."""
+    columns = {**printed, **_SOURCE}
+    sheet = Sheet(book, title)
+    sheet.add_header(columns)
+    item: Cell = ""
+    for row in rows:
+        cells = [row.get(name, "") for name in columns]
+        sheet.add(cells, text_wrap=True, valign="top", top=7 * (row["item"] != item))
+        item = row["item"]
+    page, last = sheet.worksheet, sheet.rows - 1
+    page.autofilter(0, 0, last, len(columns) - 1)
+    page.print_area(0, 0, last, len(printed) - 1)
+    page.set_paper(_A4)
+    page.set_footer("&L&F: &A&RPage &P of &N")
+    return sheet
