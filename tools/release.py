@@ -41,7 +41,7 @@ PRODUCT: Final = (
 PROGRAMS: Final = (
     "cc chromium-headless-shell curl docker-compose eslint etcd fish hadolint haproxy hledger ip "
     "jq kubernetes-validate nft nginx node npm pgbouncer promtool strace systemd-analyze weed wrk "
-    "uwsgi_python3 zsh"
+    "uwsgi_python3 zsh pdftotext soffice"
 )
 NODE_MODULES: Final = (
     "@eslint/js @msgpack/msgpack @types/node globals openapi-fetch openapi-typescript typescript "

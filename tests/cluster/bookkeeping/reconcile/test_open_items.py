@@ -1,0 +1,392 @@
+"""`reconcile --previous`, `--decisions` and the workbook, with a real cluster."""
+
+import cProfile
+import csv
+import datetime as dt
+import io
+import itertools
+import json
+import re
+import subprocess
+import zipfile
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+import xlsxwriter
+from python_calamine import CalamineWorkbook
+
+from bitnexus import NewTransfer
+from bitnexus.node.process.errors import ExitCode
+from tests.node.books_thread import command, served
+from tests.programs import require_program
+
+__all__ = ["command", "served"]
+pytestmark = pytest.mark.cluster
+
+DIFFERS = ExitCode.NOT_RECONCILED
+MARCH, APRIL, MAY = (
+    f"--from 2026-0{m}-01 --to 2026-0{m}-{d}" for m, d in ((3, 31), (4, 30), (5, 31))
+)
+_NUMBERS = itertools.count()
+
+
+class Bank:
+    """A mirrored account, and the bank's lines. Days are written as `03-31`."""
+
+    def __init__(self, ledger, command):
+        self.ledger, self.command, self.lines, self.runs = ledger, command, [], 0
+        self.name = f"market:items-{next(_NUMBERS)}"
+        self.other = f"{self.name}:other"
+        for name in (self.name, self.other):
+            ledger.open_account(name, currency="EUR", floor=None)
+
+    def record(self, *entries):
+        news = [
+            NewTransfer(
+                source=self.name if amount > 0 else self.other,
+                target=self.other if amount > 0 else self.name,
+                amount=abs(amount),
+                currency="EUR",
+                date=f"2026-{day}",
+                reference=reference,
+            )
+            for day, amount, reference in entries
+        ]
+        return self.ledger.transfers(news)
+
+    def run(self, options, code=0, *, has_balance=True):
+        """Reconcile a period with a token that can only read this customer."""
+        first, last = (day[5:] for day in re.findall(r"2026-\d\d-\d\d", options))
+        rows = [
+            f"2026-{d},{text},{n:+.2f}" for d, n, text in sorted(self.lines) if first <= d <= last
+        ]
+        Path("bank.csv").write_text("\n".join(["Date,Text,Amount", *rows]))
+        balance = sum(amount for day, amount, _ in self.lines if day <= last)
+        options += f" --closing-balance {balance}" * has_balance
+        line = f"reconcile bank.csv --account {self.name} --mirrored {options}"
+        return self.command(line, code, "market-read")
+
+    def report(self, options, code=0, **more):
+        """Save the report as `last.json`, its table as `N.csv` and its new lines as `N-new.csv`."""
+        self.runs += 1
+        files = f"--json -o {self.runs}.csv --bank-only {self.runs}-new.csv"
+        result = self.run(f"{options} {files}", code, **more)
+        Path("last.json").write_text(result.stdout)
+        return result.document
+
+    def offered(self):
+        return [row["memo"] for row in read(f"{self.runs}-new.csv")]
+
+    def decide(self, decisions):
+        """Fill in the last table by memo or reference, and save it as `decided.csv`."""
+        rows = read(f"{self.runs}.csv")
+        for row in (one for one in rows if one["status"] != "rejection"):
+            row["decision"] = decisions.get(row["memo"] or row["reference"], row["decision"])
+        Path("decided.csv").write_text(as_csv([rows[0], *(row.values() for row in rows)]))
+        return "--decisions decided.csv"
+
+
+@pytest.fixture
+def bank(served, command, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with served.ledger() as ledger:
+        yield Bank(ledger, command)
+
+
+def read(name):
+    return list(csv.DictReader(io.StringIO(Path(name).read_text("utf-8-sig"))))
+
+
+def as_csv(rows, **options):
+    text = io.StringIO()
+    csv.writer(text, **options).writerows(rows)
+    return text.getvalue()
+
+
+def statuses(report):
+    return sorted(one["status"] for one in report["items"])
+
+
+def open_items(report):
+    """Return the status and the age of each open item, by its first reference or memo."""
+    return {
+        (one["ledger"] + one["bank"])[0]["reference"] or one["bank"][0]["memo"]: (
+            one["status"],
+            one["age"],
+        )
+        for one in report["items"]
+        if one["age"] is not None
+    }
+
+
+@pytest.mark.parametrize("has_balance", [True, False])
+def test_open_items_age_until_they_clear(bank, has_balance):
+    bank.record(("03-09", 7777, "INV-18"), ("03-29", 1348, "INV-19"), ("03-30", 310, "INV-20"))
+    bank.lines += [("03-20", -4, "Fee"), ("04-01", 310, "INV-20"), ("05-15", 7777, "INV-18")]
+    bank.report(MARCH, DIFFERS, has_balance=has_balance)
+    april = bank.report(f"{APRIL} --previous last.json", DIFFERS, has_balance=has_balance)
+    expected = {"INV-18": ("ledger_only", 52), "INV-19": ("ledger_only", 32)}
+    assert expected | {"Fee": ("bank_only", 41)} == open_items(april)
+    bank.command(f"import 2-new.csv --account {bank.name} --counter-account {bank.other}")
+    may = bank.report(f"{MAY} --previous last.json", DIFFERS, has_balance=has_balance)
+    assert ({"INV-19": ("ledger_only", 63)}, []) == (open_items(may), bank.offered())
+    assert not Decimal(may["statement"].get("unexplained", 0))
+
+
+@pytest.mark.parametrize(
+    ("entry", "line", "has_balance", "expected"),
+    [
+        ("04-05", "03-31", True, ["in_transit_at_end"]),
+        ("04-06", "03-31", True, ["bank_only"]),
+        ("03-31", "03-31", True, ["matched"]),
+        ("03-01", "03-01", True, ["matched"]),
+        ("03-27", "04-01", True, ["in_transit_at_end"]),
+        ("03-26", "04-01", True, ["ledger_only"]),
+        ("02-24", "03-01", False, ["in_transit_at_start"]),
+        ("02-23", "03-01", False, ["ambiguous"]),
+        ("01-24", "03-01", True, ["in_transit_at_start"]),
+        ("01-23", "03-01", True, ["ambiguous"]),
+    ],
+)
+def test_the_edges_of_the_period_and_of_its_window(bank, entry, line, has_balance, expected):
+    bank.record((entry, 50, "INV-1"))
+    bank.lines.append((line, 50, "INV-1"))
+    code = 0 if expected[0].startswith(("in_transit", "matched")) else DIFFERS
+    assert expected == statuses(bank.report(MARCH, code, has_balance=has_balance))
+
+
+def test_a_nightly_run_keeps_decisions_and_never_matches_a_cleared_entry_again(bank):
+    bank.record(("03-02", 49, "INV-1"), ("03-09", 70, "INV-2"), ("03-04", 30, "INV-3"))
+    bank.lines += [("03-03", 49, "INV-1"), ("03-10", 70, "Ada"), ("03-05", 30, "Stranger")]
+    night = "--confirm-amounts --from 2026-03-{:02} --to 2026-03-{}".format
+    bank.report(night(1, 20), DIFFERS)
+    marks = bank.decide({"Ada": "accept", "Stranger": "reject"})
+    bank.report(f"{night(1, 20)} {marks}", DIFFERS)
+    bank.lines.append(("03-21", 49, "INV-1"))
+    for first in (4, 5, 10, 11):
+        report = bank.report(f"{night(first, 21)} --previous last.json", DIFFERS)
+        assert ["Stranger", "INV-1"] == bank.offered()
+        assert ("ledger_only", 17) == open_items(report)["INV-3"]
+        assert (3, "0.00") == (len(open_items(report)), report["statement"]["unexplained"])
+
+
+def test_reversals_and_backdated_entries_join_the_open_items(bank):
+    (mistake,) = bank.record(("03-09", 33, "INV-1"))
+    bank.report(MARCH, DIFFERS)
+    bank.ledger.reverse(mistake.id, date="2026-04-20")
+    bank.record(("01-02", 5, "OLD-1"), ("03-31", -5, "OLD-2"))
+    april = bank.report(f"{APRIL} --previous last.json", DIFFERS)
+    assert {"OLD-1": ("ledger_only", 118), "OLD-2": ("ledger_only", 30)} == open_items(april)
+    again = f"{APRIL} --previous last.json {bank.decide({'OLD-1': 'pair', 'OLD-2': 'Pair'})}"
+    assert ["reversed"] * 3 == statuses(bank.report(again))
+    assert [] == statuses(bank.report(f"{MAY} --previous last.json"))
+
+
+def test_an_older_entry_withholds_a_line_while_the_opening_is_unexplained(bank):
+    bank.record(("01-05", 7777, "INV-1"), ("01-06", 7777, "INV-2"), ("01-07", -4, "FEE-1"))
+    bank.lines += [("01-06", 7777, "INV-2"), ("01-07", -4, "Fee 1"), ("04-15", 7777, "for INV-1")]
+    bank.lines += [("04-30", -4, "Fee"), ("04-30", 2, "Interest")]
+    report = bank.report(APRIL, DIFFERS)
+    assert (["Interest"], "-7777.00") == (bank.offered(), report["statement"]["unexplained"])
+    bank.report(f"{APRIL} {bank.decide({'Fee': 'reject'})}", DIFFERS)
+    assert ["Fee", "Interest"] == bank.offered()
+    bank.report(f"{MAY} --previous last.json", DIFFERS)
+    may = f"{MAY} --previous last.json {bank.decide({'for INV-1': 'accept'})}"
+    report = bank.report(may, DIFFERS)
+    assert (["Fee", "Interest"], "0.00") == (bank.offered(), report["statement"]["unexplained"])
+
+
+def test_an_opening_balance_writes_off_an_unexplained_difference(bank):
+    bank.record(("03-20", 50, "INV-1"))
+    bank.lines += [("01-05", 7, "Forgotten"), ("03-20", 50, "INV-1")]
+    bank.report(MARCH, DIFFERS)
+    memo = "Opening balance correction"
+    bank.ledger.transfer(bank.name, bank.other, 7, "EUR", date="2026-04-01", memo=memo)
+    assert [] == statuses(bank.report(f"{APRIL} --previous last.json"))
+
+
+def test_without_a_balance_or_a_report_recent_entries_cause_a_warning(bank):
+    (lost,) = bank.record(("03-27", 25_000, "INV-19"))
+    assert str(lost.id) in bank.run(APRIL, has_balance=False).stderr
+    assert "warning" not in bank.run(MAY, has_balance=False).stderr
+
+
+@pytest.mark.parametrize(
+    ("change", "options", "code", "text"),
+    [
+        ({"account": "cash"}, APRIL, ExitCode.USAGE, "for the account cash"),
+        ({"currency": "USD"}, APRIL, ExitCode.USAGE, "for the currency USD"),
+        ({"cluster_id": "ab"}, APRIL, ExitCode.USAGE, "for the cluster ab"),
+        ({"mirrored": False}, APRIL, ExitCode.USAGE, "opposite sign"),
+        ({"read_index": 10**9}, APRIL, ExitCode.USAGE, "as of block 1000000000"),
+        ({}, "--from 2026-04-02 --to 2026-04-30", ExitCode.USAGE, "`--from 2026-04-01`"),
+        ({}, "--from 2026-02-28 --to 2026-04-30", ExitCode.USAGE, "starts or ends earlier"),
+        ({}, "--from 2026-03-01 --to 2026-03-30", ExitCode.USAGE, "starts or ends earlier"),
+        ({"items": None}, APRIL, ExitCode.INPUT, "last.json: not a report"),
+    ],
+)
+def test_a_previous_report_must_fit(bank, change, options, code, text):
+    Path("last.json").write_text(json.dumps(bank.report(MARCH) | change), encoding="utf-16")
+    assert text in bank.run(f"{options} --previous last.json -o new.csv", code).error
+    assert not Path("new.csv").exists()
+
+
+@pytest.mark.parametrize("options", ["", "-o all.csv"])
+def test_a_match_by_amount_is_always_printed(bank, options):
+    bank.record(("03-17", -250, "PO-49530"))
+    bank.lines.append(("03-20", -250, "Unknown Ltd mandate M-7731"))
+    assert "Unknown Ltd" in bank.run(f"{MARCH} {options}").stdout
+
+
+@pytest.mark.parametrize("rejected", ["Stranger", "PO-1"])
+def test_a_rejection_does_not_apply_to_an_entry_that_is_recorded_later(bank, rejected):
+    bank.record(("03-10", -250, "PO-1"))
+    bank.lines.append(("03-20", -250, "Stranger"))
+    bank.report(MARCH, DIFFERS)
+    assert [] == bank.offered()
+    options = f"{MARCH} {bank.decide({rejected: 'reject'})}"
+    assert ["bank_only", "ledger_only"] == statuses(bank.report(options, DIFFERS))
+    bank.record(("03-20", -250, "BY-HAND"))
+    assert ["ledger_only", "matched"] == statuses(bank.report(options, DIFFERS))
+
+
+def test_the_newest_report_keeps_the_rejections_of_every_round(bank):
+    bank.record(("03-19", 49, "INV-1"), ("03-02", 49, "INV-2"))
+    bank.lines.append(("03-20", 49, "Stranger"))
+    bank.report(f"{MARCH} --confirm-amounts", DIFFERS)
+    for offered in ([], ["Stranger"]):
+        marks = bank.decide({"Stranger": "reject"})
+        report = bank.report(f"{MARCH} --confirm-amounts {marks}", DIFFERS)
+        assert offered == bank.offered()
+    bank.run(f"{MARCH} --decisions 3.csv -o 3.xlsx", DIFFERS)
+    assert report == bank.report(f"{MARCH} --confirm-amounts --decisions 3.xlsx", DIFFERS)
+
+
+def test_a_note_covers_its_item_until_the_item_changes(bank):
+    bank.record(("03-09", 80, "INV-1"))
+    bank.lines += [("03-20", -4, "Fee"), ("05-20", 80, "Stranger")]
+    bank.report(MARCH, DIFFERS)
+    marks = bank.decide({"INV-1": "Explain: cheque; =1", "Fee": "explain disputed"})
+    assert "reconciled, with 2 explained items," in bank.run(f"{MARCH} {marks}").stdout
+    assert "-80.00" == bank.report(f"{MARCH} {marks}")["statement"]["ledger_only"]
+    assert [] == bank.offered()
+    assert "cheque; =1" in bank.run(f"{APRIL} --previous last.json").stdout
+    bank.report(f"{APRIL} --previous last.json")
+    may = bank.report(f"{MAY} --previous last.json", DIFFERS)
+    assert ["ambiguous"] == [one["status"] for one in may["items"] if not one["explained"]]
+
+
+@pytest.fixture
+def undecided(bank):
+    """A month with a suggestion, a short payment and a fee. Returns their keys."""
+    bank.record(("03-09", 80, "INV-41290"), ("03-12", 60, "INV-41300"))
+    bank.lines += [
+        ("03-10", 80, "Müller INV-41920"),
+        ("03-13", 58, "INV-41300"),
+        ("03-14", 2, "Rest"),
+    ]
+    bank.lines.append(("03-31", -4, "Fee"))
+    bank.report(MARCH, DIFFERS)
+    return {row["bank"] or f"ledger {row['ledger']}": row["key"] for row in read("1.csv")}
+
+
+def test_the_variants_of_a_csv_file_decide_alike(bank, undecided):
+    decisions = {"80.00": "accept", "-4.00": "explain Gebühr, disputed"}
+    decisions |= dict.fromkeys(("58.00", "2.00", "ledger 60.00"), "pair 1")
+    rows = [("key", "decision"), *((undecided[name], text) for name, text in decisions.items())]
+    plain = as_csv(rows)
+    loose = [("Decision ", "", "KEY"), (), *((f" {b} ", "", a.lower()) for a, b in rows[:0:-1])]
+    variants = [
+        plain.encode(),
+        plain.encode("cp1252"),
+        as_csv(rows, delimiter="\t").encode("utf-16"),
+        f"sep=;\n{as_csv(rows, delimiter=';', quoting=csv.QUOTE_ALL)}".encode(),
+        f"Decisions for March\n\n{as_csv(loose, delimiter=';')}".encode("utf-8-sig"),
+    ]
+    for variant in variants:
+        Path("decided.csv").write_bytes(variant)
+        report = bank.report(f"{MARCH} --decisions decided.csv")
+        assert "Gebühr, disputed" == report["items"][0]["bank"][0]["note"]
+    assert report == bank.report(f"{MARCH} --decisions {bank.runs}.csv")
+
+
+def test_an_invalid_decision_names_its_row(bank, undecided):
+    fee, short, paid = (undecided[name] for name in ("-4.00", "58.00", "80.00"))
+    for rows, text in {
+        "BNOTHERE,accept": "row 2: no line or entry of this reconciliation has the key 'BNOTHERE'",
+        f"{fee},\n{paid},yes": "row 3: 'yes' is not a decision",
+        f"{fee},explain": "row 2: 'explain' is not a decision",
+        ",accept": "row 2: the decision 'accept' has no key",
+        f"{paid},accept\n{paid},reject": "row 3: row 2 has another decision",
+        f"{fee},accept": "row 2: this item has no match",
+        f"{short},accept\n{fee},": "row 2: the file lacks a row",
+        f"{fee},pair a\n{short},pair A": "row 3; row 2: the bank's amounts of this pair",
+        f"{fee},explain one, two": "row 2 has more cells than the header",
+    }.items():
+        Path("bad.csv").write_text(f"key,decision\n{rows}\n")
+        result = bank.run(f"{MARCH} --decisions bad.csv -o new.csv", ExitCode.INPUT)
+        assert f"bad.csv: {text}" in result.error
+    assert "no header row" in bank.run(f"{MARCH} --decisions bank.csv", ExitCode.INPUT).error
+    assert not Path("new.csv").exists()
+
+
+def convert(name, form):
+    """Open a file in LibreOffice, and save it in the directory `saved`."""
+    profile = f"-env:UserInstallation={Path('profile').resolve().as_uri()}"
+    words = [require_program("soffice"), profile, "--convert-to", form, "--outdir", "saved", name]
+    subprocess.run(words, check=True, capture_output=True, timeout=120)
+
+
+def test_a_workbook_prints_its_summary_on_one_page_and_returns_from_libreoffice(bank):
+    days = [f"03-{number % 20 + 1:02}" for number in range(100)]
+    bank.record(*((day, 100 + n, f"INV-{n}") for n, day in enumerate(days)), ("03-02", 7, "OK-1"))
+    bank.lines += [(day, 100 + n, f"=Payer INV-{n}000{n}") for n, day in enumerate(days)]
+    bank.lines += [("03-03", 7, "OK-1"), ("03-31", -4, "Fee")]
+    bank.run(f"{MARCH} -o march.xlsx", DIFFERS)
+    with zipfile.ZipFile("march.xlsx") as parts:
+        assert all(b"<autoFilter" in parts.read(f"xl/worksheets/sheet{n}.xml") for n in (2, 3))
+    convert("march.xlsx", "pdf")
+    words = [require_program("pdftotext"), "-layout", "saved/march.pdf", "-"]
+    summary, following, *_ = subprocess.check_output(words, text=True).split("\f")
+    assert re.search(r"(?s)bank balance on 2026-03-31 +14,953.00.*101 diff.*Reviewed by", summary)
+    assert "=Payer" in following
+
+    header, *rows = (
+        CalamineWorkbook.from_path("march.xlsx").get_sheet_by_name("Open items").to_python()
+    )
+    assert ["only at the bank", *["suggested match"] * 200] == [row[0] for row in rows]
+    for number, row in enumerate(rows):
+        row[header.index("decision")] = "accept" if number else "explain disputed"
+    with xlsxwriter.Workbook("decided.xlsx") as book:
+        sheet = book.add_worksheet()
+        for number, row in enumerate(
+            [header, *sorted(rows, key=lambda row: row[header.index("key")])]
+        ):
+            sheet.write_row(number, 0, row)
+    convert("decided.xlsx", "csv")
+    result = bank.run(f"{MARCH} --decisions saved/decided.csv -o signed.xlsx")
+    assert "100 by decision" in result.stdout
+    convert("signed.xlsx", "xlsx")
+    assert result.stdout == bank.run(f"{MARCH} --decisions saved/signed.xlsx -o 3.csv").stdout
+
+
+def test_work_is_proportional_to_the_lines_over_twelve_chained_months(bank):
+    def calls(month, count):
+        """Add a month with equal prices, garbled references and one item that stays open."""
+        last = dt.date(2026 + month // 12, month % 12 + 1, 1) - dt.timedelta(days=1)
+        payments = [(f"{month:02}-{n % 20 + 1:02}", 49, f"M{month}-{n}") for n in range(count)]
+        bank.record(*payments, (f"{month:02}-09", 1000 + month, f"LOST-{month}"))
+        bank.lines += [
+            (d, n, text if at % 5 else f"{text}X") for at, (d, n, text) in enumerate(payments)
+        ]
+        options = f"--from 2026-{month:02}-01 --to {last}{' --previous last.json' * (month > 1)}"
+        bank.report(options, DIFFERS)
+        options += " " + bank.decide({f"{text}X": "accept" for _, _, text in payments})
+        with cProfile.Profile() as profile:
+            assert month == len(open_items(bank.report(options, DIFFERS)))
+        return sum(one.callcount for one in profile.getstats())
+
+    work = [calls(month, 600 if month == 12 else 60) for month in range(1, 13)]
+    assert work[10] < 1.25 * work[2]
+    assert work[11] < 10 * work[10]
