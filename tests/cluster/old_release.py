@@ -10,6 +10,7 @@ from tools.packages import OLD_COMMIT
 
 RELEASE_0_3 = "5a9278a"
 RELEASE_0_4 = "49650a6"
+RELEASE_0_5 = "dbab959"
 
 
 def unpack_old_release(directory, commit=OLD_COMMIT):

@@ -1,0 +1,33 @@
+"""The errors and results that earlier releases pickled still load, although their modules moved."""
+
+import base64
+import json
+import pickle
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+from tests import old_pickles
+from tests.cluster.old_release import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, unpack_old_release
+
+
+@pytest.mark.parametrize("release", [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5])
+def test_pickles_of_an_earlier_release_load_as_the_current_classes(release, tmp_path):
+    python = unpack_old_release(tmp_path, release)
+    pickles = dict(json.loads(subprocess.check_output([*python, old_pickles.__file__])))
+    loaded = {name: pickle.loads(base64.b64decode(raw)) for name, raw in pickles.items()}  # noqa: S301 - our own
+    assert {"DeclinedError", "RefusedError", "DataFolderInUseError", "Transfer"} <= set(loaded)
+    for name, value in loaded.items():
+        assert getattr(import_module(type(value).__module__), name) is type(value)
+    declined, batch = loaded["DeclinedError"], loaded["BatchError"]
+    assert ("reason", "id") == (declined.reason, declined.id)
+    assert "detail" == batch.outcomes[0].problem.detail
+
+
+def test_an_old_package_name_loads_no_file_a_second_time():
+    old = import_module("bitnexus.node.input.signing")
+    assert old.FileSigner is sys.modules["bitnexus.node.protocol.input.signing"].FileSigner
+    with pytest.raises(ModuleNotFoundError):
+        import_module("bitnexus.node.input.times")
