@@ -71,12 +71,14 @@ class ConflictExplainer:
         if len(fields) > 1 and _GROUP in fields:
             fields.remove(_GROUP)
         detail = _name(members[position])
-        detail += f" of operation {position} of the group" * (len(members) > 1)
+        if len(members) > 1:
+            detail += f" of operation {position} of the group"
         named = [one for one in members if one.key or one.text_id]
         if named and members[position] not in named:
             detail += f" with {_name(named[0])}"
         detail += " is already recorded with different content"
-        detail += f" (it differs in {', '.join(fields)})" * bool(fields)
+        if fields:
+            detail += f" (it differs in {', '.join(fields)})"
         if first is not None and first.reason is not None:
             detail += f", and was declined as {first.reason.value}"
         return replace(refusal, detail=f"{detail}. {CONFLICT_ADVICE}")
