@@ -53,12 +53,6 @@ HEAD_BYTES: Final = 2 * KEY_BYTES
 ADMITTED_US: Final = 50_000
 SETTLE_MEMBERS_S: Final = 20
 PROGRESS_S: Final = 5
-DRAIN_S: Final = 300
-"""Replaces `PROGRESS_S` for a former leader that holds more than its queue's limit.
-
-It refuses new writes until it has forwarded that backlog, with exponential backoff. The backlog can
-be many times `SMALL_QUEUE`, but at most 1.32 times the default queue.
-"""
 FLUSH_US: Final = 400_000
 LAGGING_FLUSH_US: Final = 4_000_000
 EXPIRY_S: Final = 4
@@ -269,16 +263,10 @@ class World:
         self.clients.probe(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
         assert not self.clients.probes_open, f"no read at some node {PROGRESS_S} s after healing"
-        draining = [one for one in members if one.replica and one.replica.is_over_limit]
-        self.clients.probe_writes([one for one in members if one not in draining])
+        self.clients.probe_writes(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
         assert not self.clients.probes_open, f"no commit at some node {PROGRESS_S} s after healing"
-        if draining:
-            self.clients.probe_writes(draining)
-            drained_us = self.queue.now_us + DRAIN_S * MICROS_PER_SECOND
-            self.queue.run_until(drained_us, stop=lambda: not self.clients.probes_open)
-            assert not self.clients.probes_open, f"no commit at a former leader in {DRAIN_S} s"
-        settled_us = max(end_us, self.queue.now_us) + SETTLE_S * MICROS_PER_SECOND
+        settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
         self.queue.run_until(settled_us, stop=lambda: len(self._heads()) == 1)
         assert len(self._heads()) == 1, "the nodes' heads still differ after healing"
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())

@@ -73,6 +73,13 @@ FORWARDS_PER_PUMP: Final = 4
 MAX_POSTPONED_APPENDS: Final = 32
 RESEND_US: Final = 1_000_000
 """The initial delay before an unsettled transaction is resent. It doubles each time."""
+BACKLOG_RESEND_US: Final = 50_000
+"""The delay before a former leader resends a refused backlog that exceeds its queue's limit.
+
+It refuses new writes until that backlog has shrunk, so the delay does not double.
+"""
+BACKLOG_TRANSACTION_US: Final = 10
+"""The further delay for each transaction of the backlog, which limits the CPU share of resends."""
 
 
 class Replica:
@@ -108,6 +115,7 @@ class Replica:
         self._dedup = Deduplicator(raft.log, lookup, self._mempool)
         self._applier = BlockApplier(raft, recent, self._pending, self._dedup)
         self._resends = ResendSchedule()
+        self._resend_backlog_us = NEVER_US
         self._pace = SealingPace()
         self.seal_us = NEVER_US
         """The time at which a pending partial block must be sealed."""
@@ -143,7 +151,9 @@ class Replica:
         """Return the time of the next deadline, at which the replica must be pumped."""
         due_us = min(self.raft.wake_us(), self.seal_us, self._resends.due_us)
         if self._leader is not None:
-            due_us = min(due_us, self._barriers.due_us, self._batches.due_us)
+            due_us = min(
+                due_us, self._barriers.due_us, self._batches.due_us, self._resend_backlog_us
+            )
         return min(due_us, self.fetching.wake_us(self._pumped_us))
 
     @property
@@ -170,11 +180,6 @@ class Replica:
     def has_postponed_appends(self) -> bool:
         """True if appends are waiting for Raft to process them."""
         return bool(self._appends)
-
-    @property
-    def is_over_limit(self) -> bool:
-        """True if this former leader holds more requests than a follower's queue would accept."""
-        return not self._has_room(0, 0)
 
     @property
     def only_follows(self) -> bool:
@@ -217,6 +222,9 @@ class Replica:
         """Advance the clocks, and fire the timeouts and resends that are due."""
         self._now_us = now_us
         self.raft.tick(now_us, wall_us)
+        if now_us >= self._resend_backlog_us and self._leader is not None:
+            self._forward_queue.clear()
+            self._offer_everything_again()
         for resend in self._resends.take_due(now_us):
             self._offer_again(resend.ids, wait_us=2 * resend.wait_us)
 
@@ -227,7 +235,7 @@ class Replica:
             case Forward():
                 self._on_forward(source, message)
             case ForwardRefusal():
-                settle_refusal(self._pending, message)
+                self._on_refusal(message)
             case BlocksRequest() | BlocksReply() | RepairRequest():
                 self.fetching.receive(source, message, self._now_us)
             case SwitchRequest() | SwitchRefusal():
@@ -521,6 +529,7 @@ class Replica:
             self._offer_everything_again()
 
     def _offer_everything_again(self) -> None:
+        self._resend_backlog_us = NEVER_US
         self._resends.clear()
         self._batches.restart()
         self._offer_again(list(self._pending), wait_us=RESEND_US)
@@ -649,6 +658,13 @@ class Replica:
                 new = {one: raw for one, raw in part.items() if not self._dedup.is_in_flight(one)}
             if len(new) == len(part) or not batch.is_group:
                 self._mempool.add_all(new)  # a batch that is not queued is sent again later
+
+    def _on_refusal(self, refusal: ForwardRefusal) -> None:
+        """Pass the leader's refusal on, and resend soon if the backlog exceeds the local limit."""
+        settle_refusal(self._pending, refusal)
+        if not refusal.is_disk_full and not self._has_room(0, 0):
+            wait_us = BACKLOG_RESEND_US + BACKLOG_TRANSACTION_US * len(self._pending)
+            self._resend_backlog_us = min(self._resend_backlog_us, self._now_us + wait_us)
 
     def _on_forward(self, source: MemberId, forward: Forward) -> None:
         """Queue a follower's new transactions, and send a refusal for those that do not fit.
