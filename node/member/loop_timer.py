@@ -68,7 +68,11 @@ class LoopTimer:
         self._arm(now_us)
 
     def pumped(self, now_us: int, *, work_us: int, has_applied: bool) -> None:
-        """Set the next deadline after a pump, which has also done the deferred work."""
+        """Set the next deadline after a pump, which has also done the deferred work.
+
+        `now_us` is the time at which the pump began. Its whole duration counts as a stall.
+        """
+        self._worst_stall_us = max(self._worst_stall_us, self._scheduler.now_us() - now_us)
         self.has_deferred_work = False
         self._is_busy |= has_applied
         self.set(now_us, work_us=work_us)
@@ -102,6 +106,7 @@ class LoopTimer:
             return  # an early wake-up costs less than replacing the handle for every block
         self.cancel()
         now_us = self._scheduler.now_us()  # the caller's time is already stale
+        self.note_stall(now_us)  # the cancelled timer can no longer report it
         # Round up: uvloop rounds to the nearest millisecond, and would fire repeatedly until due.
         wait_us = max(1, -((now_us - due_us) // MICROS_PER_MILLI)) * MICROS_PER_MILLI
         self._due_us = now_us + wait_us

@@ -108,3 +108,27 @@ def test_longest_stall_is_reported(sleeper):
         sleeper.sleep(late_us=late_us)
 
     assert 300 == sleeper.timer.take_worst_stall_us()
+
+
+@pytest.mark.parametrize("is_timer", [False, True])
+def test_a_stall_inside_a_pump_is_reported(sleeper, is_timer):
+    def slow_pump():
+        began_us = sleeper.time_us
+        sleeper.time_us += 1_000_000
+        sleeper.timer.pumped(began_us, work_us=NEVER_US, has_applied=False)
+
+    sleeper.timer._on_due = slow_pump
+    sleeper.timer.set(0, work_us=50_000)
+
+    (sleeper.sleep if is_timer else slow_pump)()
+
+    assert 1_000_000 == sleeper.timer.take_worst_stall_us()
+
+
+def test_replacing_an_overdue_timer_reports_its_stall(sleeper):
+    sleeper.timer.set(0, work_us=NEVER_US)
+    sleeper.time_us = IDLE_US + 500_000
+
+    sleeper.timer.set(0, work_us=NEVER_US)
+
+    assert 500_000 == sleeper.timer.take_worst_stall_us()
