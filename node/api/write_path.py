@@ -69,7 +69,10 @@ class WriteCall:
         checked = self._authorizer.representatives(members)
         if problem := await self._authorizer.first_rejection(checked, is_group=is_group):
             raise ProblemError(problem)
-        return await self._submit(members, is_group=is_group)
+        outcomes = await self._submit(members)
+        if is_group and (refusal := group_refusal(outcomes)) is not None:
+            raise ProblemError(await self._problem(refusal, members))
+        return outcomes
 
     async def record_each(self, members: _Members, groups: Sequence[_Members]) -> Results:
         """Record a batch and some groups. Each operation and each group can fail alone.
@@ -173,7 +176,7 @@ class WriteCall:
 
         async def submit(run: _Members) -> _Outcomes:
             try:
-                return await self._submit(run, is_group=run is not runs[0])
+                return await self._submit(run)
             except HANDLED_ERRORS as error:
                 return [error_problem(error)] * len(run)
 
@@ -184,11 +187,16 @@ class WriteCall:
                 if tasks:
                     await asyncio.sleep(0)
                 tasks += [running.create_task(submit(run)) for run in runs[part]]
-        return [outcome for task in tasks for outcome in task.result()]
+        outcomes = list(tasks[0].result())
+        # Conflicts are explained here, because the tasks share neither steps nor a `ReadBudget`.
+        for group, task in zip(runs[1:], tasks[1:], strict=True):
+            if (refusal := group_refusal(task.result())) is None:
+                outcomes += task.result()
+            else:
+                outcomes += [await self._problem(refusal, group)] * len(group)
+        return outcomes
 
-    async def _submit(
-        self, members: _Members, *, is_group: bool = False
-    ) -> list[Decided | Refusal]:
+    async def _submit(self, members: _Members) -> list[Decided | Refusal]:
         if not members:
             return []
         outcomes = await submit_operations(
@@ -201,8 +209,6 @@ class WriteCall:
             has_format=self._authorizer.has_format,
             writes=members,
         )
-        if is_group and (refusal := group_refusal(outcomes)) is not None:
-            raise ProblemError(await self._problem(refusal, members))
         return cast("list[Decided | Refusal]", outcomes)
 
 

@@ -34,13 +34,18 @@ def receipts(
     return list(map(NodeReceipt, ids, *columns))
 
 
-def recorded_outcome(transaction_id: bytes, raw: bytes, block: Block, position: int) -> Outcome:
+def recorded_outcome(
+    transaction_id: bytes, raw: bytes, block: Block, position: int, content: bytes | None = None
+) -> Outcome:
     """Return the outcome of a recorded id, or a conflict if `raw` has different content.
 
     Signatures are not content. A plain record gets a plain receipt, even if it was recorded signed.
+    With `content`, the `content_of` the stored transaction, the cost depends only on `raw`.
     """
     stored = block.transactions[position]
-    if not records_request(stored, raw) and content_of(stored) != content_of(raw):
+    if content is None:
+        content = raw if records_request(stored, raw) else content_of(stored)
+    if content != raw and content != content_of(raw):
         return conflict(transaction_id)
     receipt = NodeReceipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
     is_decided = is_decision(stored) and not raw.startswith(RECORD_MARK)

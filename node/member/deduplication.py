@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.storage.index.recent import Lookup, Place
 
+COMPARED_BYTES_PER_PUMP: Final = 1 << 20
+"""The stored bytes with which one pump compares retries. This takes at most about 5 ms."""
 _READ_BLOCKS: Final = 16
 _READ_BYTES: Final = 1 << 20
 
@@ -37,8 +39,8 @@ class Deduplicator:
         self._mempool = mempool
         self.unapplied: set[bytes] = set()
         """The ids in the leader's unapplied blocks. Empty on a follower."""
-        self.retries: list[RecordedRetry] = []
-        """Client retries that cannot be settled until the original block is read from disk."""
+        self._retries: list[RecordedRetry] = []
+        self._compared_bytes = 0
 
     def reset(self, *, is_leader: bool) -> None:
         """Rebuild `unapplied` after this member has gained or lost leadership."""
@@ -70,13 +72,22 @@ class Deduplicator:
         return [pair for pair, place in zip(pairs, places, strict=True) if place is None]
 
     def settle_retry(self, submission: Submission, slot: int, place: Place) -> None:
-        """Settle a retry with the original receipt, or with a conflict if its content differs."""
+        """Settle a retry with the original receipt, or with a conflict if its content differs.
+
+        A small retry can name a large transaction, so the stored size counts towards a budget.
+        """
         retry = RecordedRetry(submission, slot, place)
         block = self._log.recent_block(place.index)
-        if block is None:
-            self.retries.append(retry)
-        else:
-            retry.settle(block)
+        if block is None or self._compared_bytes > COMPARED_BYTES_PER_PUMP:
+            self._retries.append(retry)
+            return
+        retry.settle(block)
+        self._compared_bytes += len(block.transactions[place.position])
+
+    def take_retries(self) -> tuple[RecordedRetry, ...]:
+        """Return the retries that must be settled in the background, and renew the budget."""
+        retries, self._retries, self._compared_bytes = tuple(self._retries), [], 0
+        return retries
 
 
 def unapplied_ids(log: Log) -> Iterable[bytes]:

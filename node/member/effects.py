@@ -36,21 +36,25 @@ class RecordedRetry(NamedTuple):
     slot: int
     place: Place
 
-    def settle(self, block: Block | None) -> None:
+    def settle(self, block: Block | None, content: bytes | None = None) -> None:
         """Settle the retry from its block, or as unknown if `block` is None (unreadable).
+
+        For `content`, see `recorded_outcome`.
 
         Raises:
             IndexMismatchError: the location holds another transaction. The outcome is unknown.
         """
         submission, slot, place = self
         transaction_id, raw = submission.ids[slot], submission.transactions[slot]
+        stored = () if block is None else block.transactions[place.position : place.position + 1]
         if block is None:
             submission.settle(slot, unreadable(transaction_id, place))
-        elif [transaction_id] != [id_of(one) for one in block.transactions[place.position :][:1]]:
+        elif [transaction_id] != [id_of(one) for one in stored]:
             submission.settle(slot, unreadable(transaction_id, place))
             raise IndexMismatchError(f"the index maps an id to the wrong transaction, at {place}")
         else:
-            submission.settle(slot, recorded_outcome(transaction_id, raw, block, place.position))
+            outcome = recorded_outcome(transaction_id, raw, block, place.position, content)
+            submission.settle(slot, outcome)
 
 
 class Load(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ from bitnexus.consensus.accounts.operations import (
     MAX_BATCH_OPERATIONS,
     decode_operation,
 )
+from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.block import transaction_ids
 from bitnexus.consensus.decisions import OPERATION_MARK, is_decision, operations_in
 from bitnexus.consensus.payload import InvalidTransactionError
@@ -184,6 +185,8 @@ class _Entry:
     waiters: list[Waiter]
     forward: int | None = None
     is_traceable: bool = True
+    distinct: dict[bytes, bytes] | None = None
+    """The waiters' distinct transactions, or None until another waiter joins."""
 
 
 class PendingSubmissions:
@@ -273,8 +276,11 @@ class PendingSubmissions:
             self._entries[transaction_id] = _Entry([waiter])
             self.size_bytes += len(waiter.raw)
         else:
-            same = next((held.raw for held in entry.waiters if held.raw == waiter.raw), None)
+            if entry.distinct is None:
+                entry.distinct = {held.raw: held.raw for held in entry.waiters}
+            same = entry.distinct.get(waiter.raw)
             if same is None:
+                entry.distinct[waiter.raw] = waiter.raw
                 self.size_bytes += len(waiter.raw)
             entry.waiters.append(waiter if same is None else waiter._replace(raw=same))
         if waiter.submission.wait is Wait.ACCEPTED:
@@ -355,8 +361,10 @@ class PendingSubmissions:
 
     def _settle_one(self, block: Block, transaction_id: bytes, position: int) -> None:
         if transaction_id in self._entries:
-            for raw, submission, slot in self._pop(transaction_id).waiters:
-                outcome = recorded_outcome(transaction_id, raw, block, position)
+            waiters = self._pop(transaction_id).waiters
+            content = content_of(block.transactions[position]) if len(waiters) > 1 else None
+            for raw, submission, slot in waiters:
+                outcome = recorded_outcome(transaction_id, raw, block, position, content)
                 if submission.is_group and isinstance(outcome, Refusal):
                     self.refuse_group(submission, slot)
                 submission.settle(slot, outcome)
@@ -420,7 +428,7 @@ class PendingSubmissions:
         for waiter in entry.waiters:
             (kept if stays(waiter) else gone).append(waiter)
         if kept:
-            entry.waiters = kept
+            entry.waiters, entry.distinct = kept, None
             self._entries[transaction_id] = entry
             self.size_bytes += _held_bytes(kept)
         for waiter in gone:

@@ -500,7 +500,7 @@ class Replica:
         for target, message in ready.messages:
             self._envelopes.append(Envelope(target, channel_of(message), message))
         self._envelopes, envelopes = [], (*self._envelopes, *self.fetching.take_envelopes())
-        recorded, self._dedup.retries = tuple(self._dedup.retries), []
+        recorded = self._dedup.take_retries()
         has_new_members = self.fetching.note_members()
         if ready.committed:  # more may be committed, or can now be sealed
             has_more = has_more or self.raft.has_committed or bool(self._mempool or self._appends)

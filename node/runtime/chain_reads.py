@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
+from bitnexus.consensus.accounts.signatures import content_of
 from bitnexus.consensus.messages import BlocksReply, encode_message
 from bitnexus.node.member.catchup import MAX_RANGE_BLOCKS, MAX_RANGE_BYTES, serve
 from bitnexus.node.system.aio.failure_guard import FailureGuard
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.node.member.effects import RecordedRetry, ServeRequest
     from bitnexus.storage.chain.store import ChainStore
+
+    _Read = tuple[Block | None, dict[int, bytes]]
+    """A block if it was read, and the content at each position that a retry names."""
 
 
 class ChainReads:
@@ -60,7 +64,7 @@ class ChainReads:
         work.add_done_callback(partial(self._on_served, on_served))
 
     def answer(self, recorded: Sequence[RecordedRetry]) -> None:
-        """Settle retries of old transactions, reading and verifying each block once."""
+        """Settle retries, reading each block and decoding each id once."""
         loop = asyncio.get_running_loop()
         by_index: defaultdict[int, list[RecordedRetry]] = defaultdict(list)
         for one in recorded:
@@ -93,17 +97,19 @@ class ChainReads:
 
     def _read_block(
         self, loop: asyncio.AbstractEventLoop, index: int, asked: Sequence[RecordedRetry]
-    ) -> Block | None:
+    ) -> _Read:
         """Read a block, but skip it if all its callers gave up, so that a backlog can clear."""
         if all(one.submission.is_done for one in asked):
-            return None
+            return None, {}
         try:
-            return self._chain.block(index)
+            block = self._chain.block(index)
         except DamagedBlockError as error:
             self._damaged_in_thread(loop, error)
-            return None
+            return None, {}
         except BlockNotFoundError as error:
             raise IndexMismatchError(str(error)) from error
+        stored, positions = block.transactions, {one.place.position for one in asked}
+        return block, {one: content_of(stored[one]) for one in positions if one < len(stored)}
 
     def _read_again(self, index: int) -> Block | None:
         try:
@@ -124,16 +130,14 @@ class ChainReads:
     def _damaged_in_thread(self, loop: asyncio.AbstractEventLoop, error: DamagedBlockError) -> None:
         loop.call_soon_threadsafe(self._on_damage, error)
 
-    def _on_read_block(
-        self, recorded: list[RecordedRetry], done: asyncio.Future[Block | None]
-    ) -> None:
+    def _on_read_block(self, recorded: list[RecordedRetry], done: asyncio.Future[_Read]) -> None:
         if done.cancelled():
             return
         error = done.exception()
         if error is not None:
             self._on_failure(error)
             return
-        block = done.result()
+        block, contents = done.result()
         with self._guard:
             for one in recorded:
-                one.settle(block)
+                one.settle(block, contents.get(one.place.position))

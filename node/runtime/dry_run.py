@@ -172,9 +172,11 @@ class DryRun:
             status = await self._node.lookup(operation.id)
             if status.receipt is None or status.receipt.index > self._index:
                 return None
-            decision = None if status.decision is None else decode_decision(status.decision)
-        content = decision and content_of(operation_bytes(decision.operation))
-        if decision is None or content != operation_bytes(operation):
+            # Only a retry is decoded, because only a retry is charged for its stored accounts.
+            if status.decision is None or content_of(status.decision) != operation_bytes(operation):
+                return conflict(operation.id)
+            decision = decode_decision(status.decision)
+        elif content_of(operation_bytes(decision.operation)) != operation_bytes(operation):
             return conflict(operation.id)
         self._count(len(decision.results))
         return decision

@@ -417,7 +417,7 @@ def drops_rows_early(self, index):
     return False
 
 
-def receipt_ignores_content(transaction_id, _raw, block, position):
+def receipt_ignores_content(transaction_id, _raw, block, position, _content):
     """A known id gets its receipt even if the content differs."""
     return NodeReceipt(transaction_id, block.index, position, block.hash, block.timestamp_us)
 

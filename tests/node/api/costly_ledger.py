@@ -68,6 +68,16 @@ def wide(amount, names=WIDE, payer=PAYER):
     }
 
 
+TAKEN = [
+    body | {"id": f"c:taken{number}"}
+    for number, body in enumerate(
+        [SMALL | {"metadata": [[]] * 60_000}, wide(1, ["c:absent"] * len(WIDE), "c:n"), wide(1)]
+    )
+]
+RETRIED = {"id": "c:retried", "original": "c:retried-hold"}
+"""A small request whose stored decision has the most results."""
+
+
 def opening(name, metadata):
     fields = {"currency": CURRENCY, "decimals": 18, "floor": "none", "ceiling": "9" * 18}
     return fields | {"account": name, "metadata": metadata}
@@ -118,6 +128,7 @@ async def fill(http, node):
     await record(
         "transfer", [NARROW | {"hold_s": 10**6, "metadata": one} for one in payloads[::-1]], 8
     )
+    await _record_taken_ids(post)
     blocks = [batch["receipts"][-1]["index"], inheriting, member["index"], widest["index"]]
     return Subjects(
         payer=PAYER,
@@ -137,6 +148,14 @@ async def fill(http, node):
     )
 
 
+async def _record_taken_ids(post):
+    """Record large operations that need no money, and whose ids the write cases use again."""
+    for transfer in TAKEN:
+        await post("operations", listed("transfer", [transfer]))
+    await post("operations", listed("transfer", [wide(1) | HOLD | {"id": RETRIED["original"]}]))
+    await post("operations", listed("capture", [RETRIED]))
+
+
 async def _inherit_in_one_block(node):
     """Fill a block with small updates whose events repeat the account's metadata."""
     raws = [update_operation("c:e", ceiling=10**17 + n) for n in range(limits.MAX_BATCH_OPERATIONS)]
@@ -152,6 +171,27 @@ def signed(body, cluster_id):
         raw = encode_transfer(msgspec.convert(body, NewTransfer))
     (raw,) = sign_all(cluster_id, [raw], KEYRING)
     return body | {"signatures": msgspec.to_builtins(listed_signatures(raw))}
+
+
+def _reused_ids():
+    """Return lists of small operations whose ids belong to large operations, stored or pending."""
+    most, lists = limits.MAX_BATCH_OPERATIONS, []
+    for taken in TAKEN:
+        conflict = SMALL | {"id": taken["id"]}
+        lists += [
+            listed("transfer", [conflict] * most),
+            listed("transfer", [conflict] * 100, dry_run=True),
+            {"groups": [[{"transfer": conflict}, {"transfer": SMALL}]] * 100, "operations": []},
+        ]
+    versions = [SMALL | {"id": "c:pending", "amount": str(n)} for n in range(1, most)]
+    return [
+        *lists,
+        listed("transfer", [TAKEN[0] | {"id": "c:pending"}, *versions]),
+        listed("transfer", [SMALL | {"id": one["id"]} for one in TAKEN], atomic=True),
+        listed("transfer", TAKEN * 4),
+        listed("capture", [RETRIED] * 50),
+        listed("capture", [RETRIED] * 12, dry_run=True),
+    ]
 
 
 def write_cases(cluster_id):
@@ -175,8 +215,10 @@ def write_cases(cluster_id):
         listed("lock_period", [{"through": "2000-01-01"}] * 100),
         {"groups": [[{"transfer": HEAVY[0]}] * 4] * 4, "operations": []},
     ]
-    batches = [HEAVY[:1] * 16, [wide(1)] * 16, [SMALL] * most]
+    conflicts = [SMALL | {"id": TAKEN[0]["id"]}] * most
+    batches = [HEAVY[:1] * 16, [wide(1)] * 16, [SMALL] * most, conflicts]
     tiny = [{"user_id": "c:", "kind": "k", "payload": 0}] * MAX_BATCH_TRANSACTIONS
+    taken = [tiny[0] | {"user_id": USER, "key": "k" * 255}] * 1000
     change = SIGNERS | {"metadata": NOTES[0], "frozen": "debits", "closed": False}
     member = {"name": "other", "public_key": KEYS[0], "peer": _address(), "http": _address()}
     heavy = TEXTS | {"amount": "1", "metadata": PAYLOADS[0]}
@@ -189,7 +231,8 @@ def write_cases(cluster_id):
 
     return {
         "recordTransactions": cases([*RECORDS, RECORDS[0] | {"user_id": "c:v", "if_last": None}]),
-        "recordBatch": cases({"transactions": one} for one in (RECORDS[:1] * 16, tiny)),
+        "recordBatch": cases({"transactions": one} for one in (RECORDS[:1] * 16, tiny))
+        + cases([{"transactions": taken}], (409,)),
         "openAccount": cases([opening("c:new", NOTES[0]) | SIGNERS | {"key": "k" * 255}]),
         "updateAccount": [
             Case(PAYEE, body={"metadata": NOTES[0]}),
@@ -197,7 +240,8 @@ def write_cases(cluster_id):
         ],
         "transfer": cases(transfers) + cases(declined, (409,)),
         "transferBatch": cases(({"transfers": one} for one in batches), MAY_BE_REFUSED),
-        "recordOperations": cases([*lists, listed("transfer", HEAVY * 8)], MAY_BE_REFUSED),
+        "recordOperations": cases([*lists, listed("transfer", HEAVY * 8)], MAY_BE_REFUSED)
+        + cases(_reused_ids(), (*MAY_BE_REFUSED, 409, 422)),
         "captureHold": parts(final=False),
         "voidHold": parts(),
         "increaseHold": parts(**HOLD),

@@ -37,7 +37,12 @@ READ_LIMITS = {
     "read_bytes": 20 * MIB,
     "size": 6 * MIB,
 }
-WRITE_LIMITS = {"step_units": 600_000, "memory_bytes": 64 * MIB, "size": 20 * MIB}
+WRITE_LIMITS = {
+    "step_units": 600_000,
+    "memory_bytes": 64 * MIB,
+    "read_bytes": 40 * MIB,
+    "size": 20 * MIB,
+}
 BLOCK_LIMITS = READ_LIMITS | {"memory_bytes": 80 * MIB, "size": 12 * MIB}
 """An event is a whole block, and the memory includes the shared caches of blocks and events."""
 COSTLY_SEARCHES = [

@@ -389,6 +389,14 @@ def test_retry_of_an_old_transaction_is_read_outside_the_loop(network, leader):
     assert [RefusalReason.UNKNOWN] == refusal_reasons(outcomes)
 
 
+def test_retries_beyond_the_budget_of_stored_bytes_are_settled_outside_the_loop(network, leader):
+    network.submit(leader, transaction(1, "x" * 60_000))
+    network.settle()
+    for _ in range(2):  # each pump has a new budget
+        network.submit(leader, *[transaction(1, "small")] * 100)
+        assert 100 - 18 == len(leader.pump().recorded)
+
+
 def test_long_queue_is_sealed_in_slices(network, leader):
     """One iteration seals only a few blocks, however many transactions wait."""
     network.submit(leader, *(transaction(number) for number in range(9_000)))
