@@ -40,6 +40,7 @@ from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.proofs.policy import Policy
+from bitnexus.node.recovery import repository
 from tools.bench.soak_verdict import find_growth
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ _CYCLE_WEBHOOKS: Final = _PAYERS * (payments.CYCLE + 1)  # the group has two ope
 _REPORTED: Final = payments.NAME % payments.WALLETS
 _REPORTED_DAY: Final = date(2020, 1, 31)
 _REPORTED_ENTRIES: Final = 20
+_BACKUP_POLL_S: Final = 0.05
+"""A backup process runs for about a second, so one sample per second would miss its peak."""
 _BITNEXUS: Final = (sys.executable, "-P", "-m", "bitnexus.cluster")
 
 
@@ -129,8 +132,8 @@ class _Soak:
                 group.create_task(self._pace("pay", payer, started, cycles, payments.CYCLE))
             group.create_task(self._pace("report", reports, started, cycles, 1))
             while time.monotonic() < started + cycles * _CYCLE_S - 1 or not row:
-                await asyncio.sleep(1)
-                sample = self._resources() | await self._lags()
+                backup_mib = await self._watch_backups(seconds=1)
+                sample = self._resources() | {"backup MiB": backup_mib} | await self._lags()
                 row = {name: max(value, row.get(name, 0)) for name, value in sample.items()}
         for kind in ("pay", "report"):
             timings = Timings.of(self._latencies_s.pop(kind))
@@ -148,6 +151,16 @@ class _Soak:
             due += _CYCLE_S / per_cycle
             await asyncio.sleep(due - time.monotonic())
 
+    async def _watch_backups(self, *, seconds: float) -> float:
+        """Return the peak memory of the largest backup process, which an overlap cannot raise."""
+        peak_mib, end = 0.0, time.monotonic() + seconds
+        while time.monotonic() < end:
+            for pid in self._stage.all_processes():
+                if runs_module(pid, repository.__name__):
+                    peak_mib = max(peak_mib, own_memory_mib([pid]))
+            await asyncio.sleep(_BACKUP_POLL_S)
+        return peak_mib
+
     def _resources(self) -> dict[str, float]:
         """Return the memory and descriptors of each node, and of the other kinds of processes."""
         trees = {name: self._stage.processes(name) for name in self._stage.urls}
@@ -159,7 +172,7 @@ class _Soak:
         if not _descriptors(self._relay_pid):
             raise BenchError("the relay has exited")
         memory = {f"{kind} MiB": own_memory_mib(pids) for kind, pids in kinds.items()}
-        # Backup processes are short-lived, and a chance overlap of several would set the peak.
+        # Backup processes have their own column, because a chance overlap would set the peak.
         indexes = [pid for pid in kinds["child"] if runs_module(pid, index.__name__)]
         memory["child MiB"] = own_memory_mib(indexes)
         return memory | {

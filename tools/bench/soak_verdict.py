@@ -35,6 +35,8 @@ def find_growth(rows: Sequence[Mapping[str, float]]) -> list[str]:
         if limit := _LIMITS.get(column.split()[-1]):
             values = [row[column] for row in rows]
             before, after = map(limit.summary, (values[-2 * third : -third], values[-third:]))
-            if after > before * limit.factor + limit.margin:
+            if not after:
+                findings.append(f"{column} did not get a sample in the last third of the run")
+            elif after > before * limit.factor + limit.margin:
                 findings.append(f"{column} did not level off: {before:.1f}, then {after:.1f}")
     return findings

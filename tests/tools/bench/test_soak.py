@@ -1,9 +1,11 @@
 """The soak test's verdict on planted series, and short runs with real processes."""
 
+from itertools import count
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bitnexus.node.runtime.continuous_backup import _PROGRAM
 from tools.bench import soak
 from tools.bench.soak_verdict import find_growth
 
@@ -23,6 +25,9 @@ def cache_mib(minute, generation=13):
         ("node1 MiB", lambda minute: cache_mib(minute, generation=19), False),
         ("node1 MiB", lambda minute: cache_mib(minute) + minute * LEAKED_MIB, True),
         ("relay MiB", lambda minute: 40 + minute / 4, True),
+        ("backup MiB", lambda minute: 40 - minute % 3, False),
+        ("backup MiB", lambda minute: 40 + minute * LEAKED_MIB, True),
+        ("backup MiB", lambda _minute: 0, True),
         ("node1 fds", lambda minute: 90 if minute == 50 else 60, False),
         ("node1 fds", lambda minute: 60 + minute // 6, True),
         ("pay p99", lambda minute: 900 if minute > 55 else 30, False),
@@ -43,6 +48,16 @@ async def test_every_alarm_is_a_finding_except_the_disk_forecast():
     run = soak._Soak(None, [Mock(cluster=AsyncMock(return_value=view))], soak._Receiver(), 0)
     await run._lags()
     assert {"node1 raised NOSPACE: full"} == run._alarms
+
+
+@pytest.mark.asyncio
+async def test_backup_memory_is_the_peak_of_one_backup_process(monkeypatch):
+    samples = {1: iter([900] * 3), 2: iter([30, 45, 0]), 3: iter([40, 40, 40])}
+    monkeypatch.setattr(soak, "runs_module", lambda pid, name: pid > 1 and name in _PROGRAM)
+    monkeypatch.setattr(soak, "own_memory_mib", lambda pids: sum(next(samples[p]) for p in pids))
+    monkeypatch.setattr(soak, "time", Mock(monotonic=count().__next__))
+    run = soak._Soak(Mock(all_processes=lambda: [1, 2, 3]), [], soak._Receiver(), 0)
+    assert 45 == await run._watch_backups(seconds=4)
 
 
 @pytest.mark.thorough
