@@ -63,6 +63,11 @@ class RaftConfig:
         """The heartbeat interval while idle. It is at most a third of the election timeout."""
         return min(2 * self.heartbeat_us, self.election_min_us // 3)
 
+    @property
+    def stall_us(self) -> int:
+        """The delay from which a leader counts as stalled. It exceeds `idle_heartbeat_us`."""
+        return self.election_min_us // 2
+
     def __post_init__(self) -> None:
         """Reject timings under which a healthy leader would be deposed."""
         assert self.heartbeat_us > 0, "the heartbeat interval must be positive"
@@ -119,6 +124,7 @@ class Leadership:
         self.transfer: LeadershipTransfer | None = None
         self._majority_contact_us = _NEVER_US
         """The cached time of the last contact with a majority. It is recomputed when stale."""
+        self._stall_began_us = self._stall_ended_us = _NEVER_US
         self.note_members(now_us)
 
     def note_members(self, now_us: int) -> None:
@@ -151,6 +157,22 @@ class Leadership:
                 ]
             )
         return now_us - self._majority_contact_us < within_us
+
+    def observed_us(self, now_us: int) -> int:
+        """Return the time as of which this leader judges its followers and its own disk.
+
+        A stalled leader reads no replies, so its own stall must not count as their silence. The
+        result is the start of the latest stall, until an election timeout after that stall. A
+        further stall moves the result forward, so a leader that is cut off still steps down.
+        """
+        if self._is_stalled(now_us):
+            return self.next_heartbeat_us
+        if now_us - self._stall_ended_us < self._config.election_max_us:
+            return self._stall_began_us
+        return now_us
+
+    def _is_stalled(self, now_us: int) -> bool:
+        return now_us - self.next_heartbeat_us >= self._config.stall_us
 
     def accepted_formats(self, now_us: int) -> dict[MemberId, int]:
         """Return the newest chain format that each member accepts, or 0 if the member is silent.
@@ -199,12 +221,10 @@ class Leadership:
         """Return True if a responsive majority, including this member, has free disk space."""
         if not any(follower.is_disk_full for follower in self.followers.values()):
             return True
+        since_us = self.observed_us(now_us) - self._config.election_max_us
         return self._is_majority(
             self._log.roster.latest,
-            lambda follower: (
-                not follower.is_disk_full
-                and now_us - follower.last_contact_us < self._config.election_max_us
-            ),
+            lambda follower: not follower.is_disk_full and follower.last_contact_us > since_us,
         )
 
     def successor_with_space(self, now_us: int) -> MemberId | None:
@@ -383,6 +403,8 @@ class Leadership:
                 appended.add(member)
         is_due = now_us >= self.next_heartbeat_us
         if is_due:
+            if self._is_stalled(now_us):
+                self._stall_began_us, self._stall_ended_us = self.next_heartbeat_us, now_us
             self.next_heartbeat_us = now_us + self._pause_us()
         if is_due or new_round:
             if not new_round:
@@ -436,7 +458,8 @@ class Leadership:
 
     def _is_transfer_candidate(self, progress: Progress, now_us: int) -> bool:
         """Return True if a follower has responded recently and is not far behind."""
-        is_recent = now_us - progress.last_contact_us < self._config.election_min_us
+        silent_us = self.observed_us(now_us) - progress.last_contact_us
+        is_recent = silent_us < self._config.election_min_us
         return is_recent and progress.has_responded and not progress.fetching
 
     def _is_caught_up(self, member: Member, now_us: int) -> bool:

@@ -504,7 +504,8 @@ class Raft:
     def _leader_is_alive(self) -> bool:
         within_us = self.config.election_min_us
         if self.leadership is not None:
-            return self.leadership.in_contact(now_us=self._now_us, within_us=within_us)
+            observed_us = self.leadership.observed_us(self._now_us)
+            return self.leadership.in_contact(now_us=observed_us, within_us=within_us)
         return self.leader is not None and self._election_timer.trusts_leader(self._now_us)
 
     def _knows(self, source: MemberId) -> bool:
@@ -700,12 +701,12 @@ class Raft:
         It steps down without a quorum (dissertation §6.2) and transfers leadership if its disk
         stalls.
         """
-        now_us = self._now_us
-        saving_us = self._send_after_save.saving_us(now_us)
-        if not leadership.in_contact(now_us=now_us, within_us=self.config.election_max_us):
+        observed_us, timeout_us = leadership.observed_us(self._now_us), self.config.election_max_us
+        saving_us = self._send_after_save.saving_us(observed_us)
+        if not leadership.in_contact(now_us=observed_us, within_us=timeout_us):
             self.quorum_losses += 1
             self._become_follower(self.term)
-        elif self._save_is_slow() and leadership.is_overtaken(saving_us):
+        elif saving_us >= timeout_us and leadership.is_overtaken(saving_us):
             self._transfer_leadership_at_once(leadership)
         return self.leadership is leadership
 

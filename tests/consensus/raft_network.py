@@ -146,6 +146,12 @@ class Network:
         with self.event(name) as raft:
             raft.tick(self.now_us, self._wall_us(name))
 
+    def tick_without_stall(self, name):
+        """Ticks after a jump in time, which a leader would otherwise take for its own stall."""
+        if (leadership := self[name].leadership) is not None:
+            leadership.next_heartbeat_us = self.now_us
+        self.tick(name)
+
     def advance(self, name):
         """Advances one member's clock without firing its timeouts."""
         self[name].advance(self.now_us, self._wall_us(name))

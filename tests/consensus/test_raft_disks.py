@@ -47,7 +47,7 @@ def test_stalled_leader_asks_the_one_that_has_most():
     network.now_us += network.config.election_max_us
     for progress in leadership.followers.values():
         progress.last_contact_us = network.now_us
-    network.tick("a")
+    network.tick_without_stall("a")
     assert ([TimeoutNow(1)], []) == (
         network.sent("a", "c", TimeoutNow),
         network.sent("a", "b", TimeoutNow),

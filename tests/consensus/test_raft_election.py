@@ -179,7 +179,7 @@ def test_members_stick_to_a_living_leader(request_):
         progress.last_contact_us = network.now_us
     for name, other in ("ab", "bc"):
         network.now_us = heard_us[name] + network.config.election_min_us - 1
-        network.tick(name)
+        network.tick_without_stall(name)
         network.bag.clear()
         network.step(name, other, request_)
         assert ([], 1) == (network.sent(name, other), network[name].term)

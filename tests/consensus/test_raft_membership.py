@@ -163,7 +163,7 @@ def test_former_member_does_not_return():
 
 def elect_by(network, name, others):
     """Lets `name` campaign, and delivers its requests only to `others`."""
-    network.tick(name)
+    network.tick_without_stall(name)
     network.stand(name)
     for other in others:
         network.advance(other)
