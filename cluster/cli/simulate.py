@@ -73,7 +73,7 @@ class SimulateOptions:
         ),
     ] = None
     profile: Annotated[
-        Literal["calm", "chaos", "disk", "network", "membership"] | None,
+        Literal["calm", "chaos", "disk", "network", "membership", "stalls"] | None,
         typer.Option(
             help="The set of random faults to inject. (default: chaos, or calm with --scenario)"
         ),

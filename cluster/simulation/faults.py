@@ -50,6 +50,7 @@ class SimulatedFault(StrEnum):
     SWIZZLE = "swizzle"
     SLOW_NETWORK = "slow network"
     PAUSE = "pause"
+    LOOP_STALL = "event-loop stall"
     DISK_STALL = "disk stall"
     SLOW_DISK = "slow disk"
     FULL_DISK = "full disk"
@@ -146,6 +147,12 @@ PROFILES: Final[Mapping[str, Mapping[SimulatedFault, float]]] = {
         **_CLOCKS,
         SimulatedFault.FORGERY: 0.1,
         SimulatedFault.LOST_ANSWER: 0.02,
+    },
+    "stalls": {
+        **{kind: 0.5 * rate for kind, rate in (_NETWORK | _CRASHES | _MEMBERSHIP).items()},
+        **_DISK,
+        **_CLOCKS,
+        SimulatedFault.LOOP_STALL: 20.0,
     },
 }
 

@@ -3,7 +3,8 @@
 The machine is the `Host` of the `Driver` that real nodes run. Each input or callback is one
 event-loop iteration. The machine collects the driver's output during the iteration and emits it
 afterwards, so that a crash can occur at any `Boundary` in between. A paused machine runs nothing
-while its disk and its peers continue, and processes the queued events when it resumes.
+while its disk and its peers continue, and processes the queued events when it resumes. A stall is a
+pause of only the event loop, during which a leader still repeats its heartbeats.
 """
 
 from __future__ import annotations
@@ -124,6 +125,8 @@ class Machine:
         self.life = 0
         self.clock = Clock(world.queue)
         self.paused_until_us = 0
+        self._frozen_until_us = 0
+        """The end of a pause of the whole process, which includes the heartbeat thread."""
         self.crash_at: Boundary | None = None
         self.on_crash: Callable[[Machine], None] = lambda _machine: None
         self._world = world
@@ -270,7 +273,7 @@ class Machine:
         self.disk.crash()
         self.replica = self.lookup = self.crash_at = None
         self.life += 1
-        self.paused_until_us = 0
+        self.paused_until_us = self._frozen_until_us = 0
         self.driver.stop()
         self._inbox.clear()
         self._overdue.clear()
@@ -278,13 +281,33 @@ class Machine:
         self.on_crash(self)
 
     def pause(self, duration_us: int) -> None:
+        """Suspend the whole process."""
+        self._frozen_until_us = max(self._frozen_until_us, self._queue.now_us + duration_us)
+        self._suspend_loop(duration_us)
+
+    def stall(self, duration_us: int) -> None:
+        """Block the event loop, but not the heartbeat thread."""
+        self._suspend_loop(duration_us)
+        self._repeat_heartbeats()
+
+    def _repeat_heartbeats(self) -> None:
+        if not self.is_paused or self._queue.now_us < self._frozen_until_us:
+            return
+        heartbeats, wait_us = self.driver.repeater.take_due()
+        for target, channel, message in heartbeats:
+            self._world.trace.coverage["heartbeats repeated"] += 1
+            self._world.watch.leaves(self, target, message)
+            self.transmit(target, channel, message)
+        self._later(self.clock.wait_us(self.now_us() + wait_us), self._repeat_heartbeats)
+
+    def _suspend_loop(self, duration_us: int) -> None:
         self.paused_until_us = max(self.paused_until_us, self._queue.now_us + duration_us)
         self._queue.at(self.paused_until_us, partial(self._resume, self.life))
 
     def wake_up(self) -> None:
         """End a pause early."""
         if self.is_paused:
-            self.paused_until_us = self._queue.now_us
+            self.paused_until_us = self._frozen_until_us = self._queue.now_us
             self._resume(self.life)
 
     def _resume(self, life: int) -> None:

@@ -88,6 +88,7 @@ RECIPES: Final[Mapping[SimulatedFault, Recipe]] = {
         (FaultKind.SLOW_LINKS,), ("all",), (0.3, 8.0), {"jitter_ms": (2.0, 150.0)}
     ),
     SimulatedFault.PAUSE: Recipe(_PAUSE, ONE, (0.1, 30.0), is_skewed=True),
+    SimulatedFault.LOOP_STALL: Recipe(_PAUSE, ONE, (0.1, 5.0)),
     SimulatedFault.DISK_STALL: Recipe(_PAUSE, ("random",), (0.1, 4.0)),
     SimulatedFault.SLOW_DISK: Recipe(_PAUSE, ("random",), (0.0, 6.0)),
     SimulatedFault.FULL_DISK: Recipe((FaultKind.DISK_FULL,), USUALLY_ONE, (0.2, 6.0)),

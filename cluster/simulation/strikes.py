@@ -116,6 +116,14 @@ def pause(world: Stage, injection: Injection) -> Undo:
     return _nothing
 
 
+def stall_loop(world: Stage, injection: Injection) -> Undo:
+    """Block the targets' event loops, as a request without a budget would."""
+    for victim in _victims(world, injection, injection.random):
+        if victim.replica is not None:
+            victim.stall(_micros(injection))
+    return _nothing
+
+
 def stop(world: Stage, injection: Injection) -> Undo:
     """Shut the targets down gracefully, and keep them down."""
     victims = _victims(world, injection, injection.random)
@@ -412,6 +420,7 @@ STRIKES: Final[Mapping[FaultKind, Strike]] = {
 }
 RANDOM_STRIKES: Final[Mapping[SimulatedFault, Strike]] = {
     **dict.fromkeys(BOUNDARIES, crash_at_boundary),
+    SimulatedFault.LOOP_STALL: stall_loop,
     SimulatedFault.DISK_STALL: stall_disk,
     SimulatedFault.SLOW_DISK: slow_disk,
     SimulatedFault.CORRUPT_READ: corrupt_reads,

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, HeartbeatReply
 from bitnexus.node.member.channel import channel_of
 from bitnexus.node.member.commit_news import CommitNews
+from bitnexus.node.member.heartbeat_repeater import HeartbeatRepeater
 from bitnexus.node.member.loop_timer import LoopTimer, Scheduler
 from bitnexus.node.member.sealing_pace import GATHER_US
 from bitnexus.node.member.submit_queue import SubmitQueue
@@ -72,6 +73,8 @@ class Driver:
         self.is_running = False
         self.submissions = SubmitQueue(replica, admission)
         self.timer = LoopTimer(self._on_due, host)
+        self.repeater = HeartbeatRepeater(replica.raft, host.now_us)
+        """The host polls this from outside the event loop."""
         self._replica = replica
         self._host = host
         self._news = CommitNews(self._send_news, host)
@@ -88,6 +91,7 @@ class Driver:
         self.is_running = False
         self._news.close()
         self.timer.cancel()
+        self.repeater.clear()
 
     def wake(self) -> None:
         """Schedule a pump for the next event-loop iteration."""
@@ -230,6 +234,7 @@ class Driver:
         for target, channel, message in effects.envelopes:
             if not self._news.holds(target, message, now_us):
                 host.send(target, channel, message)
+        self.repeater.record(effects.envelopes)
         if replica.seal_us <= now_us + GATHER_US:
             self._news.close()  # the next block's append announces the commit
         if effects.save is not None:

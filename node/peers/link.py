@@ -9,6 +9,7 @@ cannot be opened, the link retries later.
 
 from __future__ import annotations
 
+import threading
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -81,6 +82,8 @@ class Link:
         self._retry_ms = _RECONNECT_MS
         self._retry: asyncio.TimerHandle | None = None
         self._push: zmq.Socket[bytes] | None = None
+        self._lock = threading.Lock()
+        """Guards every use of `_push`, because a ZeroMQ socket is not thread-safe."""
         self._monitor: Monitor | None = None
         self.connected = False
         self.error: str | None = None
@@ -94,14 +97,15 @@ class Link:
         self._open()
 
     def send(self, message: bytes) -> bool:
-        """Queue a message. Return False if the link is disconnected or its queue is full."""
-        if self._needs_hello and not self._send_hello():
-            return False
-        return self._send(message)
+        """Queue a message from any thread. Return False if the link is disconnected or full."""
+        with self._lock:
+            return self._greet() and self._send(message)
 
-    def _send_hello(self) -> bool:
-        assert self._hello is not None
-        self._needs_hello = not self._send(self._hello())
+    def _greet(self) -> bool:
+        """Send the hello if this connection still needs it. Return False if that fails."""
+        if self._needs_hello:
+            assert self._hello is not None
+            self._needs_hello = not self._send(self._hello())
         return not self._needs_hello
 
     def _send(self, message: bytes) -> bool:
@@ -119,23 +123,25 @@ class Link:
         self.connected = False
         if self._retry is not None:
             self._retry.cancel()
-        if self._monitor is not None:
-            self._monitor.close()
-        if self._push is not None:
-            self._push.close()
-        self._retry = self._monitor = self._push = None
+        with self._lock:
+            if self._monitor is not None:
+                self._monitor.close()
+            if self._push is not None:
+                self._push.close()
+            self._retry = self._monitor = self._push = None
 
     def _open(self) -> None:
         """Start connecting to the current endpoint. On an error, schedule the next endpoint."""
         assert self._endpoint is not None, "an endpoint must be selected first"
         events = _EVENTS | zmq.EVENT_CONNECT_RETRIED if self._route.changes else _EVENTS
-        self._needs_hello = self._hello is not None
         try:
-            self._push = _push(self._hub, self._settings, self._identity)
-            self._push.setsockopt(zmq.CURVE_SERVERKEY, self._server_key)
-            self._push.setsockopt(zmq.IPV6, self._endpoint.startswith("["))
-            self._monitor = Monitor(self._hub, self._push, events, self._on_event)
-            self._push.connect(f"tcp://{self._endpoint}")
+            with self._lock:
+                self._needs_hello = self._hello is not None
+                self._push = _push(self._hub, self._settings, self._identity)
+                self._push.setsockopt(zmq.CURVE_SERVERKEY, self._server_key)
+                self._push.setsockopt(zmq.IPV6, self._endpoint.startswith("["))
+                self._monitor = Monitor(self._hub, self._push, events, self._on_event)
+                self._push.connect(f"tcp://{self._endpoint}")
         except zmq.ZMQError as error:
             self._reconnect_later()
             self.error = cause_of(error)
@@ -149,8 +155,8 @@ class Link:
             self.connected = True
             self._retry_ms = _RECONNECT_MS
             self._route.reached()
-            if self._needs_hello:
-                self._send_hello()
+            with self._lock:
+                self._greet()
         elif event == zmq.EVENT_DISCONNECTED:
             self._reconnect_later()
         else:

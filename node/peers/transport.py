@@ -142,6 +142,8 @@ class _Peer:
 class Transport:
     """Exchanges messages with the peers of one member. Use it from one asyncio loop only.
 
+    Only `send` may also be called from another thread.
+
     Callbacks are synchronous and run on the loop. The first exception in a callback or in the
     transport is passed to `on_failure`, and no more messages are delivered.
     """
@@ -276,8 +278,8 @@ class Transport:
             self.counters.dropped_unknown += 1
             return False
         link = peer.links[channel]
-        if not link.connected and member in self._former:
-            found = (place.links[channel] for place in self._former[member])
+        if not link.connected:
+            found = (place.links[channel] for place in self._former.get(member, ()))
             link = next((one for one in found if one.connected), link)
         if link.send(self._cluster_id + payload):
             self.counters.sent += 1

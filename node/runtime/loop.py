@@ -22,6 +22,7 @@ from bitnexus.node.member.driver import Driver
 from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.runtime.chain_reads import ChainReads
 from bitnexus.node.runtime.election_log import ElectionLog
+from bitnexus.node.runtime.heartbeat_thread import HeartbeatThread
 from bitnexus.node.runtime.monitors.clock_alarm import ClockLog
 from bitnexus.node.runtime.monitors.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.writer import WriterThread
@@ -57,6 +58,7 @@ class MemberLoop:
     """The free space on the disk at the last check."""
     on_halted: Callable[[str], None] | None = None
     """Receives the alarm with which the member leaves consensus."""
+    _logged_halt_reason: str | None = None
 
     def __init__(
         self,
@@ -107,6 +109,7 @@ class MemberLoop:
             on_failure=self._fail,
         )
         self.save_durations = self._saver.durations
+        self._heartbeats = HeartbeatThread(self._driver.repeater, self.send, on_failure=self._fail)
         self._disk_space = DiskSpaceMonitor(
             lambda: probe_space(replica.raft.is_disk_full),
             on_room=self._on_room,
@@ -117,7 +120,6 @@ class MemberLoop:
         self._applied_waiters = Waiters()
         self._leader_waiters = Waiters()
         self._leader_seen: tuple[int, MemberId | None] = (replica.raft.term, None)
-        self._logged_halt_reason: str | None = None
 
     @property
     def applied_index(self) -> int:
@@ -135,15 +137,17 @@ class MemberLoop:
         return self._driver.submissions.wait_us
 
     def start(self, send: Callable[[MemberId, Channel, bytes], bool]) -> None:
-        """Join the cluster. `send` must not block, and returns False if it drops a message."""
+        """Join the cluster. `send` must be thread-safe and must not block."""
         self._loop = asyncio.get_running_loop()
         self._send = send
         self._saver.start()
+        self._heartbeats.start()
         self._disk_space.start()
         self._driver.start()
 
     async def close(self) -> None:
         """Wait for the save and the reads in flight, so that the chain can be closed."""
+        await self._heartbeats.close()
         await self._disk_space.close()
         await asyncio.to_thread(self._reads.close)
         await self._saver.close()

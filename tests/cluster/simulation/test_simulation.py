@@ -149,7 +149,7 @@ def test_regression_seed_passes(scenario):
     "seed", [FRESH[0], *(pytest.param(seed, marks=THOROUGH) for seed in FRESH[1:])]
 )
 def test_a_fresh_seed_is_clean(seed):
-    for profile in ("chaos", "disk", "network", "membership"):
+    for profile in ("chaos", "disk", "network", "membership", "stalls"):
         scenario = Scenario(seed=seed, nodes=(3, 5, 7)[seed % 3], seconds=20.0, profile=profile)
         assert simulate(scenario).violation is None, f"{scenario}"
 

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from bitnexus.consensus.leadership import NO_REPLY
+from bitnexus.consensus.leadership import NO_REPLY, RaftConfig
 from bitnexus.consensus.messages import Append, AppendReply, Heartbeat, ReadRequest, encode_message
 from bitnexus.consensus.ready import NEVER_US, HardState, Outgoing, Save
 from bitnexus.consensus.rejections import Rejections
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.driver import MAX_DEFERRED_BLOCKS, Driver
-from bitnexus.node.member.effects import Effects, Load
+from bitnexus.node.member.effects import Effects, Envelope, Load
 from bitnexus.node.member.loop_timer import IDLE_US, WATCH_US
 from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.storage.lmdb.environment import Room
@@ -32,6 +32,8 @@ def fake_raft(has_timed_out):
     roster = SimpleNamespace(latest=SimpleNamespace(members=()), format_at=lambda _index: 1)
     log = SimpleNamespace(roster=roster, commit_index=0, applied_index=0)
     return SimpleNamespace(
+        config=RaftConfig(),
+        leadership=None,
         leader=None,
         term=0,
         quorum_losses=0,
@@ -304,7 +306,7 @@ async def test_a_read_causes_a_pump_only_if_a_request_can_start(is_in_flight):
 @pytest.mark.parametrize(("seal_us", "sent"), [(GATHER_US, 0), (NEVER_US, 1)])
 def test_commit_is_not_announced_separately_if_the_next_block_is_due(seal_us, sent):
     replica, host = FakeLeader(), Mock(now_us=lambda: 0)
-    news = (bytes(32), None, Heartbeat(1, 1, NO_REPLY, 0))
+    news = Envelope(bytes(32), None, Heartbeat(1, 1, NO_REPLY, 0))
     replica.seal_us = seal_us
     replica.pump = lambda: Effects((news,), None, (), (), (), has_new_members=False, more=False)
     Driver(replica, host, Admission(wait_us=1))._pump(0)

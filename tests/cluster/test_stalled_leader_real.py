@@ -1,0 +1,86 @@
+"""A leader whose event loop is busy keeps its office for 3 s, but not forever."""
+
+import asyncio
+import re
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import httpx
+import pytest
+
+from bitnexus.cluster.local.directory import Shape
+from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
+from bitnexus.node.client.ledger import LedgerClient
+from tests.cluster.old_release import RELEASE_0_5, unpack_old_release
+from tests.cluster.test_upgrade_real import DEADLINE_S, NEW
+
+pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+
+
+@asynccontextmanager
+async def led_by_node1(directory, followers=NEW):
+    def command(data_dir):
+        if data_dir.name != "node1":
+            return (*followers, "-m", "bitnexus.node", "--data-dir", str(data_dir))
+        program = Path(__file__).with_name("run_stalling_node.py")
+        return (*NEW, str(program), "--data-dir", str(data_dir))
+
+    shape = Shape(nodes=3, http_port=0)
+    options = ClusterOptions(data_dir=directory, shape=shape, command=command, restart=False)
+    async with LocalCluster(options) as cluster:
+        async with LedgerClient(cluster.urls[0], timeout_s=DEADLINE_S) as ledger:
+            if await cluster.leader() != "node1":
+                await ledger.transfer_leadership("node1")
+            await ledger.record_transaction(user_id="ada", kind="pay", payload=0)
+        yield cluster
+
+
+async def metric(url, name):
+    async with httpx.AsyncClient(trust_env=False, timeout=DEADLINE_S) as http:
+        text = (await http.get(f"{url}/metrics")).text
+    return float(re.search(rf"^bitnexus_{name}(?:{{.*}})? (\S+)", text, re.MULTILINE)[1])
+
+
+async def stall(url, seconds):
+    async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
+        await ledger.record_transaction(user_id="ada", kind=f"stall-{seconds}s", payload=0)
+
+
+async def write_and_read(url, user, until):
+    """Keep a follower forwarding writes and reads, which queue up at the stalled leader."""
+    async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
+        while not until.done():
+            receipt = await ledger.record_transaction(user_id=user, kind="pay", payload=0)
+            assert receipt.id in [row.id async for row in ledger.transactions(user)]
+
+
+@pytest.mark.parametrize("followers", ["current", "0.5.0"])
+async def test_leader_keeps_its_office_through_a_stall_of_3_s(tmp_path, followers):
+    python = NEW if followers == "current" else unpack_old_release(tmp_path, RELEASE_0_5)
+    async with led_by_node1(tmp_path / "data", python) as cluster:
+        leader, *others = cluster.urls
+        term = await metric(leader, "term")
+        async with asyncio.TaskGroup() as group:
+            stalled = group.create_task(stall(leader, 3))
+            for number, url in enumerate(others * 4):
+                group.create_task(write_and_read(url, f"user{number}", stalled))
+        assert await metric(leader, "loop_stall_worst_us") >= 3_000_000
+        assert [term] * 3 == [await metric(url, "term") for url in cluster.urls]
+        assert "node1" == await cluster.leader()
+
+
+async def test_leader_that_stays_stalled_is_replaced(tmp_path):
+    async with led_by_node1(tmp_path / "data") as cluster:
+        leader, follower, _ = cluster.urls
+        term = await metric(follower, "term")
+        stalled = asyncio.create_task(stall(leader, 600))
+        try:
+            async with LedgerClient(follower, timeout_s=DEADLINE_S) as ledger:
+                while await metric(follower, "term") == term:
+                    await ledger.record_transaction(user_id="bob", kind="pay", payload=0)
+                await ledger.record_transaction(user_id="bob", kind="pay", payload=0)
+            assert not stalled.done()
+        finally:
+            stalled.cancel()
+            await asyncio.gather(stalled, return_exceptions=True)
+            await cluster.kill("node1")
