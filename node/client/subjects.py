@@ -6,6 +6,7 @@ subject with the request before it lets another call use the connection.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import msgspec
@@ -25,10 +26,14 @@ class _Named(msgspec.Struct, gc=False):
 
 
 _NAMED: Final = msgspec.json.Decoder(_Named)
+_LEADING_ID: Final = re.compile(rb'\{(?:"(?:results|receipts)":\[\{)?"id":"([0-9a-f-]{36})"')
+"""The usual start of a result. Parsing a large batch twice would cost a tenth of its CPU time."""
 
 
 def subject_of(content: bytes) -> str | None:
     """Return the id or else the account in a body or its first item, or None if it has neither."""
+    if found := _LEADING_ID.match(content):
+        return found[1].decode()
     try:
         named = _NAMED.decode(content)
         if items := named.results or named.receipts or named.accounts:
