@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from http import HTTPStatus
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 from uuid import UUID
 
 import msgspec
 
-from bitnexus.node.client.errors import NoHttpError, NotFoundError, UnavailableError
+from bitnexus.node.client.errors import NoHttpError, RejectedError, UnavailableError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -46,8 +47,10 @@ async def read_rights(ledger: LedgerClient) -> Rights:
         return await ledger._get("/api/v1/access", Rights, {})  # noqa: SLF001 - no public method
     except NoHttpError:
         return Rights(["record"])
-    except NotFoundError:  # A node of version 0.1 has no tokens.
-        return Rights(["record", "read"])
+    except RejectedError as error:
+        if error.problem.status != HTTPStatus.NOT_FOUND:
+            raise
+        return Rights(["record", "read"])  # a node of version 0.1, or a proxy that hides the route
 
 
 async def committed(ledger: LedgerClient, ids: Iterable[bytes]) -> dict[bytes, Receipt]:
@@ -85,7 +88,7 @@ async def _without_new_users(ledger: LedgerClient, users: Collection[str]) -> Co
             listed.append(name)
             if len(listed) > _LISTED_PER_USER * len(users):
                 return users
-    except (NotFoundError, UnavailableError):  # an older node, or a list that is being built
+    except (RejectedError, UnavailableError):  # a missing route, or a list that is being built
         return users
     return [name for name in listed if name in users]
 
