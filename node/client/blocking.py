@@ -11,6 +11,7 @@ import atexit
 import functools
 import os
 import threading
+import time
 import weakref
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,7 +22,7 @@ from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.lazy_imports import asyncio
 from bitnexus.node.client.ledger import DEFAULT_ATTEMPT_TIMEOUT_S, DEFAULT_TIMEOUT_S, LedgerClient
 from bitnexus.node.client.retrying import HttpNodes
-from bitnexus.node.client.threads import new_loop_factory, start_thread, wakeup
+from bitnexus.node.client.threads import is_before_fork, new_loop_factory, start_thread, wakeup
 from bitnexus.node.protocol.input.operation_lists import Operations
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ Value = TypeVar("Value")
 
 _STOP_S: Final = 2.0
 """How long to wait at exit for connections to close."""
+_IDLE_POLL_S: Final = 0.02
+_IDLE_POLLS: Final = 100
 
 
 class _LoopThread:
@@ -86,6 +89,8 @@ class _LoopThread:
             except BaseException:
                 self._call_soon(lambda: [task.cancel() for task in tasks])
                 raise
+        if is_before_fork():
+            self._wait_until_idle()
         if tasks[0].cancelled():
             # asyncio's own CancelledError would bypass the caller's `except Exception`.
             from concurrent.futures import CancelledError
@@ -104,6 +109,18 @@ class _LoopThread:
             self._on_closed = closed.set
             self._call_soon(self.loop.stop)
             closed.wait()
+
+    def _wait_until_idle(self) -> None:
+        """Let background work end, such as the search for the leader.
+
+        A fork without Python's hooks copies the state of the interpreter's locks. If the loop's
+        thread holds or awaits a lock at that moment, even the GIL, the worker hangs forever.
+        """
+        for _ in range(_IDLE_POLLS):
+            is_idle = not asyncio.all_tasks(self.loop)
+            time.sleep(_IDLE_POLL_S)  # the thread also needs time to return to its selector
+            if is_idle:
+                return
 
     def _call_soon(self, callback: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # the loop is closed

@@ -152,6 +152,16 @@ def wait_for_socket(descriptor: int, timeout_s: float, *, is_writing: bool) -> N
         module.select([descriptor], [descriptor] if is_writing else [], [], timeout_s)
 
 
+def is_before_fork() -> bool:
+    """Return True while uWSGI loads an application, from which it then forks its workers."""
+    uwsgi = sys.modules.get("uwsgi")
+    return (
+        uwsgi is not None
+        and hasattr(uwsgi, "mule_id")
+        and uwsgi.worker_id() == uwsgi.mule_id() == 0
+    )
+
+
 def _is_gevent_active() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))

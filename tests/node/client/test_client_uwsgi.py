@@ -57,8 +57,8 @@ def uwsgi(url, tmp_path, *options):
 @pytest.mark.parametrize("options", ["", pytest.param("--threads 2", marks=pytest.mark.thorough)])
 def test_workers_get_their_own_responses_and_exit_cleanly(tmp_path, options):
     with (
-        serving(FakeNode()) as (node,),
-        uwsgi(node.replace("127.0.0.1", "localhost"), tmp_path, *options.split()) as url,
+        serving(*[FakeNode()] * 3) as urls,  # with several URLs, a write starts a background search
+        uwsgi(",".join(urls).replace("127.0.0.1", "localhost"), tmp_path, *options.split()) as url,
         httpx.Client(base_url=url, trust_env=False, timeout=DEADLINE_S) as http,
         ThreadPoolExecutor(2 * WORKERS) as pool,
     ):
