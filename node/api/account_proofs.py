@@ -130,7 +130,7 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     days = _days(query) if query.choice("by") == "date" else None
     if is_short and days is None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.short", "needs `by=date`")
-    await barrier(api.node, query)
+    await barrier(api.node, request)
     size = await read_size(api, request, "size", began_s=began_s)
     head = await choose_head(api, request, size, least_size=size, began_s=began_s)
     wanted = StatementQuery(name, head.size, from_us, to_us, balance_only, request.client.users)

@@ -354,7 +354,7 @@ def _pinned_cursor(wanted: EntryQuery, key: EntryKey) -> str:
 async def read_transfer(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a transfer and its current status."""
     identifier = read_id(request.path)
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     async with api.lookups.take(request.source):
         transfer = await api.node.books.transfers.get(identifier, request.client.users)
     if transfer is None:
@@ -382,7 +382,7 @@ async def read_follow_ups(api: ApiContext, request: ApiRequest) -> Reply:
 async def read_group(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the group of which an operation is a member."""
     identifier = read_id(request.path)
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     async with _slot(api, request, by_date=False):
         group = await api.node.books.transfers.group(identifier, request.client.users)
     if group is None:
@@ -599,7 +599,7 @@ def _newest_index(api: ApiContext, request: ApiRequest) -> int:
 
 async def pass_barrier(api: ApiContext, request: ApiRequest, pinned: int | None = None) -> int:
     """Pass the read barrier. Return `pinned` once it is applied, or else the applied index."""
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     if pinned is None:
         return api.node.applied_index
     await api.node.wait_applied(pinned, timeout_s=request.query.integer("timeout_ms") / 1000)

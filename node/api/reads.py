@@ -189,7 +189,7 @@ async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
     history = parse_history_query(request, newest_first=query.choice("order") == "desc")
     timeout_ms = query.integer("timeout_ms")
     async with slot(api.barriers, request, timeout_ms):
-        read_index = await barrier(api.node, query)
+        read_index = await barrier(api.node, request)
     limit = query.integer("limit")
     async with slot(api.pages, request, timeout_ms):
         wanted = await _selection(api, request, history)
@@ -215,7 +215,7 @@ async def _selection(api: ApiContext, request: ApiRequest, history: HistoryQuery
 async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the status of a transaction, and its receipt if it is committed."""
     identifier = read_id(request.path)
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     async with api.lookups.take(request.source):
         return await fetch_receipt_reply(api.node, identifier, request.client)
 
@@ -223,7 +223,7 @@ async def read_receipt(api: ApiContext, request: ApiRequest) -> Reply:
 async def read_transaction_by_id(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the committed transaction that has the id in the path."""
     identifier = read_id(request.path)
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     async with api.lookups.take(request.source):
         return await _transaction_reply(api, request, identifier, request.client.users)
 
@@ -237,7 +237,7 @@ async def read_transaction_by_key(api: ApiContext, request: ApiRequest) -> Reply
     async def is_recorded(key: str) -> bool:
         return (await api.node.lookup(id_of_reference(user_id, key))).receipt is not None
 
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     key = await request.query.choose("key", is_recorded) or key
     async with api.lookups.take(request.source):
         return await _transaction_reply(api, request, id_of_reference(user_id, key), {user_id})
@@ -363,7 +363,15 @@ def _from_hex(request: ApiRequest, name: str) -> bytes:
         raise fault_error(ProblemKind.INVALID_REQUEST, f"query.{name}", "must be hex") from None
 
 
-async def barrier(node: Node, query: Query) -> int:
+async def barrier(node: Node, request: ApiRequest) -> int:
+    """Run `wait_readable` for one request."""
+    request.trace.enter("leader")
+    index = await wait_readable(node, request.query)
+    request.trace.enter("work")
+    return index
+
+
+async def wait_readable(node: Node, query: Query) -> int:
     """Wait until this node satisfies `consistency` and `min_index`. Return the read index.
 
     Raises NoLeaderError or BehindError on timeout.
@@ -402,8 +410,10 @@ async def slot(
     slots: FairSemaphore, request: ApiRequest, timeout_ms: int = DEFAULT_TIMEOUT_MS
 ) -> AsyncIterator[None]:
     """Hold one of `slots` while building a large response. Raises ProblemError on timeout."""
+    request.trace.enter("queue")
     try:
         async with slots.take(request.source, timeout_s=timeout_ms / 1000):
+            request.trace.enter("work")
             yield
     except NoSlotError as error:
         detail = f"too many concurrent large reads: {error}; retry, or try another node"
@@ -446,7 +456,7 @@ async def read_users(api: ApiContext, request: ApiRequest) -> Reply:
     check_names(request, "prefix", "after")
     timeout_ms, limit = query.integer("timeout_ms"), query.integer("limit")
     async with slot(api.barriers, request, timeout_ms):
-        read_index = await barrier(api.node, query)
+        read_index = await barrier(api.node, request)
     async with slot(api.pages, request, timeout_ms):
         afters = query.readings("after")
         names = await find_names(api, request, api.node.users, afters, limit + 2)
@@ -535,7 +545,7 @@ async def read_totals(api: ApiContext, request: ApiRequest) -> Reply:
     query, user_id = request.query, history.user_id
     timeout_ms, limit = query.integer("timeout_ms"), query.optional_integer("limit")
     async with slot(api.barriers, request, timeout_ms):
-        read_index = await barrier(api.node, query)
+        read_index = await barrier(api.node, request)
     async with slot(api.pages, request, timeout_ms):
         wanted = await _selection(api, request, history)
         end = Place(read_index + 1, 0)
@@ -637,7 +647,7 @@ async def find_provable(
     """Return the receipt of the id in the path, whether it is a decision, and the proof's head."""
     began_s = time.monotonic()
     identifier = read_id(request.path)
-    await barrier(api.node, request.query)
+    await barrier(api.node, request)
     size = await read_size(api, request, "size", began_s=began_s)
     async with api.lookups.take(request.source):
         status = await api.node.lookup(identifier)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from bitnexus.node.api.query import Query
+from bitnexus.node.api.tracing import RequestTrace
 from bitnexus.node.keys.access import ANYBODY, ApiClient
 
 
@@ -35,6 +36,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     """Ends the period in which a timeout can refuse the request."""
     replays: list[bool] | None = None
     """For each submit of a write, whether all of its outcomes were already recorded."""
+    trace: RequestTrace = msgspec.field(default_factory=RequestTrace)
 
     def begin_submit(self) -> float:
         """Record that the node now accepts this write, and return the seconds left to commit it."""

@@ -38,11 +38,11 @@ from bitnexus.node.protocol.shapes import (
     Problem,
     Receipt,
 )
-from bitnexus.node.runtime.audit_log import Write, audited
+from bitnexus.node.runtime.audit_log import Sender, Write, audited
 from bitnexus.node.runtime.required_format import require_format_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
@@ -96,7 +96,7 @@ async def record_transactions(api: ApiContext, request: ApiRequest) -> Reply:
         )
     else:
         submit = node.submit(raws, wait=wait, timeout_s=request.begin_submit())
-        outcomes = await audited(submit, node, request.client.name, raws)
+        outcomes = await _traced(submit, node, request, raws)
         _note_replay(request, outcomes, applied_index)
     if key is not None:
         check_reuse(submission.transactions, key, outcomes)
@@ -143,12 +143,28 @@ async def submit_operations(
         submit = node.submit(
             raws, wait=wait, timeout_s=request.begin_submit(), is_ordered=is_ordered
         )
-        outcomes = await audited(submit, node, request.client.name, raws, writes)
+        outcomes = await _traced(submit, node, request, raws, writes)
     except InvalidTransactionError:
         await _reject_invalid_signature(api, request, raws, path_of)
         raise
     _note_replay(request, outcomes, applied_index)
     return outcomes
+
+
+async def _traced(
+    submit: Awaitable[list[Outcome]],
+    node: Node,
+    request: ApiRequest,
+    raws: Sequence[bytes],
+    writes: Sequence[Write] = (),
+) -> list[Outcome]:
+    """Await a submit, and record it in the request's trace and in the audit log."""
+    trace = request.trace
+    trace.submit(raws[0])
+    try:
+        return await audited(submit, node, Sender(request.client.name, trace.ids), raws, writes)
+    finally:
+        trace.settle()
 
 
 def _note_replay(request: ApiRequest, outcomes: Sequence[Outcome], applied_index: int) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from msgspec import UNSET
 
@@ -48,17 +48,30 @@ class Write(Protocol):
     key: str | None
 
 
+class Sender(NamedTuple):
+    """The name of a write's client, and the ids of its request, which need no quotes."""
+
+    client: str
+    ids: Mapping[str, str]
+
+
 class AuditedSubmit:
     """The logged writes of one submit. Each write gets at most one line with its outcome."""
 
     def __init__(
-        self, node: Node, clients: Mapping[int, str], raws: Sequence[bytes], writes: Sequence[Write]
+        self,
+        node: Node,
+        senders: Mapping[int, Sender],
+        raws: Sequence[bytes],
+        writes: Sequence[Write],
     ) -> None:
-        """Log the request at each position in `clients`. `writes` is empty for records."""
+        """Log the request at each position in `senders`. `writes` is empty for records."""
         self._applied_index = node.applied_index
         self._pending: dict[int, str] = {}
-        for slot, client in clients.items():
+        for slot, (client, ids) in senders.items():
             kind, more = (writes[slot].kind, _details(writes[slot])) if writes else ("record", "")
+            for name, value in ids.items():
+                more += f" {name}={value}"
             identifier = uuid_text(transaction_id(raws[slot]))
             self._pending[slot] = f"client={client} operation={kind} id={identifier}{more}"
         _log([f"event=write_asked {subject}" for subject in self._pending.values()])
@@ -95,7 +108,7 @@ class AuditedSubmit:
 def audited(
     submit: Awaitable[list[Outcome]],
     node: Node,
-    client: str,
+    sender: Sender,
     raws: Sequence[bytes],
     writes: Sequence[Write] = (),
 ) -> Awaitable[list[Outcome]]:
@@ -107,7 +120,7 @@ def audited(
     )
     if not places or not (current_queue() or _embedded_log.isEnabledFor(logging.INFO)):
         return submit
-    return AuditedSubmit(node, dict.fromkeys(places, client), raws, writes).follow(submit)
+    return AuditedSubmit(node, dict.fromkeys(places, sender), raws, writes).follow(submit)
 
 
 def _outcome_line(outcome: Outcome, subject: str, applied_index: int) -> str:

@@ -7,6 +7,7 @@ blocks join the next save. Any exception from the driver, the replica or the dis
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import Counter
 from functools import partial
@@ -59,6 +60,9 @@ class MemberLoop:
     on_halted: Callable[[str], None] | None = None
     """Receives the alarm with which the member leaves consensus."""
     _logged_halt_reason: str | None = None
+
+    leader_since_s = math.inf
+    """When the current leader became known, by `time.monotonic`. Infinite without a leader."""
 
     def __init__(
         self,
@@ -291,6 +295,7 @@ class MemberLoop:
         self._elections.update_blocks()
         if (leader := (replica.raft.term, replica.raft.leader)) != self._leader_seen:
             self._leader_seen = leader
+            self.leader_since_s = math.inf if replica.raft.leader is None else time.monotonic()
             self._elections.update()
             self._leader_waiters.release()
         if (halt_reason := replica.halt_reason) != self._logged_halt_reason:

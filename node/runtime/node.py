@@ -284,6 +284,11 @@ class Node(AccountMethods):
         )
 
     @property
+    def leader_since_s(self) -> float:
+        """See `MemberLoop.leader_since_s`."""
+        return self._parts.loop.leader_since_s
+
+    @property
     def next_timestamp_us(self) -> int:
         """The time that a block would have if this node sealed it now."""
         return self._parts.raft.next_timestamp_us

@@ -113,6 +113,7 @@ class FakeNode:
         self.fault = None
         self.gate = None
         self.leader = "node1"
+        self.leader_since_s = 0.0
         self.searched = 100
         self.damaged = set()
         self.alarms = ()

@@ -14,7 +14,7 @@ from tests.node.http_line import let_pass
 
 LATE_S = 31
 PROBE = (b"Connection: close", b"X-Probe: 1")
-ON_EVERY_ANSWER = ("date", "cache-control: no-store", "x-content-type-options")
+ON_EVERY_ANSWER = ("date", "cache-control: no-store", "x-content-type-options", "x-request-id")
 """Headers that are omitted from transcripts because every response has them."""
 
 

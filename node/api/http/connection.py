@@ -25,6 +25,8 @@ from bitnexus.node.api.problems import (
     make_problem,
     problem_reply,
 )
+from bitnexus.node.api.routes import is_submit
+from bitnexus.node.api.tracing import RequestTrace, begin_trace
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
 from bitnexus.node.protocol.batch_limits import MAX_BODY_BYTES
 from bitnexus.node.system.aio.failure_guard import Guard
@@ -55,6 +57,7 @@ MAX_KEPT_BYTES: Final = 64 << 10
 _BODY_TOO_LARGE: Final = make_problem(
     ProblemKind.TOO_LARGE, f"only a POST may have a body of over {SMALL_BODY_BYTES} bytes"
 )
+_NO_TRACE: Final = RequestTrace()
 _OK: Final = 200
 _CHUNKED: Final = (b"transfer-encoding", b"chunked")
 _LINE_END: Final = b"\r\n"
@@ -75,9 +78,13 @@ class HttpConnection(asyncio.Protocol):
     """True if the peer is a trusted proxy, whose X-Forwarded-For header is used."""
     job: Job | None = None
     """The job that is handling the current request."""
+    trace: RequestTrace = _NO_TRACE
+    """The trace of the current request."""
     unread_since: float | None = None
     """The time at which the client stopped reading or closing began. None while it is reading."""
 
+    _traced_head: RequestHead | None = None
+    """The head of the current request, until its response begins."""
     _head: RequestHead | None = None
     """The head of the request whose body is still arriving."""
     _chunks: ChunkedBody | None = None
@@ -184,6 +191,7 @@ class HttpConnection(asyncio.Protocol):
         service.admitted.leave(self)
         service.reading.leave(self)
         self._release()
+        self._end_trace("disconnected")
         self.job = None
         self._note_responded()
         if job is not None:
@@ -258,6 +266,7 @@ class HttpConnection(asyncio.Protocol):
             self._note_beginning(data)
             return 0
         self._cors = head.sender.cors
+        self._traced_head, self.trace = head, begin_trace(head.request_id, head.trace_id)
         fields, start = head.sender.fields, len(head.text)
         end = start + fields.body_bytes
         if end <= len(data) and not fields.is_chunked:
@@ -273,13 +282,16 @@ class HttpConnection(asyncio.Protocol):
 
     def _fail(self, fault: Exception) -> None:
         """Log an internal error and respond with 500. A request must never stop the node."""
-        self._service.report(fault)
+        if self._traced_head is None:
+            self.trace = begin_trace()
+        self._service.report(fault, [self.trace])
         self._respond_and_close(problem_reply(INTERNAL))
 
     def _await_body(self, head: RequestHead, *, is_alone: bool) -> None:
         """Prepare to receive a body. `is_alone` is true if only the headers have arrived."""
         self._service.refuse_while_full(head)
         self._head = head
+        self.trace.enter("receive")
         self._idle_since = None
         if self._begun_at is None:
             self._begun_at = self._loop.time()
@@ -304,6 +316,7 @@ class HttpConnection(asyncio.Protocol):
                 self._reserve(head, chunks.size_bytes + len(data) - used)
                 return used
             body = chunks.body
+        self.trace.enter("queue")
         self._begin(self._service.renew(head), body)
         return used
 
@@ -356,7 +369,8 @@ class HttpConnection(asyncio.Protocol):
         service.api.counts[reply.status] += 1
         if self._is_stopping:
             self._connection = CLOSE
-        data = service.responses.encode(reply, self._connection + self._cors)
+        request_id = self._end_trace(reply.status)
+        data = service.responses.encode(reply, self._connection + self._cors, request_id)
         if self._is_head_only and reply.body:
             data = data[: -len(reply.body)]
         self.transport.write(data)
@@ -370,7 +384,8 @@ class HttpConnection(asyncio.Protocol):
         service = self._service
         service.api.counts[_OK] += 1
         self._is_streaming = True
-        headers = reply.headers
+        headers = (*reply.headers, (b"x-request-id", self.trace.request_id))
+        self._traced_head = None  # a stream is never slow, but can still fail with its ids
         if reply.run is not None and not self._connection:
             headers = (*headers, _CHUNKED)
         elif reply.run is not None:
@@ -381,7 +396,7 @@ class HttpConnection(asyncio.Protocol):
             await reply.run(self._write_chunk if is_chunked else self._write_part)
             if is_chunked:
                 await self._write_part(_LAST_CHUNK)
-        self._is_streaming = False
+        self._is_streaming, self.trace = False, _NO_TRACE
         self._finish()
 
     def respond_error(self, reply: Reply) -> None:
@@ -399,7 +414,8 @@ class HttpConnection(asyncio.Protocol):
         """
         service = self._service
         service.api.counts[reply.status] += 1
-        self.transport.write(service.responses.encode(reply, CLOSE + self._cors))
+        request_id = self._end_trace(reply.status) or begin_trace().request_id
+        self.transport.write(service.responses.encode(reply, CLOSE + self._cors, request_id))
         self._lingering_since = self._loop.time()
         self._head = self._chunks = self._begun_at = self._idle_since = None
         self._buffer.clear()
@@ -408,6 +424,21 @@ class HttpConnection(asyncio.Protocol):
         if self.transport.can_write_eof():  # TLS transports do not support a half-close.
             with suppress(OSError):  # The client reset the connection, and the loop will close it.
                 self.transport.write_eof()
+
+    def _end_trace(self, status: int | str) -> bytes:
+        """Log the current request if it was slow. Return its id, which is empty if it has none."""
+        head, trace, log = self._traced_head, self.trace, self._service.slow_requests
+        self._traced_head, self.trace = None, _NO_TRACE
+        if head is not None and log.is_slow(trace):
+            route = head.call.route
+            log.add(
+                trace,
+                is_write=is_submit(route),
+                client=head.sender.client.name,
+                route="none" if route is None else route.operation_id,
+                status=status,
+            )
+        return trace.request_id
 
     def _finish(self) -> None:
         """After a response, close the connection or continue with the next request."""

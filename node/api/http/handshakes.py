@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 from bitnexus.node.api.http.connection import UNREAD_TIMEOUT_S, HttpConnection
 from bitnexus.node.api.http.responses import CLOSE
 from bitnexus.node.api.problems import ProblemKind, make_problem, problem_reply
+from bitnexus.node.api.tracing import begin_trace
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.limits.buffer_limits import source_of
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit
@@ -174,7 +175,8 @@ class HandshakeLimiter:
             await client.wait_for_data()
             if not client.buffered.startswith(_HANDSHAKE):
                 self._service.api.counts[_PLAIN.status] += 1
-                await client.refuse(self._service.responses.encode(_PLAIN, CLOSE))
+                request_id = begin_trace().request_id
+                await client.refuse(self._service.responses.encode(_PLAIN, CLOSE, request_id))
             transport = await self._handshake(client, early, tls)
             if client.is_gone:
                 return  # The protocol would never receive `connection_lost`.

@@ -39,7 +39,7 @@ from bitnexus.node.api.problems import (
     problem_reply,
 )
 from bitnexus.node.api.read_deadline import GRACE_S, run_read
-from bitnexus.node.api.reads import barrier, fetch_receipt_reply, receipt_reply
+from bitnexus.node.api.reads import fetch_receipt_reply, receipt_reply, wait_readable
 from bitnexus.node.api.replays import is_replay, mark_replayed
 from bitnexus.node.api.reply import Reply, StreamReply
 from bitnexus.node.api.submit import (
@@ -51,7 +51,7 @@ from bitnexus.node.api.submit import (
 from bitnexus.node.api.transaction_decoder import read_plain_singles
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, Wait
-from bitnexus.node.runtime.audit_log import AuditedSubmit
+from bitnexus.node.runtime.audit_log import AuditedSubmit, Sender
 from bitnexus.node.system.aio.failure_guard import Guard
 
 if TYPE_CHECKING:
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.context import ApiContext, Handler
     from bitnexus.node.api.fast_decoder import Requested
     from bitnexus.node.api.query import Query
+    from bitnexus.node.api.tracing import RequestTrace
     from bitnexus.node.keys.access import ApiClient
     from bitnexus.node.member.pending_submissions import Submission
     from bitnexus.node.protocol.outcomes import Outcome
@@ -104,6 +105,7 @@ class Requester(Protocol):
     source: str
     is_proxy: bool
     job: Job | None
+    trace: RequestTrace
 
     def respond(self, reply: Reply) -> None:
         """Send the response to the current request."""
@@ -123,7 +125,7 @@ class JobOwner(Protocol):
     def start(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
         """Start a task."""
 
-    def report(self, fault: Exception) -> None:
+    def report(self, fault: Exception, traces: Sequence[RequestTrace]) -> None:
         """Log an internal error."""
 
 
@@ -153,10 +155,10 @@ class Job(ABC):
 
     def fail(self, connections: Sequence[Requester | None], fault: Exception) -> None:
         """Log an internal error and respond with 500. A request must never stop the node."""
-        self._service.report(fault)
-        for connection in connections:
-            if connection is not None and connection.job is self:
-                connection.respond_error(problem_reply(INTERNAL))
+        waiting = [one for one in connections if one is not None and one.job is self]
+        self._service.report(fault, [connection.trace for connection in waiting])
+        for connection in waiting:
+            connection.respond_error(problem_reply(INTERNAL))
 
 
 class BatchJob(Job):
@@ -224,9 +226,14 @@ class SubmitBatch(BatchJob):
                     return
                 self._callers += self._connections
                 self._applied_index = node.applied_index
+                for connection, transaction in zip(self._connections, transactions, strict=True):
+                    connection.trace.submit(transaction)
                 if node.config.audit_all_writes:
-                    names = {slot: client.name for slot, client in enumerate(self._clients)}
-                    self._audit = AuditedSubmit(node, names, transactions, self._admitted)
+                    senders = {
+                        slot: Sender(client.name, self._connections[slot].trace.ids)
+                        for slot, client in enumerate(self._clients)
+                    }
+                    self._audit = AuditedSubmit(node, senders, transactions, self._admitted)
                 self._call = node.begin_submit(
                     transactions,
                     wait=wait,
@@ -260,7 +267,9 @@ class SubmitBatch(BatchJob):
                 single = SingleJob(
                     self._service, connection, connection.source, stopping=self.stopping
                 )
-                request = ApiRequest({}, self._query, body, client, connection.source)
+                request = ApiRequest(
+                    {}, self._query, body, client, connection.source, trace=connection.trace
+                )
                 single.begin(self._handler(), request)
             else:
                 stay[connection] = client
@@ -352,8 +361,9 @@ class ReadBatch(BatchJob):
     async def _read(self) -> None:
         with Guard(partial(self.fail, self._connections)):
             began_s = asyncio.get_running_loop().time()
+            self._enter_barrier()
             try:
-                await barrier(self._service.api.node, self._query)
+                await wait_readable(self._service.api.node, self._query)
                 replies = self._replies_at_hand()
             except HANDLED_ERRORS as error:
                 self.respond_all(error_reply(error))
@@ -364,11 +374,17 @@ class ReadBatch(BatchJob):
                 if connection.job is not self:
                     continue
                 if reply is None:
+                    connection.trace.enter("queue")
                     single = SingleJob(self._service, connection, connection.source)
                     fetch = partial(self._fetch_in_slot, item, client, connection.source)
                     single.start_read(fetch, self._query, began_s)
                 else:
                     connection.respond(reply)
+
+    def _enter_barrier(self) -> None:
+        """Mark the wait. A loop variable in `_read` would keep a closed connection in memory."""
+        for connection in self._connections:
+            connection.trace.enter("leader")
 
     async def _fetch_in_slot(self, item: bytes, client: ApiClient, source: str) -> Reply:
         async with self._service.api.lookups.take(source):
@@ -501,6 +517,8 @@ class SingleJob(Job):
 
     def _start_task(self, make_reply: ReplyFactory) -> None:
         if self._connections:  # Otherwise the client has disconnected.
+            if self.stopping is not STOPPING_SUBMIT:  # a write is queued until it is submitted
+                self._connections[0].trace.enter("work")
             self._task = self._service.start(self._finish(make_reply))
 
     async def _finish(self, make_reply: ReplyFactory) -> None:

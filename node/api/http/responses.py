@@ -40,16 +40,13 @@ class ResponseEncoder:
         self._common = b"date: %b\r\nx-content-type-options: nosniff\r\n" % date
         self._heads.clear()
 
-    def encode(self, reply: Reply, fields: bytes) -> bytes:
+    def encode(self, reply: Reply, fields: bytes, request_id: bytes) -> bytes:
         """Encode a complete response. `fields` are extra encoded header fields, such as CLOSE."""
-        body = reply.body
-        if reply.headers:
-            return b"%b%d\r\n\r\n%b" % (self._make_head(reply, fields), len(body), body)
-        kind = (reply.status, reply.content_type, fields)
-        head = self._heads.get(kind)
+        body, kind = reply.body, (reply.status, reply.content_type, fields)
+        head = self._make_head(reply, fields) if reply.headers else self._heads.get(kind)
         if head is None:
             head = self._heads[kind] = self._make_head(reply, fields)
-        return b"%b%d\r\n\r\n%b" % (head, len(body), body)
+        return b"%b%d\r\nx-request-id: %b\r\n\r\n%b" % (head, len(body), request_id, body)
 
     def encode_start(self, headers: tuple[tuple[bytes, bytes], ...], fields: bytes) -> bytes:
         """Encode the status line and header fields of a streaming response."""

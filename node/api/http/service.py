@@ -57,6 +57,7 @@ from bitnexus.node.api.problems import (
 from bitnexus.node.api.reads import read_id, read_receipt
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, TRANSFER_ROUTE, is_submit
+from bitnexus.node.api.tracing import SlowRequestLog, split_trace_fields
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
 from bitnexus.node.keys.access import ANYBODY, ApiClient
 from bitnexus.node.protocol.batch_limits import MAX_BODY_BYTES
@@ -69,10 +70,11 @@ from bitnexus.node.system.limits.buffer_limits import ByteBudget
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping
+    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 
     from bitnexus.node.api.http.authentication import Authentication
     from bitnexus.node.api.routes import Route
+    from bitnexus.node.api.tracing import RequestTrace
     from bitnexus.node.runtime.node import Node
 
 API_VERSION: Final = "1.0.0"
@@ -99,6 +101,8 @@ _OTHER_CLUSTER: Final = error_reply(
         "is not the cluster id of this node. The request was not processed",
     )
 )
+
+_FAILED: Final = "a request failed with an internal error"
 
 _log: Final = structlog.get_logger(__name__)
 
@@ -129,6 +133,9 @@ class RequestHead(msgspec.Struct, frozen=True):
     """The error response if the request is rejected regardless of its body."""
     text: bytes
     """The raw bytes of the head."""
+    request_id: bytes
+    trace_id: bytes
+    """The ids that the client has sent. Each is empty if it is missing or invalid."""
 
 
 class ServedConnection(Requester, Protocol):
@@ -186,6 +193,7 @@ class Service:
         self.budget = ByteBudget(BUDGET_BYTES, share_bytes=BUDGET_SHARE_BYTES)
         self.reading = ReadLimiter(self.api.fair)
         self.responses = ResponseEncoder()
+        self.slow_requests = SlowRequestLog(lambda: node.leader_since_s)
         self.sources = sources or SourceResolver()
         self._authentication = authentication
         self._cors = Cors(cors_origins)
@@ -279,9 +287,12 @@ class Service:
         for connection in self.admitted.evict_excess():
             connection.transport.abort()
 
-    def report(self, fault: Exception) -> None:
-        """Log an internal error in a request, and pass it to `on_fault`."""
-        _log.error("a request failed with an internal error", exc_info=fault)
+    def report(self, fault: Exception, traces: Sequence[RequestTrace]) -> None:
+        """Log an internal error once for each request, and pass it to `on_fault`."""
+        first, *others = [trace.ids for trace in traces] or [{}]
+        _log.error(_FAILED, **first, exc_info=fault)
+        for ids in others:
+            _log.error(_FAILED, **ids, traceback_in=first["request_id"])
         if self._on_fault is not None:
             self._on_fault(fault)
 
@@ -294,8 +305,9 @@ class Service:
 
     def _read_head(self, text: bytes) -> RequestHead:
         line_end = text.find(_LINE_END)
-        call, sender = self._find_call(text[:line_end]), self._find_sender(text[line_end:])
-        return RequestHead(call, sender, self._rejection(call, sender), text)
+        block, request_id, trace_id = split_trace_fields(text[line_end:])
+        call, sender = self._find_call(text[:line_end]), self._find_sender(block)
+        return RequestHead(call, sender, self._rejection(call, sender), text, request_id, trace_id)
 
     def _rejection(self, call: RouteMatch, sender: RequestContext) -> Reply | None:
         """Return an error response if the request line or headers are unacceptable, or None."""
@@ -365,6 +377,7 @@ class Service:
             headers=headers,
             scheme=self._scheme,
             abort=connection.transport.abort,
+            trace=connection.trace,
         )
 
 

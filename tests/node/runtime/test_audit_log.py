@@ -14,6 +14,7 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from bitnexus.node.api.http.jobs import TransferBatch
+from bitnexus.node.api.tracing import RequestTrace
 from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.node.protocol.rights import ALL_RIGHTS
@@ -202,7 +203,7 @@ async def test_transfers_that_share_a_submit_keep_their_senders(books, logged):
     _, ada, shop = await books.open()
     service = Mock(api=books.api, start=asyncio.create_task)
     batch, done = TransferBatch(service, Mock(integer=lambda _: 60_000)), asyncio.Event()
-    senders = {name: Mock(source=name) for name in ("invalid", "gone", "stays")}
+    senders = {n: Mock(source=n, trace=RequestTrace()) for n in ("invalid", "gone", "stays")}
     senders["stays"].respond = lambda _: done.set()
     for name, sender in senders.items():
         body = pay(ada, shop, "x" if name == "invalid" else "1", id=name)
@@ -212,3 +213,18 @@ async def test_transfers_that_share_a_submit_keep_their_senders(books, logged):
     await asyncio.wait_for(done.wait(), 60)
     lines = logged("event client text_id")
     assert ["write_unknown gone gone", "write_made stays stays"] == lines[2:]
+
+
+@pytest.mark.parametrize("token", ["pay", "ada"])
+async def test_each_line_has_the_ids_of_its_request(books, logged, monkeypatch, token):
+    _, ada, shop = await books.open()
+    monkeypatch.setattr(books.node, "config", replace(books.node.config, audit_all_writes=True))
+    trace = "0af7651916cd43dd8448eb211c80319d"
+    traced = {"X-Request-Id": "checkout-7", "traceparent": f"00-{trace}-b7ad6b7169203331-01"}
+    responses = await asyncio.gather(
+        books.post("transfers", pay(ada, shop, "1"), token=token, headers=traced),
+        books.post("transfers", pay(ada, shop, "2"), token=token),
+    )
+    first, second = (f"{one.json()['id']} {one.headers['x-request-id']}" for one in responses)
+    assert first.endswith(" checkout-7")
+    assert sorted([f"{first} {trace}", second] * 2) == sorted(logged("id request_id trace_id"))
