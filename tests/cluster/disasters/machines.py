@@ -1,0 +1,255 @@
+"""Real nodes on the loopback, and an operator's shell that runs the commands of the manual.
+
+Each address of the manual, such as 10.0.1.1, is a machine with its own directory and free ports.
+`Site.follow` runs a page's commands as printed. It emulates only `scp`, `ssh`, `systemctl` and
+`runuser`, and replaces the addresses, ports and paths.
+"""
+
+import os
+import re
+import shutil
+import signal
+import ssl
+import subprocess
+import sys
+import time
+import tomllib
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from bitnexus.cluster.bench.processes import with_children
+from bitnexus.cluster.bench.stage import parse_metrics
+from bitnexus.cluster.local.directory import free_ports
+from bitnexus.node.config import dump_toml
+
+DOCS = Path(__file__).resolve().parents[3] / "docs"
+DEADLINE_S = 120
+_ADDRESS = r"10\.0\.[01]\.\d"
+_SETTINGS = {
+    "backup_interval_s": 1,
+    "heartbeat_ms": 200,
+    "election_timeout_min_ms": 1_200,
+    "election_timeout_max_ms": 2_400,
+}
+
+
+class ViolationError(Exception):
+    """The product broke a rule of recoveries."""
+
+
+class CommandFailedError(Exception):
+    def __init__(self, command, done):
+        super().__init__(f"`{command}` exited with {done.returncode}: {done.stderr}")
+        self.code, self.text = done.returncode, done.stderr
+
+
+def wait(condition, what):
+    """Return the first true result of `condition`."""
+    deadline_s = time.monotonic() + DEADLINE_S
+    while not (result := condition()):
+        if time.monotonic() > deadline_s:
+            raise ViolationError(f"timed out waiting for {what}")
+        time.sleep(0.1)
+    return result
+
+
+def script(page, heading):
+    """Return the shell blocks between a heading of the manual and the next heading."""
+    section = re.search(rf"(?ms)^#+ {heading}\n(.*?)(?=^#+ |\Z)", (DOCS / page).read_text())[1]
+    return re.findall(r"(?s)```sh\n(.*?)```", section.replace("\\\n", ""))
+
+
+class Machine:
+    """A machine with one data directory, which may run a node."""
+
+    def __init__(self, site, directory, ports):
+        self.site, self.directory, self.log = site, directory, directory.with_suffix(".log")
+        self.peer_port, self.http_port = ports
+        self.url = f"https://127.0.0.1:{self.http_port}"
+        self.process = None
+
+    def configure(self, **settings):
+        file = self.directory / "node.toml"
+        file.write_text(dump_toml(tomllib.loads(file.read_text()) | settings))
+
+    def install(self, source):
+        shutil.copytree(source, self.directory)
+        self.configure(**_SETTINGS)
+
+    def start(self):
+        command = sys.executable, "-P", "-m", "bitnexus.node", "--data-dir", self.directory
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(command, env=self.site.env, stdout=log, stderr=log)
+
+    def wait_listening(self):
+        wait(lambda: not self.is_running or self.request("/livez"), f"the node of {self.log}")
+        if not self.is_running:
+            raise ViolationError(f"the node exited: {self.log.read_text()[-500:]}")
+
+    @property
+    def is_running(self):
+        return self.process is not None and self.process.poll() is None
+
+    def stop(self):
+        if self.is_running:
+            self.process.terminate()
+            self.process.wait()
+
+    def signal(self, number):
+        """Signal the node and its children, as a power failure or a frozen machine would."""
+        if self.is_running:
+            self.process.send_signal(signal.SIGSTOP)  # it must not start another child
+            for pid in reversed(with_children([self.process.pid])):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, number)
+            if number == signal.SIGKILL:
+                self.process.wait()
+
+    def children(self):
+        return with_children([self.process.pid])[1:]
+
+    def snapshot(self, target):
+        """Copy the directory at one instant, while the node runs."""
+        shutil.rmtree(target, ignore_errors=True)
+        self.signal(signal.SIGSTOP)
+        try:
+            shutil.copytree(self.directory, target)
+        finally:
+            self.signal(signal.SIGCONT)
+
+    def request(self, path, body=None, *, token=None):
+        """Return the response, or None if the node cannot be reached."""
+        desk = self.site.desk
+        token = token or (desk / "administrator.token").read_text().strip()
+        headers = {"authorization": f"Bearer {token}"}
+        if pin := self.site.env.get("BITNEXUS_INCARNATION"):
+            headers["bitnexus-incarnation"] = pin
+        trust = ssl.create_default_context(cafile=desk / "ca.crt")
+        options = {"headers": headers, "verify": trust, "trust_env": False, "timeout": DEADLINE_S}
+        with suppress(httpx.TransportError):
+            return httpx.request("POST" if body else "GET", self.url + path, json=body, **options)
+
+    def alarm(self, code):
+        """Return the node's alarm with that code, or None."""
+        response = self.request("/api/v1/cluster")
+        alarms = response.json().get("alarms", ()) if response else ()
+        return next((alarm for alarm in alarms if alarm.startswith(code)), None)
+
+    def metric(self, name):
+        response = self.request("/metrics")
+        return parse_metrics(response.text).get(name, -1) if response else -1
+
+
+class Site:
+    """The machines, the copies and the operator's shell of one ledger."""
+
+    def __init__(self, base, *, server=None, python_path=None):
+        """`server` is the DSN of a PostgreSQL. `python_path` has another copy of the product."""
+        self.base, self.server = base, server
+        self.desk = base / "ledger"
+        """The cluster directory."""
+        self.cwd, self.machines, self.trace = base, {}, []
+        self.repository = self.dsn = None
+        self._ports, self._copies = [], 0
+        self.env = {k: v for k, v in os.environ.items() if not k.startswith(("BITNEXUS_", "AWS_"))}
+        self.env["PATH"] = f"{Path(sys.executable).parent}:{self.env['PATH']}"
+        if python_path is not None:
+            self.env["PYTHONPATH"] = str(python_path)
+        (base / "volume").mkdir()
+        self.new_repository()
+        self.new_database()
+
+    def close(self):
+        for machine in self.machines.values():
+            machine.signal(signal.SIGKILL)
+
+    def machine(self, address):
+        if address not in self.machines:
+            self._ports += free_ports("127.0.0.1", 2, taken=self._ports)
+            directory = self.base / address.replace(".", "-")
+            self.machines[address] = Machine(self, directory, self._ports[-2:])
+        return self.machines[address]
+
+    def new_repository(self):
+        self._copies += 1
+        self.repository = self.base / "volume" / f"repository-{self._copies}"
+
+    def new_database(self):
+        if self.server is not None:
+            name = f"ledger_{os.urandom(6).hex()}"
+            with psycopg.connect(self.server, autocommit=True) as connection:
+                connection.execute(f"CREATE DATABASE {name}")
+            self.dsn = self.env["DSN"] = make_conninfo(self.server, dbname=name)
+
+    @property
+    def copies(self):
+        """The settings of the current repository and database."""
+        database = {"postgres_dsn": self.dsn} if self.dsn else {}
+        return {"backup_repository": str(self.repository), **database}
+
+    def follow(self, page, heading, *, on=None, blocks=slice(None)):
+        """Run the commands under a heading, line by line. `on` is the machine that they run on."""
+        self.trace.append(f"# {page}: {heading}")
+        return [
+            self.type(line.strip(), on)
+            for block in script(page, heading)[blocks]
+            for line in block.strip().splitlines()
+        ]
+
+    def type(self, line, on=None):
+        """Run one command of the manual."""
+        if found := re.fullmatch(rf"scp -rp (\S+) root@({_ADDRESS}): && (.*)", line):
+            self.machine(found[2]).install(self.cwd / found[1])
+            return self.shell(found[3])
+        if found := re.fullmatch(rf"ssh root@({_ADDRESS}) sh \S+/install-service.sh", line):
+            line, on = "systemctl start bitnexus", self.machine(found[1])
+        if line == "systemctl stop bitnexus":
+            return on.stop()
+        if line == "systemctl start bitnexus":
+            on.start()
+            return on.wait_listening()
+        return self.shell(self.localize(line, on))
+
+    def localize(self, line, on=None):
+        """Replace the manual's machines, ports and paths with those of this site."""
+
+        def node_options(found):
+            machine = self.machine(found[1])
+            return (
+                f"--node 127.0.0.1 --peer-port {machine.peer_port} --http-port {machine.http_port}"
+            )
+
+        if found := re.fullmatch(rf"scp (\S+) root@({_ADDRESS}):(\S+)", line):
+            line, on = f"cp {found[1]} {found[3]}", self.machine(found[2])
+        if on is not None:
+            line = re.sub(r"/var/lib/bitnexus/node|\bnode1\b", str(on.directory), line)
+        if self.dsn and line.startswith("bitnexus cluster restore"):
+            line += ' --postgres "$DSN"'
+        line = re.sub(rf"--node ({_ADDRESS})", node_options, line)
+        line = re.sub(rf"https://({_ADDRESS}):8001", lambda at: self.machine(at[1]).url, line)
+        line = re.sub(r"s3://acme-backups/ledger(-2)?", str(self.repository), line)
+        return line.removeprefix("runuser -u bitnexus -- ")
+
+    def shell(self, command):
+        """Run a command, and keep its variables and directory for the next command."""
+        self.trace.append(f"$ {command}")
+        state = self.base / "shell-state"
+        done = subprocess.run(
+            ["bash", "-ec", f"{command}\nenv -0 > {state}"],
+            cwd=self.cwd,
+            env=self.env,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=2 * DEADLINE_S,
+        )
+        self.trace += done.stderr.splitlines()
+        if done.returncode:
+            raise CommandFailedError(command, done)
+        self.env = dict(one.split("=", 1) for one in state.read_text().split("\0") if one)
+        self.cwd = Path(self.env["PWD"])
+        return done

@@ -1,0 +1,104 @@
+"""The procedures of docs/site-loss.md, seeds of the generator, and the faults that it must find."""
+
+import shutil
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+import bitnexus
+from tests.cluster.disasters.generator import Scenario, draw, run
+from tests.cluster.disasters.machines import ViolationError
+from tests.postgres_fixture import postgres
+from tests.programs import require_program
+
+__all__ = ["postgres"]
+
+pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.timeout(600)]
+THOROUGH = pytest.mark.thorough
+
+
+@pytest.fixture(autouse=True)
+def jq():
+    require_program("jq")
+
+
+@pytest.mark.parametrize(
+    "source", ["standby", *(pytest.param(one, marks=THOROUGH) for one in ("snapshot", "backup"))]
+)
+def test_the_ledger_survives_the_loss_of_a_site(tmp_path, postgres, source):
+    scenario = Scenario(source, has_postgres=True, has_traffic=True, adds_members=True)
+    run(scenario, tmp_path, server=postgres)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=THOROUGH) for one in range(1, 12))])
+def test_seed(tmp_path, postgres, seed):
+    run(draw(seed), tmp_path, server=postgres)
+
+
+def loses_payments(scenario):
+    later = scenario.history[scenario.history.index("snapshot") :]
+    return "pay" in later and "back_up" in later[later.index("pay") :]
+
+
+FAULTS = {
+    "an empty block hides the repository's payments": (
+        {"cluster/cli/recover_copies.py": ("    if fork is not None:\n", "        return None\n")},
+        lambda one: one.twist == "late mount" and one.voters == 3 and loses_payments(one),
+        "discarded payments that a copy held",
+    ),
+    "an idle clone halts production": (
+        {"node/recovery/repository/divergence.py": ("def _is_harmless(", "    return False\n")},
+        lambda one: one.twist == "idle" and not one.has_postgres,
+        "halted without a loss",
+    ),
+    "the alarm ignores a fork": (
+        {
+            "node/runtime/monitors/rollback_monitor.py": (
+                "def _has_transactions(",
+                "        return False\n",
+            )
+        },
+        lambda one: one.twist == "paying" and not one.has_postgres,
+        "advises discarding",
+    ),
+    "a failure closes a deleted chain": (
+        {
+            "node/runtime/monitors/halt_guard.py": ("def absorbs(", "        return False\n"),
+            "node/process/run.py": ("def rescue_path(", "        return None\n"),
+        },
+        lambda one: one.disaster == "deletion",
+        "closed the only copy",
+    ),
+    "an alarm is saved only once": (
+        {"node/runtime/monitors/halt_guard.py": ("async def run(", "        return\n")},
+        lambda one: one.twist == "alarm not saved" and loses_payments(one),
+        "would forget the alarm",
+    ),
+    "a reboot discards a restore": (
+        {"cluster/cli/restore.py": ("def _is_passing(", "    return False\n")},
+        lambda one: one.twist == "reboot",
+        "discarded its work",
+    ),
+    "a passing error discards a restore": (
+        {"cluster/cli/restore.py": ("def _is_passing(", "    return False\n")},
+        lambda one: one.twist == "repository fails",
+        "discarded its work",
+    ),
+}
+"""Each fault's inserted lines and the lines before them, its seeds, and the expected violation."""
+
+
+@THOROUGH
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_generator_finds_a_planted_fault(tmp_path, postgres, fault):
+    insertions, is_exposed, violation = FAULTS[fault]
+    package = shutil.copytree(Path(bitnexus.__file__).parent, tmp_path / "planted/bitnexus")
+    for name, (marker, line) in insertions.items():
+        before, after = (package / name).read_text().split(marker)
+        rest, newline, after = (marker + after).partition("\n")
+        (package / name).write_text(before + rest + newline + line + after)
+    (base := tmp_path / "site").mkdir()
+    scenario = next(filter(is_exposed, map(draw, count())))
+    with pytest.raises(ViolationError, match=violation):
+        run(scenario, base, server=postgres, python_path=package.parent)
