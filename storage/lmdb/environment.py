@@ -176,6 +176,7 @@ class Environment:
         self.migrated_from: int | None = None  # the format version before migration
         self.on_write: Callable[[Transaction], None] | None = None
         """Hook that runs at the end of every write transaction."""
+        self._is_chain = layout.kind == "chain"
         _check_file(path)
         try:
             # A map size of 0 selects the largest size that the map has had.
@@ -295,11 +296,13 @@ class Environment:
         except OSError as error:
             raise StorageFailedError(self.path, error) from error
         if not is_same:
-            raise StoreReplacedError(
-                f"{file} was deleted or replaced while it was open. Before you stop the process, "
-                f"copy the original file from /proc/{os.getpid()}/fd/{self._file} "
-                "(docs/operating.md)"
-            )
+            detail = f"{file} was deleted or replaced while it was open"
+            if self._is_chain:  # the other stores are rebuilt from the chain
+                detail += (
+                    ". Before you stop the process, copy the original file from "
+                    f"/proc/{os.getpid()}/fd/{self._file} (docs/operating.md)"
+                )
+            raise StoreReplacedError(detail)
 
     def old_readers(self) -> list[Reader]:
         """Return the read transactions on an old snapshot, in any process.

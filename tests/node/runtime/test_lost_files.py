@@ -98,6 +98,7 @@ async def test_lost_index_file_is_rebuilt(tmp_path, lose):
         lose(config.index_dir)
         with pytest.raises(NodeFailedError, match="deleted or replaced"):
             await node.wait_ended()
+    assert "/proc/" not in str(node.failed)
     assert prepare_restart(config, node.failed)
     async with Node(config) as node:
         await node.read_barrier(timeout_s=120)
