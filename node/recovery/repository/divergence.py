@@ -8,7 +8,6 @@ later blocks matter too, because an election's empty block can precede any numbe
 from __future__ import annotations
 
 from bisect import bisect_left
-from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,7 +22,7 @@ from bitnexus.consensus.block import (
 )
 from bitnexus.consensus.membership.changes import change_kind
 from bitnexus.consensus.membership.history import Roster
-from bitnexus.node.recovery.repository.errors import DamagedRepositoryError, RepositoryError
+from bitnexus.node.recovery.repository.errors import RepositoryError
 from bitnexus.node.recovery.repository.repository import Listing
 from bitnexus.storage.errors import StorageError
 
@@ -103,7 +102,8 @@ def repository_divergence(repository: Repository, chain: ChainStore) -> Divergen
         if not 0 < first <= end.index:
             return None
         found = divergence_at(repository.block(first), end_index=end.index, end_hash=end.hash)
-        return None if found is None or _is_harmless(repository, listing, chain, first) else found
+        branch, indexes = EmptyBranch(chain, first), range(first, end.index + 1)
+        return None if _is_harmless(repository, listing, branch, indexes) else found
     except (RepositoryError, StorageError):  # the backup run reports the failure
         return None
 
@@ -123,9 +123,9 @@ def first_difference(
     return bisect_left(range(last_index), 1, key=differs) if differs(last_index) else last_index + 1
 
 
-def _is_harmless(repository: Repository, listing: Listing, chain: ChainStore, first: int) -> bool:
-    try:
-        with closing(repository.blocks_from(first, listing)) as blocks:
-            return all(map(EmptyBranch(chain, first).accepts, blocks))
-    except DamagedRepositoryError:  # the lost segment may have contained transactions
+def _is_harmless(repository: Repository, listing: Listing, branch: EmptyBranch, at: range) -> bool:
+    """Read one block at a time, because a lagging node finds a transaction after a few blocks."""
+    if next(listing.starts()) > at[-1]:  # the unreadable segment may contain transactions
         return False
+    blocks = (repository.block_near(index, listing) for index in at)
+    return all(block is not None and branch.accepts(block) for block in blocks)

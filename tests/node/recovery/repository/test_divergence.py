@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.consensus.block import Sealer, assemble_block
 from bitnexus.node.recovery.repository.divergence import repository_divergence
-from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.node.recovery.repository.repository import open_repository, segment_name
 from bitnexus.storage.chain.store import ChainStore
 from tests.storage.builders import make_key
 
@@ -36,3 +36,12 @@ def test_only_a_branch_of_valid_empty_blocks_is_harmless(node_at, member_chain, 
     with closing(ChainStore.open(node / "chain", readonly=True)) as chain:
         found = repository_divergence(repository, chain)
     assert (None if last == "empty" else 31) == (found and found.index)
+
+
+def test_a_branch_with_a_damaged_last_segment_is_not_harmless(node_at, member_chain, tmp_path):
+    node, repository = node_at(30), open_repository(str(tmp_path / "repository"))
+    member_chain.seal()
+    repository.add(member_chain.blocks)
+    repository.objects.create(segment_name(32), b"damaged")
+    with closing(ChainStore.open(node / "chain", readonly=True)) as chain:
+        assert 31 == repository_divergence(repository, chain).index
