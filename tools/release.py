@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 SEEDS: Final = 1_000
+DISASTER_SEEDS: Final = 60
 CLIENT_SEEDS: Final = 20
 PRODUCT: Final = (
     *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!tools/bench/results"),
@@ -71,12 +72,14 @@ def plan() -> list[list[Step]]:
     seed = int(digest(PRODUCT)[:7], 16)
     simulate = f"bitnexus simulate --seeds {seed}:{seed + SEEDS} --minutes 0.15 --nodes 3"
     clients = "python -m tests.cluster.client_faults"
+    disasters = "python -m tests.cluster.disasters.generator"
     return [
         [Step("static", "python -m tools.check static")],
         [
             Step("packages", "python -m tools.packages"),
             Step("without-c", "python -m tools.c_library absent"),
             Step("client-faults", f"{clients} --seeds {seed}:{seed + CLIENT_SEEDS}"),
+            Step("disasters", f"{disasters} --seeds {seed}:{seed + DISASTER_SEEDS}"),
         ],
         [Step("tests", "python -m tools.check tests --thorough")],
         [

@@ -31,7 +31,7 @@ def test_the_ledger_survives_the_loss_of_a_site(tmp_path, postgres, source):
     run(scenario, tmp_path, server=postgres)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=THOROUGH) for one in range(1, 12))])
+@pytest.mark.parametrize("seed", [6, *(pytest.param(one, marks=THOROUGH) for one in range(7, 20))])
 def test_seed(tmp_path, postgres, seed):
     run(draw(seed), tmp_path, server=postgres)
 
