@@ -58,7 +58,7 @@ _REVERSED: Final = "The proof is valid: this reversal returned the money of an e
 _GROUPED: Final = " It is one operation of a group. The proof does not show the other operations."
 _AMOUNT_LABELS: Final = {"posted": "posting", "held": "reserved", "declined": "requested"}
 _TABLE_ROWS: Final = 1_000
-_ENTRY_COLUMNS: Final = ("OUTCOME", "AMOUNT", "BALANCE", "HELD", "REFERENCE", "MEMO")
+_ENTRY_COLUMNS: Final = ("RECORDED", "OUTCOME", "AMOUNT", "BALANCE", "HELD", "REFERENCE", "MEMO")
 
 
 def allowed_outcomes(given: list[str] | None) -> set[str]:
@@ -147,7 +147,7 @@ def report_statement(
         if as_json:
             _write_statement(proved, entries)
             return
-        columns = "VERSION", "DATE" if proved.by == "date" else "RECORDED", *_ENTRY_COLUMNS
+        columns = "VERSION", *["DATE"] * (proved.by == "date"), *_ENTRY_COLUMNS
         table = TextTable(columns, right="VERSION AMOUNT BALANCE HELD")
         while rows := [
             _entry_row(json.loads(one), proved.by) for one in islice(entries, _TABLE_ROWS)
@@ -366,8 +366,8 @@ def _entry_row(entry: dict[str, Any], by: str) -> list[str]:
     state, operation = entry["state"], entry["operation"] or {"memo": "(operation withheld)"}
     amounts = (state[name] for name in ("amount", "balance", "held"))
     texts = (operation.get(name, "") for name in ("reference", "memo"))
-    when = entry["date" if by == "date" else "timestamp"]
-    return [str(state["version"]), when, entry["outcome"], *amounts, *texts]
+    times = [entry["date"], entry["timestamp"]] if by == "date" else [entry["timestamp"]]
+    return [str(state["version"]), *times, entry["outcome"], *amounts, *texts]
 
 
 def _time_text(timestamp_us: int | None) -> str | None:

@@ -7,13 +7,17 @@ returns its warnings as messages by code.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.node.protocol.input.times import time_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection
+
+LATE_DAYS: Final = 45
+"""An entry for the first day of a month is not late if the month is closed by the 15th."""
+_LATE_US: Final = LATE_DAYS * 86_400_000_000
 
 
 def day_of(timestamp_us: int) -> str:
@@ -65,3 +69,34 @@ def transfer_warning(date: str | None, last_us: int) -> dict[str, str]:
         "future_transfer": f"A transfer is dated {date}, but it was already recorded by {last} "
         "(UTC). The sender chose that booking date."
     }
+
+
+class LateEntries:
+    """Counts the entries that were recorded long after the dates on which they affect a period.
+
+    Each entry is compared with its own date, so that a longer period cannot hide it. An entry
+    before the period is compared with the first day, on which it affects the opening balance.
+    """
+
+    def __init__(self, first: str | None, last: str | None, *, balance_only: bool) -> None:
+        self._last = last or "~"
+        self._first = self._last if balance_only else first or ""
+        self._count = self._latest_us = 0
+
+    def add(self, date: str | None, timestamp_us: int) -> None:
+        """Count an entry if it is late. `date` is None if the entry is not a transfer."""
+        due = day_of(max(timestamp_us - _LATE_US, 0))
+        if date is not None and date <= self._last and max(date, self._first) < due:
+            self._count += 1
+            self._latest_us = max(self._latest_us, timestamp_us)
+
+    def warning(self) -> dict[str, str]:
+        """Warn if any entry was late."""
+        if not self._count:
+            return {}
+        entries = "1 entry was" if self._count == 1 else f"{self._count} entries were"
+        return {
+            "recorded_late": f"{entries} recorded more than {LATE_DAYS} days after the booking "
+            f"date, as late as {day_of(self._latest_us)} (UTC). The sender chooses the booking "
+            "date. Migrated or corrected books are a legitimate cause."
+        }

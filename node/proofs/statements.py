@@ -38,6 +38,7 @@ from bitnexus.node.proofs.anchor import (
 )
 from bitnexus.node.proofs.booking_dates import BookingOrder, booking_date, check_lock
 from bitnexus.node.proofs.date_warnings import (
+    LateEntries,
     balance_warning,
     held_warning,
     period_warning,
@@ -136,8 +137,9 @@ class ProvedStatement:
     recorded_balance: Decimal | None = None
     """By booking date, the account's actual balance at the head, which counts all dates."""
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
-    """Messages by code: `balance_never_held`, `amount_never_reserved`, `future_period` and
-    `future_transfer`. Show them with the balances, because senders choose the booking dates."""
+    """Messages by code: `balance_never_held`, `amount_never_reserved`, `future_period`,
+    `future_transfer` and `recorded_late`. Show them with the balances, because senders choose the
+    booking dates."""
     short: bool = False
     """True if only the entries are proved. `attesters` then vouch for the balances, the held
     amounts, the lock in force, and that no entry is missing."""
@@ -196,6 +198,7 @@ class StatementVerifier:
         self._last_us, self._last_date = 0, ""
         """The latest block time and the latest booking date in the proof."""
         self._order: BookingOrder | None = None
+        self._late: LateEntries | None = None
         self._lock: ProvedLock | None = None
 
     def add(self, raw: bytes) -> StatementPage:
@@ -274,6 +277,7 @@ class StatementVerifier:
     def _finish_short(self, short: ShortPeriod, document: bytes) -> ProvedStatement:
         short.finish()
         assert self._last is not None
+        assert self._late is not None
         (page, anchor, signer), summary = self._last, short.summary
         assert page.booking is not UNSET
         first, last, last_us = page.booking.from_date, page.booking.to_date, summary.timestamp_us
@@ -312,7 +316,7 @@ class StatementVerifier:
             witnesses=self._witnesses,
             lock=self._lock,
             locked=bool(self._lock and last and last <= self._lock.through),
-            warnings=warnings | transfer_warning(self._last_date, last_us),
+            warnings=warnings | transfer_warning(self._last_date, last_us) | self._late.warning(),
             short=True,
             attested_by=short.attesters[0],
             attesters=short.attesters,
@@ -326,6 +330,7 @@ class StatementVerifier:
         if has_times or (first is not None and (page.balance_only or first > (last or first))):
             raise ProofError("booking", "the period is invalid")
         self._lock = None if lock is None else check_lock(lock, anchor)
+        self._late = LateEntries(first, last, balance_only=page.balance_only)
         if page.summary is UNSET:
             self._order = BookingOrder(page.booking, balance_only=page.balance_only)
         else:
@@ -335,6 +340,7 @@ class StatementVerifier:
         self, proved: ProvedStatement, page: StatementPage, newest: AccountState
     ) -> ProvedStatement:
         assert self._order is not None
+        assert self._late is not None
         assert page.booking is not UNSET
         dated, recorded = self._order.states(newest), (self._order.lowest, self._order.highest)
         unit = newest.currency, newest.decimals
@@ -357,7 +363,7 @@ class StatementVerifier:
             lock=self._lock,
             locked=self._order.is_locked_by(self._lock),
             recorded_balance=ProvedBalance.of(newest).balance,
-            warnings=warnings | proved.warnings,
+            warnings=warnings | proved.warnings | self._late.warning(),
         )
 
     def _add_entry(
@@ -380,6 +386,8 @@ class StatementVerifier:
             date=date,
         )
         self._last_us, self._last_date = block.timestamp_us, max(self._last_date, date or "")
+        if self._late is not None:
+            self._late.add(date, block.timestamp_us)
         if self._short is not None:
             self._on_entry(entry)
             return

@@ -10,7 +10,7 @@ import { isIncluded, isSigned, leafOf, sha256 } from "./proof_crypto.js";
 import { checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, verifyAnchor, verifySigner } from "./proof.js";
 import { LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when } from "./decision_parts.js";
 import { BookingOrder, bookingDate, isDay } from "./booking_dates.js";
-import { balanceWarning, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
+import { LateEntries, balanceWarning, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
 import { SUMMARY, ShortPeriod } from "./short_period.js";
 
 const DECISION_FORMAT = "bitnexus-decision/1";
@@ -147,7 +147,7 @@ class Statement {
     this.start = first.balance_only ? this.end + 1n : first.from_us ?? 0n;
     this.entries = [];
     this.lastDate = "";
-    this.head = this.previous = this.opening = this.through = this.attestedBy = this.noteTime = this.order = this.short = this.lock = null;
+    this.head = this.previous = this.opening = this.through = this.attestedBy = this.noteTime = this.order = this.short = this.late = this.lock = null;
   }
 
   /** Verify a page's head and members, and that the page belongs to the same statement as the previous page. */
@@ -176,9 +176,12 @@ class Statement {
         const entry = { ...(await readDisclosure(field, given, block)), index: block.index, position: given.position, timestamp: block.timestamp };
         if (!EFFECTIVE.includes(entry.verdict) || entry.state?.name !== page.account) fail(field, `An entry does not belong to the account ${page.account}.`);
         if (this.short) {
-          this.entries.push(describeEntry(this.short.add(field, entry)));
+          const listed = this.short.add(field, entry);
+          this.late.add(listed.date, entry.timestamp);
+          this.entries.push(describeEntry(listed));
           continue;
         }
+        this.late?.add(bookingDate(entry), entry.timestamp);
         const isFirst = this.previous === null;
         this.follow(field, entry);
         if (this.through !== null) fail(field, "An entry follows the end of the statement.");
@@ -196,6 +199,7 @@ class Statement {
     const hasTimes = page.from_us !== null || page.to_us !== null;
     if (hasTimes || (first !== null && (page.balance_only || first > (last ?? first)))) fail("booking", "The period is invalid.");
     if (lock !== null) await this.readLock(page, lock);
+    this.late = new LateEntries(page.booking, page.balance_only);
     if (page.summary) this.short = new ShortPeriod(page, this.lock);
     else this.order = new BookingOrder(page.booking, page.balance_only);
   }
@@ -310,6 +314,7 @@ class Statement {
         ...heldWarning(short.highestDatedHeld, short.highestHeld, show),
         ...periodWarning(to ?? from, time),
         ...transferWarning(short.last.date, time),
+        ...this.late.warning(),
       },
     }];
   }
@@ -332,6 +337,7 @@ class Statement {
         ...heldWarning(entries.map(({ state }) => state.held).reduce(larger, states.opening.held), this.order.highestHeld, show),
         ...periodWarning(booking.to_date ?? booking.from_date, this.noteTime),
         ...transferWarning(this.lastDate, this.noteTime),
+        ...this.late.warning(),
       },
     };
   }

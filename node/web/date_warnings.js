@@ -3,6 +3,9 @@
 
 import { isoOf } from "./proof_basics.js";
 
+const LATE_DAYS = 45n;
+const LATE_US = LATE_DAYS * 86_400_000_000n;
+
 const dayOf = (micros) => isoOf(micros).split("T")[0];
 
 /** Return the lowest and the highest of some BigInt values. */
@@ -31,4 +34,26 @@ const transferWarning = (date, last) => ((date ?? "") <= dayOf(last) ? {} : {
   future_transfer: `A transfer is dated ${date}, but it was already recorded by ${dayOf(last)} (UTC). The sender chose that booking date.`,
 });
 
-export { balanceWarning, dayOf, heldWarning, larger, periodWarning, rangeOf, transferWarning };
+/** Counts the entries that were recorded long after the dates on which they affect a period. */
+class LateEntries {
+  constructor({ from_date: first, to_date: last }, isBalanceOnly) {
+    this.last = last ?? "~";
+    this.first = isBalanceOnly ? this.last : first ?? "";
+    this.count = this.latest = 0n;
+  }
+
+  /** Count an entry if it is late. `date` is null if the entry is not a transfer. */
+  add(date, timestamp) {
+    if (date === null || date > this.last || larger(date, this.first) >= dayOf(larger(timestamp - LATE_US, 0n))) return;
+    this.count += 1n;
+    this.latest = larger(this.latest, timestamp);
+  }
+
+  warning() {
+    if (this.count === 0n) return {};
+    const entries = this.count === 1n ? "1 entry was" : `${this.count} entries were`;
+    return { recorded_late: `${entries} recorded more than ${LATE_DAYS} days after the booking date, as late as ${dayOf(this.latest)} (UTC). The sender chooses the booking date. Migrated or corrected books are a legitimate cause.` };
+  }
+}
+
+export { LateEntries, balanceWarning, dayOf, heldWarning, larger, periodWarning, rangeOf, transferWarning };

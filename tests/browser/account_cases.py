@@ -15,11 +15,18 @@ from bitnexus.node.protocol.account_types import encode_exact
 from tests.browser.proof_cases import VECTORS, Chain, changed_cases
 from tests.node.proofs.bank import Bank, lines, time_of
 from tests.node.proofs.payments_bank import by_date
-from tests.node.proofs.short_cases import RESERVING, honest_short_proofs, tampered_short_proofs
+from tests.node.proofs.short_cases import (
+    RESERVING,
+    honest_short_proofs,
+    short,
+    tampered_short_proofs,
+)
 from tests.node.proofs.tampering import (
+    BACKDATED,
     BANK,
     DATED,
     INFLATED,
+    LATE_COUNTS,
     NOVEMBER,
     PAYMENTS,
     SHOP,
@@ -81,7 +88,14 @@ def account_cases():
     for name, golden in [("payment", GOLDEN["payment"]), ("balance", GOLDEN["balance"][0])]:
         changed = (case for case in changed_cases(golden) if not case.name.startswith(SHARED))
         cases |= {f"{name} {case.name}": case.text for case in changed}
-    return cases | dict(sealed_cases())
+    return cases | dict(sealed_cases()) | dict(late_cases())
+
+
+def late_cases():
+    for first, last in LATE_COUNTS:
+        yield f"late {first} {last}", lines(by_date(BACKDATED, first, last))
+        yield f"late short {first} {last}", lines(short(BACKDATED, first, last))
+        yield f"late balance {last}", lines(by_date(BACKDATED, None, last, balance_only=True))
 
 
 def sealed_cases():

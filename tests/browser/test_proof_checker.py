@@ -13,6 +13,7 @@ from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
 from tests.node.proofs.short_cases import short
 from tests.node.proofs.tampering import (
+    BACKDATED,
     BANK,
     DATED,
     FORGED,
@@ -268,7 +269,7 @@ def test_statement_by_booking_date_is_shown_with_its_lock(checker):
         ("Closing balance by booking date", "747.00 EUR"),
     ]:
         expect(checker.locator(f"dt:text-is('{name}') + dd")).to_have_text(text)
-    expect(checker.locator(".verdict.good")).to_contain_text("closed: block 5 locked the dates")
+    expect(checker.locator(".verdict")).to_contain_text("closed: block 5 locked the dates")
 
 
 @pytest.mark.parametrize("prove", [by_date, short])
@@ -281,3 +282,12 @@ def test_balance_that_the_account_never_held_is_not_green(checker, prove):
     give(checker, json.dumps(INFLATED.decision("back0")), INFLATED.cluster_id.hex())
     expect(heading(checker, "Decision")).to_be_visible()
     expect(checker.locator(".verdict.warn")).to_contain_text("A transfer is dated 2099-01-01")
+
+
+@pytest.mark.parametrize("prove", [by_date, short])
+def test_month_that_was_recorded_later_is_not_green(checker, prove):
+    give(checker, lines(prove(BACKDATED, "2025-03-01", "2025-03-31")), BACKDATED.cluster_id.hex())
+    expect(checker.locator(".verdict.warn")).to_contain_text("2 entries were recorded more than 45")
+    expect(checker.get_by_role("row", name="2025-03-28 2025-12-17")).to_contain_text("Salary")
+    give(checker, lines(prove(BACKDATED, "2025-11-02", "2025-11-30")), BACKDATED.cluster_id.hex())
+    expect(checker.locator(".verdict.good")).to_be_visible()

@@ -27,8 +27,10 @@ MARCH = {"from": "2025-03-01", "to": "2025-03-31"}
 
 def claims(proved):
     names = ("opening_balance", "opening_held", "closing_balance", "closing_held", "entries")
-    names += ("recorded_balance", "warnings", "through_us", "lock", "locked", "head")
-    return {name: getattr(proved, name) for name in names}
+    names += ("recorded_balance", "through_us", "lock", "locked", "head")
+    # Only the whole history shows the late entries before the period.
+    warnings = proved.warnings | {"recorded_late": None}
+    return {name: getattr(proved, name) for name in names} | {"warnings": warnings}
 
 
 async def test_short_proof_equals_the_whole_history_proof(books, ledger, monkeypatch):
@@ -60,7 +62,7 @@ async def test_short_proof_equals_the_whole_history_proof(books, ledger, monkeyp
                 short = await prove(name, short=True, **query, **period)
                 assert claims(await prove(name, **query, **period)) == claims(short)
                 assert 2 <= len(short.attesters) <= short.member_count == 3
-    assert (True, ["balance_never_held"]) == (short.locked, list(short.warnings))
+    assert (True, ["balance_never_held", "recorded_late"]) == (short.locked, list(short.warnings))
     out, entries = BytesIO(), []
     streamed = await prove(ada, short=True, out=out, on_entry=entries.append, **query, **period)
     assert (b"", []) == (streamed.document, streamed.entries)

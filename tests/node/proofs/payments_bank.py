@@ -146,6 +146,18 @@ def reserving_bank():
     return bank
 
 
+def backdated_bank():
+    """Ada's entries are all recorded on 2025-12-17, which is 45 days after 2025-11-02."""
+    bank = Bank((3,))
+    days = ("2025-03-28", "2025-03-29", "2025-11-01", "2025-11-02")
+    bank.decide(
+        bank=open_operation("bank", currency="EUR", floor=None, key="k"),
+        ada=open_operation("ada", currency="EUR", key="k"),
+        **{day: pay(day, "bank", "ada", "4000", date=day, memo="Salary") for day in days},
+    )
+    return bank
+
+
 def by_date(bank, first, last, *, lock=None, **query):
     """Return the pages of Ada's proof by booking date, with the named decision as its lock."""
     receipt = lock and bank.receipt(lock)

@@ -20,11 +20,25 @@ from bitnexus.node.protocol.input.operations import (
 )
 from tests.browser.proof_cases import KEYS, encode
 from tests.node.proofs.bank import Bank, example_bank, lines, pay, signed_bank, time_of
-from tests.node.proofs.payments_bank import by_date, dated_bank, inflated_bank, payments_bank
+from tests.node.proofs.payments_bank import (
+    backdated_bank,
+    by_date,
+    dated_bank,
+    inflated_bank,
+    payments_bank,
+)
 from tests.storage.bank import ANN, BEN, signed
 
 BANK, SIGNED, PAYMENTS = example_bank(), signed_bank(), payments_bank()
-INFLATED = inflated_bank()
+INFLATED, BACKDATED = inflated_bank(), backdated_bank()
+LATE_COUNTS = {
+    ("2025-03-01", "2025-03-31"): 2,
+    ("2025-03-01", "2025-03-28"): 1,
+    ("2025-03-01", "2025-03-27"): 0,
+    (None, None): 3,
+    ("2025-11-02", None): 0,
+}
+"""For each period of BACKDATED, the number of entries that were recorded late."""
 DATED, NOVEMBER = dated_bank(), ("2025-11-01", "2025-11-30")
 PERIOD = {"from_us": time_of(4), "to_us": time_of(5)}
 

@@ -77,7 +77,7 @@ def test_proof_withholds_the_metadata_of_the_account_and_is_no_payment():
     [
         (INFLATED, NOVEMBER, ["balance_never_held", "future_transfer"]),
         pytest.param(INFLATED, (None, None), ["balance_never_held", "future_transfer"], id="a row"),
-        pytest.param(DATED, NOVEMBER, ["balance_never_held"], id="a row below zero"),
+        pytest.param(DATED, NOVEMBER, ["balance_never_held", "recorded_late"], id="below zero"),
         (DATED, ("2025-12-01", "2025-12-17"), []),
         (DATED, ("2025-12-01", "2025-12-18"), ["future_period"]),
         (DATED, ("2025-12-18", None), ["future_period"]),

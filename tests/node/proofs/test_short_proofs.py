@@ -1,6 +1,7 @@
 """The Python verifier and the command line on short statement proofs."""
 
 import json
+import re
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.node.cli_stage import run
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.short_cases import RESERVING, short, tampered_short_proofs, vectors
-from tests.node.proofs.tampering import DATED, INFLATED, NOVEMBER
+from tests.node.proofs.tampering import BACKDATED, DATED, INFLATED, LATE_COUNTS, NOVEMBER
 
 TAMPERED = tampered_short_proofs()
 
@@ -46,7 +47,7 @@ def test_held_amount_that_was_never_recorded_causes_a_warning(prove):
     def warnings(*period):
         return verify_statement(lines(prove(RESERVING, *period, limit=2))).warnings
 
-    assert {} == warnings(None, "2025-11-20")
+    assert "amount_never_reserved" not in warnings(None, "2025-11-20")
     for period in NOVEMBER, (None, None), ("2025-12-01", None):
         message = warnings(*period)["amount_never_reserved"]
         assert "never reserved 2500.00 EUR" in message
@@ -67,3 +68,27 @@ def test_command_shows_warnings_references_and_the_recorded_balance(tmp_path, pr
     file.write_text(lines(pages[:-1]), encoding="utf-8")
     truncated = run("proof", "verify", file)
     assert (ExitCode.VERIFY_FAILED, "") == (truncated.code, truncated.stdout)
+
+
+@pytest.mark.parametrize("prove", [short, by_date])
+@pytest.mark.parametrize("period", LATE_COUNTS)
+def test_entries_that_were_recorded_late_are_counted(prove, period):
+    warnings = verify_statement(lines(prove(BACKDATED, *period, limit=1))).warnings
+    assert str(LATE_COUNTS[period]) == warnings.get("recorded_late", "0").split()[0]
+
+
+@pytest.mark.parametrize(("day", "count"), [("2025-04-30", "2"), ("2025-11-02", "0"), (None, "0")])
+def test_late_entries_before_the_day_of_a_balance_are_counted(day, count):
+    warnings = verify_statement(lines(by_date(BACKDATED, None, day, balance_only=True))).warnings
+    assert count == warnings.get("recorded_late", "0").split()[0]
+
+
+@pytest.mark.parametrize("prove", [short, by_date])
+def test_command_shows_that_a_month_was_recorded_later(tmp_path, prove):
+    file = tmp_path / "march.jsonl"
+    file.write_text(lines(prove(BACKDATED, "2025-03-01", "2025-03-31")), encoding="utf-8")
+    result = run("proof", "verify", file)
+    assert ExitCode.OK == result.code
+    assert re.search(r"2025-03-28 +2025-12-17T\S+ +posted .* Salary", result.stdout)
+    assert "authentic, but read the warnings" in result.stdout
+    assert re.search("WARNING: 2 entries were recorded .* as late as 2025-12-17", result.stdout)
