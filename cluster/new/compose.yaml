@@ -4,7 +4,7 @@ services:
   node:
     image: ${BITNEXUS_IMAGE:-bitnexus-ledger}
     entrypoint: [bitnexus, node, run, --data-dir, /node]
-    volumes: [".:/node"]
+    volumes: [".:/node", /tmp] # on disk, because `bitnexus verify` needs as much space as the chain
     network_mode: host # the node listens on the host's own address
     # Root keeps only the capabilities needed to use the directory, regardless of its owner.
     user: "0:0"
@@ -12,7 +12,6 @@ services:
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
     security_opt: ["no-new-privileges:true"]
     read_only: true
-    tmpfs: [/tmp]
     restart: unless-stopped
     stop_grace_period: 30s
     ulimits: {nofile: 65536}

@@ -10,23 +10,23 @@ x-node: &node
   cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
   security_opt: ["no-new-privileges:true"]
   read_only: true
-  tmpfs: [/tmp]
   secrets: [postgres.dsn]
   restart: unless-stopped
   stop_grace_period: 30s
   ulimits: {nofile: 65536}
 
+# Each node's /tmp is a volume on disk, because `bitnexus verify` needs as much space as the chain.
 services:
   node1:
     <<: *node
-    volumes: ["./ledger/node1:/node"]
+    volumes: ["./ledger/node1:/node", /tmp]
     ports: ["127.0.0.1:8001:8001"]
   node2:
     <<: *node
-    volumes: ["./ledger/node2:/node"]
+    volumes: ["./ledger/node2:/node", /tmp]
   node3:
     <<: *node
-    volumes: ["./ledger/node3:/node"]
+    volumes: ["./ledger/node3:/node", /tmp]
 
   # docker compose run --rm client status
   client:

@@ -93,8 +93,8 @@ spec:
             timeoutSeconds: 3
           volumeMounts: *mounts
       volumes:
-        - name: tmp
-          emptyDir: {sizeLimit: 1Gi}
+        - name: tmp # as large as the volume, because `bitnexus verify` needs as much space as the chain
+          emptyDir: {sizeLimit: 20Gi}
   volumeClaimTemplates:
     - metadata:
         name: volume

@@ -64,6 +64,16 @@ def test_compose_files_are_valid_and_mount_what_is_there(site):
     check("docker-compose", "config", "--quiet", cwd=site / "ledger" / "node1")
 
 
+def test_containers_have_as_much_temporary_disk_space_as_verify_needs(site):
+    for directory, name in (site, "node2"), (site / "ledger" / "node1", "node"):
+        found = json.loads(check("docker-compose", "config", "--format", "json", cwd=directory))
+        mounts = found["services"][name]["volumes"]
+        assert ("volume", "/tmp") in [(one["type"], one["target"]) for one in mounts]  # noqa: S108 - in the container
+    text = (DEPLOY / "kubernetes.yaml").read_text(encoding="utf-8")
+    temporary, data = re.findall(r"{(?:sizeLimit|storage): (\w+)}", text)
+    assert data == temporary
+
+
 def test_prometheus_accepts_its_configuration_and_our_alerts(site, tmp_path):
     """The files are laid out as in the Prometheus container."""
     for source, name in (
