@@ -442,3 +442,42 @@ def test_copied_programs_are_executable_by_all_users(tmp_path):
     assert {0o755} == {path.stat().st_mode & 0o777 for path in entries}
     output = subprocess.run([programs / "initdb", "--version"], check=True, capture_output=True)
     assert output.stdout.startswith(b"initdb (PostgreSQL) 18")
+
+
+ON_MACOS = """
+import asyncio, os, sys, sysconfig, psycopg, bitnexus.cluster.local.process
+from pathlib import Path
+
+sysconfig.get_config_vars()
+sys.platform, os.geteuid = "darwin", lambda: int(sys.argv[1])
+del os.ST_NOEXEC
+from bitnexus.cluster.local import postgres
+
+async def spawn(_server, name, arguments, *, cwd, **_):
+    print(name, *arguments)
+    if name == "postgres":
+        sys.exit()
+    return await asyncio.create_subprocess_exec("true")
+
+postgres.EmbeddedPostgres._spawn, postgres._check_user_name = spawn, lambda _: None
+try:
+    asyncio.run(postgres.EmbeddedPostgres(Path(sys.argv[2])).start())
+except postgres.PostgresUnavailableError as error:
+    print(error)
+print(*(postgres._fits_socket(Path("/" + "x" * size)) for size in (88, 89)))
+"""
+
+
+def test_other_systems_get_no_linux_options(tmp_path):
+    """Only the platform's name is simulated. The socket paths have 103 and 104 bytes."""
+
+    def output(uid):
+        command = [sys.executable, "-c", ON_MACOS, uid, tmp_path / uid]
+        return subprocess.check_output(command, text=True).splitlines()
+
+    initdb, server = output("501")
+    assert "--sync-method=fsync" in initdb
+    assert "--recovery_init_sync_method=fsync" in server
+    refusal, fits = output("0")
+    assert refusal.startswith("root can start PostgreSQL only on Linux")
+    assert "True False" == fits
