@@ -51,17 +51,30 @@ def prepare(
             "version 0.2 cannot use. Format 3 adds columns, which version 0.3 cannot use.",
         ),
     ] = 1,
+    search_indexes: Annotated[
+        bool,
+        typer.Option(
+            "--search-indexes",
+            help="Also build the indexes for searches by metadata, amount and booking date. The "
+            "copy continues meanwhile, and an interrupted build resumes at the next run.",
+        ),
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Create or migrate the checkpoint tables, and grant privileges to the nodes.
 
-    Needed only if the nodes' role is append-only. Otherwise a node creates and migrates the tables
-    automatically. Safe to run repeatedly.
+    Needed only if the nodes' role is append-only, or for the search indexes. Otherwise a node
+    creates and migrates the tables automatically. Safe to run repeatedly.
     """
     with postgres_errors():
-        version = asyncio.run(prepare_tables(postgres, role=role, chain_format=chain_format))
+        version = asyncio.run(
+            prepare_tables(
+                postgres, role=role, chain_format=chain_format, search_indexes=search_indexes
+            )
+        )
     granted = f"; granted append-only access to {role}" if role else ""
     text = f"the tables are at schema version {version}{granted}"
+    text += "; the search indexes are complete" * search_indexes
     print_result({"version": version, "role": role}, text, as_json=as_json)
 
 

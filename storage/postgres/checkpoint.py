@@ -44,14 +44,17 @@ from bitnexus.storage.postgres.rows import (
 from bitnexus.storage.postgres.schema import (
     LOCK_KEY,
     CheckpointError,
+    CheckpointSchemaError,
     MissingPrivilegeError,
     OutdatedViewsError,
     grant,
+    has_accounts,
     has_payments,
     installed_version,
     migrate,
     update_views,
 )
+from bitnexus.storage.postgres.search_indexes import build_search_indexes
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
@@ -325,16 +328,26 @@ class CheckpointStore:
         raise CheckpointMismatchError(index, detail)
 
 
-async def prepare(dsn: str, *, role: str | None, chain_format: int = 1) -> int | None:
+async def prepare(
+    dsn: str, *, role: str | None, chain_format: int = 1, search_indexes: bool = False
+) -> int | None:
     """Create or migrate the tables on behalf of an unprivileged `role`, and grant it access.
 
     Returns the schema version. Raises CheckpointSchemaError or psycopg.Error.
     """
-    async with await _connect(dsn) as connection, connection.transaction():
-        await migrate(connection, chain_format=chain_format)
-        await update_views(connection)
-        if role is not None:
-            await grant(connection, role)
+    async with await _connect(dsn) as connection:
+        async with connection.transaction():
+            await migrate(connection, chain_format=chain_format)
+            if search_indexes and not await has_accounts(connection):
+                raise CheckpointSchemaError(
+                    "the search indexes need the tables for accounts, which this database lacks. "
+                    "Pass the cluster's --chain-format, which must be 2 or 3"
+                )
+            await update_views(connection)
+            if role is not None:
+                await grant(connection, role)
+        if search_indexes:
+            await build_search_indexes(connection)
         return await installed_version(connection)
 
 

@@ -58,6 +58,17 @@ _MISSING_REVISIONS = """
             SELECT FROM pg_rewrite JOIN pg_depend ON (classid, objid) = (pg_rewrite.tableoid, oid)
             WHERE ev_class = to_regclass('bitnexus.accounts')
                 AND refobjid = to_regclass('bitnexus.entries')
+        )),
+        (5, 'search_functions', %(version)s >= 3 AND NOT EXISTS (
+            SELECT FROM pg_proc
+            WHERE (pronamespace, proname) = (to_regnamespace('bitnexus'), 'wait_for_block')
+        )),
+        (6, 'jit_off', %(version)s >= 3 AND EXISTS (
+            SELECT FROM pg_database
+            WHERE datname = current_database() AND pg_has_role(datdba, 'USAGE') AND oid NOT IN (
+                SELECT setdatabase FROM pg_db_role_setting, unnest(setconfig) AS setting
+                WHERE setrole = 0 AND starts_with(setting, 'jit=')
+            )
         ))
     ) AS revisions (number, name, is_missing)
     WHERE is_missing ORDER BY number
@@ -151,7 +162,7 @@ async def migrate(connection: AsyncConnection, *, chain_format: int = 1) -> None
             f"the database is encoded in {encoding}, not in UTF8. Create a UTF8 database and use "
             f"it in the connection string: {_create_database(connection)};"
         )
-    await _wait_for_writer_lock(connection)
+    await wait_for_writer_lock(connection)
     version = await installed_version(connection) or 0
     if version >= wanted:
         return
@@ -181,7 +192,7 @@ async def update_views(connection: AsyncConnection) -> None:
     """
     if not await _missing_revisions(connection):
         return
-    await _wait_for_writer_lock(connection)
+    await wait_for_writer_lock(connection)
     # Filling the state tables reads all history, so a timeout would fail every attempt.
     await connection.execute(
         "SELECT set_config(name, '0', true) FROM pg_settings"
@@ -210,7 +221,8 @@ async def _missing_revisions(connection: AsyncConnection) -> list[str]:
     return [name async for (name,) in cursor]
 
 
-async def _wait_for_writer_lock(connection: AsyncConnection) -> None:
+async def wait_for_writer_lock(connection: AsyncConnection) -> None:
+    """Pause the copy until the open transaction ends. Raises psycopg.Error after 10 s."""
     await connection.execute("SET LOCAL lock_timeout = '10s'")
     await connection.execute("SELECT pg_advisory_xact_lock(%s, %s)", LOCK_KEY)
 

@@ -90,8 +90,15 @@ _COMMANDS: Final = {
     "bulk/export": "export --output out",
 }
 _MANUAL: Final = Path(__file__).resolve().parents[2] / "docs"
-QUERY_FILES: Final = ("postgresql.md", "examples/records.sql")
-_SQL_NAMES: Final = {"'ada'": f"'{FEES}'", "'shop'": f"'{FEES}'", "'alice'": f"'{USER}'"}
+QUERY_FILES: Final = ("postgresql.md", "search-sql.md", "examples/records.sql")
+_SQL_NAMES: Final = {
+    "'ada'": f"'{FEES}'",
+    "'shop'": f"'{FEES}'",
+    "'alice'": f"'{USER}'",
+    "2026-0017": "rare-10",
+    "49.90": "499.00",
+    "order-17": "rare-10",
+}
 _TIMEOUT_S: Final = 600
 
 
@@ -100,7 +107,7 @@ def all_jobs() -> dict[str, Callable[[Subject], Cost]]:
     queries = {}
     for file in QUERY_FILES:
         text = (_MANUAL / file).read_text(encoding="utf-8")
-        for found in re.finditer(r"(?m)^-- (.*)\n(?:--.*\n)*(SELECT (?s:.*?);)$", text):
+        for found in re.finditer(r"(?m)^-- (.*)\n(?:--.*\n)*((?:SELECT|WITH) (?s:.*?);)$", text):
             queries[f"sql/{found[1].lower().replace(' ', '-')}"] = partial(_query, found[2])
     return {
         **{name: partial(_requests, one) for name, one in REQUESTS.items()},
@@ -185,8 +192,9 @@ def _reconcile(subject: Subject) -> Cost:
 
 
 def _query(query: str, subject: Subject) -> Cost:
-    for example, name in _SQL_NAMES.items():
-        query = query.replace(example, name)
+    days = {"2026-03-01": subject.ledger.first_day, "2026-03-31": subject.ledger.last_day}
+    for example, name in (_SQL_NAMES | days).items():
+        query = query.replace(example, str(name))
     with subject.database() as connection, measured() as cost:
         cost.size = len(str(connection.execute(query.encode()).fetchall()))
     return cost

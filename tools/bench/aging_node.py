@@ -24,6 +24,7 @@ from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.cluster.local.process import last_lines
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
+from bitnexus.storage.postgres.checkpoint import prepare
 from tools.bench.aging_cost import settle
 from tools.bench.old_ledger import FEES, RARE, SUMMARY_FILE, USER, OldLedger
 
@@ -184,6 +185,7 @@ class Subject:
         with self.postgres(path) as dsn, psycopg.connect(dsn, autocommit=True) as connection:
             with self.running(data_dir, postgres_dsn=dsn) as node:
                 node.wait_for("checkpointed_index", self.ledger.last_index)
+            asyncio.run(prepare(dsn, role=None, search_indexes=True))
             connection.execute("VACUUM ANALYZE")
         return path
 

@@ -150,7 +150,7 @@ def _landmark(number: int, day: str | None) -> Iterator[bytes]:
     """Yield a hold that stays open, a payment to `RARE` and a plain record."""
     parties = _CUSTOMERS[number], RARE
     yield _transfer(f"deposit-{number}", parties, 5_000, day, operations.MAX_HOLD_S)
-    yield _transfer(f"rare-{number}", parties, 5_000, day, None)
+    yield _transfer(f"rare-{number}", parties, 49_900, day, None)
     yield encode_transaction(
         transaction_id=id_to_bytes(f"review-{number}"), user_id=USER, kind="review", payload={}
     )
@@ -168,7 +168,7 @@ def _transfer(
         memo=f"Payment for {name}",
         reference=name,
     )
-    return _encode(name, parties[0], terms, {"channel": "web", "items": 1 + cents % 5})
+    return _encode(name, parties[0], terms, {"channel": "web", "invoice": name})
 
 
 def _encode(name: str, scope: str, terms: operations.Terms, metadata: object) -> bytes:

@@ -29,7 +29,7 @@ def test_every_read_route_has_a_job():
 def test_every_query_of_the_manual_has_a_job():
     text = "".join((ROOT / "docs" / one).read_text() for one in QUERY_FILES)
     jobs = [name for name in all_jobs() if name.startswith("sql/")]
-    assert len(re.findall(r"(?m)^SELECT ", text)) == len(jobs)
+    assert len(re.findall(r"(?ms)^(?:SELECT|WITH) .*?;$", text)) == len(jobs)
     assert {"sql/trial-balance", "sql/open-holds"} < set(jobs)
 
 
