@@ -25,7 +25,8 @@ from bitnexus.cluster.cli.output import counted
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import NO_MEMBER, ClusterOptions, LocalCluster
+from bitnexus.cluster.local.supervisor import LOG_FILE, NO_MEMBER, ClusterOptions, LocalCluster
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.storage.postgres.connection import (
     ConnectionStringError,
@@ -188,6 +189,7 @@ def up_command(*, options: UpOptions) -> None:
         cors_origins=tuple(options.cors_origin or ()),
         heartbeat_ms=options.heartbeat_ms,
         client_port=options.client_port,
+        new_chain_format=MAX_CHAIN_FORMAT,
     )
     reporter = Reporter(sys.stdout, as_json=options.as_json)
     try:
@@ -321,6 +323,7 @@ def _lines(cluster: LocalCluster, view: ClusterView) -> list[Text]:
         Text(),
         Text(f"  PostgreSQL  {_shown_postgres(cluster) or 'none'}"),
         Text(f"  Explorer    {cluster.urls[0]}/"),
+        Text(f"  Logs        {cluster.directory.path.absolute() / 'node*' / LOG_FILE}"),
         *_client_lines(cluster),
         Text(),
         Text("Next, try this in another terminal:", style="bold"),

@@ -15,6 +15,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
+import psycopg
 
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.directory import ClusterDirectory, Shape, check_ports, open_directory
@@ -31,9 +32,11 @@ from bitnexus.cluster.local.process import (
     last_lines,
     rotate_log,
 )
-from bitnexus.node.config import ConfigError, is_loopback, load_config, url_of
+from bitnexus.node.config import CHAIN_DIRECTORY, ConfigError, is_loopback, load_config, url_of
 from bitnexus.node.peers.probe import probe
 from bitnexus.node.process.errors import ExitCode
+from bitnexus.storage.postgres.checkpoint import prepare
+from bitnexus.storage.postgres.schema import CheckpointError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -86,6 +89,8 @@ class ClusterOptions:
     """Minimum and maximum. None means 6 to 12 times `heartbeat_ms`, or the node's default."""
     client_port: int | None = None
     """See `ClusterDirectory.client_binds`."""
+    new_chain_format: int = 1
+    """The chain format of a new ledger. An existing ledger keeps its format."""
     stop_deadline_s: float = 10.0
     command: Callable[[Path], Sequence[str]] = node_command
     backoff: Callable[[], Backoff] = Backoff
@@ -251,12 +256,19 @@ class LocalCluster:
             report=self._report,
         )
         try:
-            await self._database.start()
+            dsn = await self._database.start()
+            if self._switches_format():  # so that the views exist as soon as the cluster is up
+                await prepare(dsn, role=None, chain_format=self.options.new_chain_format)
         except PostgresUnavailableError as error:
             self._database = None
             self._report(f"running without PostgreSQL checkpoints: {error}")
-        except PostgresError as error:
+        except (PostgresError, CheckpointError, psycopg.Error) as error:
             raise ClusterError(str(error), ExitCode.POSTGRES) from error
+
+    def _switches_format(self) -> bool:
+        """Return True if no node has a chain yet, and the new chain needs a later format."""
+        has_chain = any((path / CHAIN_DIRECTORY).exists() for path in self.data_dirs.values())
+        return self.options.new_chain_format > 1 and not has_chain
 
     def _write_node_files(self) -> None:
         settings: dict[str, object] = {}
@@ -264,6 +276,8 @@ class LocalCluster:
             settings["insecure_http"] = True
         if self.options.cors_origins:
             settings["cors_origins"] = self.options.cors_origins
+        if self._switches_format():
+            settings["initial_chain_format"] = self.options.new_chain_format
         election_ms = self.options.election_timeout_ms
         if self.options.heartbeat_ms is not None:
             settings["heartbeat_ms"] = self.options.heartbeat_ms

@@ -1,9 +1,12 @@
 """Every payment rule works on a fresh `bitnexus up`, without a token or an explicit switch."""
 
+import re
+
+import psycopg
 import pytest
 
 from bitnexus import Ledger
-from tests.cluster.test_real_up import up
+from tests.cluster.test_real_up import ROOT, up
 from tests.cluster.up_stage import DEADLINE_S
 
 pytestmark = [pytest.mark.cluster, pytest.mark.postgres]
@@ -30,6 +33,24 @@ def test_first_use(tmp_path):
             assert (0, "debits", 10_000) == (wallet.held, wallet.frozen, wallet.ceiling)
             assert "captured" == ledger.get_transfer("stay-4").status
             assert ["2026-03-31"] == [lock.through for lock in ledger.period_locks()]
+
+
+def test_new_ledger_has_open_holds_and_sql_finds_a_write_at_once(tmp_path, monkeypatch, capsys):
+    """No request here needs chain format 3."""
+    page = (ROOT / "docs/search-sql.md").read_text(encoding="utf-8")
+    (example,) = re.findall(r"(?s)```python\n(.*?)```", page)
+    with up(tmp_path / "data", "--http-port", "0", "--nodes", "1") as cluster:
+        ready = cluster.next_line()
+        with psycopg.connect(ready["postgres_dsn"]) as database:
+            assert [] == database.execute("TABLE bitnexus.open_holds").fetchall()
+        monkeypatch.setenv("BITNEXUS_NODES", ready["nodes"][0]["http"])
+        with Ledger(timeout_s=DEADLINE_S) as ledger:
+            for name in ("ada", "shop"):
+                ledger.open_account(name, currency="EUR", floor=None)
+        example = example.replace('"dbname=ledger"', "dsn").replace("5 s", f"{DEADLINE_S} s")
+        for number in range(5):
+            exec(example.replace("order-18", f"order-{number}"), {"dsn": ready["postgres_dsn"]})  # noqa: S102 - the manual's example
+        assert ["('posted',)"] * 5 == capsys.readouterr().out.splitlines()
 
 
 def use_rules(ledger):

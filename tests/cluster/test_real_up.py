@@ -4,10 +4,12 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import httpx
 import pytest
 
+from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import ExitCode
 from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, running, wait_for_ends
 from tests.node.cli_stage import run
@@ -55,6 +57,7 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
         assert run("verify", "--data-dir", node["data_dir"]).code == 0
     with up(data_dir) as second:
         again = second.next_line()
+        assert 1 == load_config(data_dir / "node1").initial_chain_format, "only for a new ledger"
         assert [n["http"] for n in again["nodes"]] == [n["http"] for n in ready["nodes"]]
         for user in ("before", "after"):
             shown = run("transactions", user, "--json", *nodes).document
@@ -122,6 +125,8 @@ def test_up_prints_the_next_commands(tmp_path):
     assert lines[0] == "A cluster of 1 node is up."
     assert f"{tmp_path / 'data' / 'node1'}" in text
     assert "PostgreSQL  none" in text
+    (logs,) = [line.split()[1] for line in lines if line.startswith("  Logs ")]
+    assert [tmp_path / "data" / "node1" / "log"] == list(Path("/").glob(logs[1:]))
     assert "export BITNEXUS_NODES=http://127.0.0.1:" in text
     assert "curl -s http://127.0.0.1:" in text
     assert " transfer bank ada 100.00 EUR" in text

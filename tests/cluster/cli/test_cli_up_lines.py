@@ -37,6 +37,7 @@ def lines_of(postgres_dsn):
         urls=tuple(f"http://127.0.0.1:800{number}" for number in (1, 2, 3)),
         client_urls=(None,) * 3,
         data_dirs={name: Path(name) for name in names},
+        directory=SimpleNamespace(path=Path("/data")),
         postgres_dsn=postgres_dsn,
     )
     members = (MemberView("node1", "leader"), MemberView("node3", "follower"))
