@@ -37,6 +37,7 @@ CLIENT_SEEDS: Final = 20
 PRODUCT: Final = (
     *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!tools/bench/results"),
     *(f":!tools/{name}" for name in ("bench", "c_library.py", "check.py", "packages.py")),
+    ":!tools/lowest_versions.py",
 )
 """Git pathspecs for the steps that use no test, document or tool of another step."""
 PROGRAMS: Final = (
@@ -77,6 +78,7 @@ def plan() -> list[list[Step]]:
         [Step("static", "python -m tools.check static")],
         [
             Step("packages", "python -m tools.packages"),
+            Step("lowest", "python -m tools.lowest_versions"),
             Step("without-c", "python -m tools.c_library absent"),
             Step("client-faults", f"{clients} --seeds {seed}:{seed + CLIENT_SEEDS}"),
             Step("disasters", f"{disasters} --seeds {seed}:{seed + DISASTER_SEEDS}"),
