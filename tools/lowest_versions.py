@@ -34,7 +34,7 @@ COMMANDS: Final = """\
 proof get order-17 --account shop --out payment.json
 proof verify payment.json --paid shop 19.99 EUR --genesis data/genesis.json
 statement shop --output statement.xlsx
-export --output ledger.jsonl
+export --data-dir data/node1 --output ledger.jsonl
 verify --export ledger.jsonl --genesis data/genesis.json
 checkpoint prepare --postgres env:DSN --search-indexes
 verify --data-dir data/node1 --postgres env:DSN
