@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 SLOWER = """\
 import sys
-from bitnexus.cluster.bench import guard
+from tools.bench import guard
 from bitnexus.node.member.replica import Replica
 
 CALLS = 800
