@@ -176,7 +176,6 @@ class Environment:
         self.migrated_from: int | None = None  # the format version before migration
         self.on_write: Callable[[Transaction], None] | None = None
         """Hook that runs at the end of every write transaction."""
-        self._is_chain = layout.kind == "chain"
         _check_file(path)
         try:
             # A map size of 0 selects the largest size that the map has had.
@@ -297,7 +296,7 @@ class Environment:
             raise StorageFailedError(self.path, error) from error
         if not is_same:
             detail = f"{file} was deleted or replaced while it was open"
-            if self._is_chain:  # the other stores are rebuilt from the chain
+            if self._kind == "chain":  # the other stores are rebuilt from the chain
                 detail += (
                     ". Before you stop the process, copy the original file from "
                     f"/proc/{os.getpid()}/fd/{self._file} (docs/operating.md)"
@@ -363,6 +362,7 @@ class Environment:
         meta = self._lmdb.open_db(META.encode(), create=False)
         found = self.read(lambda transaction: transaction.get(FORMAT_KEY, db=meta))
         kind, _, version = (found or b"").decode("ascii", "replace").partition("/")
+        self._kind = layout.kind
         if kind != layout.kind:
             raise DamagedStoreError(self.path, f"this is not a store of kind {layout.kind}")
         if version not in map(str, (layout.version, *layout.later_versions)):
