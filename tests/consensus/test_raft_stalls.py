@@ -75,7 +75,7 @@ def test_stale_contact_causes_no_nospace(has_ticked):
     stall(network)
     if has_ticked:
         network.tick("a")
-    assert not network["a"].lacks_disk_space
+    assert (Role.LEADER, False) == (network.role("a"), network["a"].lacks_disk_space)
     network.crash("b")
     network.tick("a")
     network.run(SECOND_US)
