@@ -28,17 +28,16 @@ if TYPE_CHECKING:
 
 TOP_LEVEL = frozenset(
     ".ci .git .gitattributes .gitignore ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md LICENSE "
-    "README.md SECURITY.md cluster consensus docs node pyproject.toml requirements-control.lock "
-    "requirements-postgres.lock requirements-test.lock requirements.lock storage tests "
-    "tools".split()
+    "README.md SECURITY.md cluster consensus docs node pyproject.toml requirements.lock storage "
+    "tests tools".split()
 )
 """The allowed entries of the root. Add a new entry here or to .gitignore."""
 
 LOCKS = {
     "requirements.lock": ("dependencies", "build"),
-    "requirements-postgres.lock": ("postgres",),
-    "requirements-test.lock": ("test",),
-    "requirements-control.lock": ("control",),
+    "tools/requirements-postgres.lock": ("postgres",),
+    "tools/requirements-test.lock": ("test",),
+    "tools/requirements-control.lock": ("control",),
 }
 """Each lock file, and the requirement lists of pyproject.toml that it covers."""
 

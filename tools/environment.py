@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 LIBRARIES: Final = "requirements.lock"
-POSTGRES: Final = "requirements-postgres.lock"
-TEST_LIBRARIES: Final = "requirements-test.lock"
-CONTROL: Final = "requirements-control.lock"
+POSTGRES: Final = "tools/requirements-postgres.lock"
+TEST_LIBRARIES: Final = "tools/requirements-test.lock"
+CONTROL: Final = "tools/requirements-control.lock"
 PROJECT: Final = "pyproject.toml"
 
 PIP_INSTALL: Final = (
@@ -117,7 +117,8 @@ DATABASE: Final = Stage(
 EDITABLE: Final = Stage(
     "project",
     (PROJECT, *SOURCES_IN_C),
-    (("--no-build-isolation", "--editable", "."),),
+    # The mode `compat` adds tools/src to the path, where editors and type checkers find it too.
+    (("--no-build-isolation", "--config-settings=editable_mode=compat", "--editable", "."),),
 )
 TESTS: Final = Stage(
     "test libraries",

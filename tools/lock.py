@@ -19,9 +19,9 @@ RUNTIME: Final = "requirements.lock"
 
 RECIPES: Final[dict[str, tuple[str, ...]]] = {
     RUNTIME: ("pyproject.toml", "--group", "build"),
-    "requirements-postgres.lock": ("--group", "postgres", "--constraints", RUNTIME),
-    "requirements-test.lock": ("--group", "test", "--constraints", RUNTIME),
-    "requirements-control.lock": ("--group", "control", "--no-deps"),
+    "tools/requirements-postgres.lock": ("--group", "postgres", "--constraints", RUNTIME),
+    "tools/requirements-test.lock": ("--group", "test", "--constraints", RUNTIME),
+    "tools/requirements-control.lock": ("--group", "control", "--no-deps"),
 }
 """The inputs of each lock file. The runtime lock constrains the PostgreSQL and test locks."""
 

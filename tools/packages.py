@@ -27,11 +27,14 @@ if TYPE_CHECKING:
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 CLIENT: Final = "tools/client"
+LAYERS: Final = ("consensus", "storage", "node", "cluster")
 EXTRAS: Final = "[postgres,pytest]"
 NEWEST_MINOR: Final = 15
 """The newest release of Python 3 that is known. The check `newest` also uses any later release."""
 OLD_COMMIT: Final = "37b5c3b"
 """Release 0.2.0, in which the ledger required the client and they had no file in common."""
+UPGRADED: Final = {"0.2.0": OLD_COMMIT, "0.5.0": "dbab959"}
+"""The releases from which upgrades are checked. Many files have moved since 0.5.0."""
 
 OWN_FILES: Final = {
     "storage.py": "mine = True\n",
@@ -65,10 +68,11 @@ import bitnexus
 assert (ConflictError, Node) == (bitnexus.ConflictError, bitnexus.Node)
 """
 CLIENT_PROGRAM: Final = """\
-import datetime, importlib.util, io, sys
-from bitnexus import Ledger, encode_exact, verify_statement
+import datetime, importlib.util, io, pickle, sys
+from bitnexus import *
 
 assert importlib.util.find_spec("lmdb") is None
+assert pickle.loads(b"cbitnexus.node.account_types\\nDeclinedError\\n.") is DeclinedError
 with Ledger(sys.argv[1:]) as ledger:
     receipt = ledger.record_transaction(user_id="bob", kind="order", payload=1)
     assert [receipt.id] == [row.id for row in ledger.transactions("bob")]
@@ -162,12 +166,15 @@ class Sources:
             )
         return output
 
-    @cached_property
-    def old_wheels(self) -> list[Path]:
-        source = clone(self.directory / "old")
-        run("git", "checkout", "--quiet", OLD_COMMIT, directory=source)
-        pip = (sys.executable, "-m", "pip", "wheel", "-q", "--no-deps")
-        run(*pip, source / CLIENT, source, directory=source)
+    def old_wheels(self, version: str) -> list[Path]:
+        """Return the wheels of both distributions of an earlier release."""
+        if not (source := self.directory / version).exists():
+            run("git", "checkout", "--quiet", UPGRADED[version], directory=clone(source))
+            if f"-{version}-" in self.locate("wheel"):  # pip would keep an equal version
+                for file in (source / "pyproject.toml", source / CLIENT / "pyproject.toml"):
+                    file.write_text(file.read_text().replace(f'"{version}"', f'"{version}rc0"'))
+            pip = (sys.executable, "-m", "pip", "wheel", "-q", "--no-deps")
+            run(*pip, source / CLIENT, source, directory=source)
         return list(source.glob("*.whl"))
 
     def locate(self, form: str, *, client: bool = False) -> str:
@@ -250,7 +257,7 @@ def check_install(installer: str, form: str, sources: Sources, directory: Path) 
     if installer == "pip":  # lazy imports could hide a missing module or dependency
         run(programs / "python", "-c", ALL_MODULES_IMPORT, directory=directory)
         (package,) = programs.parent.glob("lib/python*/site-packages/bitnexus")
-        files = run("git", "ls-files", "node", "storage", ":!*.md", directory=sources.repository)
+        files = run("git", "ls-files", *LAYERS, ":!*.md", directory=sources.repository)
         missing = [name for name in files.splitlines() if not (package / name).is_file()]
         assert not missing, f"not installed: {missing}"
     doctor = subprocess.run(
@@ -261,6 +268,15 @@ def check_install(installer: str, form: str, sources: Sources, directory: Path) 
         check=False,
     )
     assert ("well     compiled" in doctor.stdout) == bool(shutil.which("cc")), doctor.stdout
+
+
+def check_editable(sources: Sources, directory: Path) -> None:
+    """An editable installation runs the files of its checkout."""
+    source = clone(directory / "source")
+    programs = install("pip", sources, directory, "--editable", source)
+    smoke_test(programs, directory)
+    (source / "node" / "added.py").touch()
+    run(programs / "python", "-c", f"{OLD_PROGRAM}import bitnexus.node.added", directory=directory)
 
 
 def newest_python() -> str | None:
@@ -308,7 +324,7 @@ def check_client(sources: Sources, directory: Path) -> None:
     """The light client works without the ledger's libraries, from every form."""
     server = install("uv", sources, directory, sources.locate("wheel"))
     programs = environment(directory / "client")
-    for form in ("wheel", "sdist", "git"):
+    for form in ("wheel", "sdist", "git", "zip"):
         run(
             programs / "pip",
             "install",
@@ -339,8 +355,8 @@ def check_two_packages(sources: Sources, directory: Path) -> None:
     smoke_test(programs, directory)
 
 
-def check_upgrade(installer: str, sources: Sources, directory: Path) -> None:
-    """Upgrades from 0.2.0 keep all files and data in any order, and the documented repair works."""
+def check_upgrade(installer: str, version: str, sources: Sources, directory: Path) -> None:
+    """Upgrades keep all files and data in any order, and the documented repair works."""
     programs = environment(directory / "environment")
     pip: list[str | Path] = [programs / "pip"]
     remove = ["uninstall", "-q", "--yes"]
@@ -350,20 +366,20 @@ def check_upgrade(installer: str, sources: Sources, directory: Path) -> None:
     ledger, client = sources.locate("wheel"), sources.locate("wheel", client=True)
     for commands in ([[client, ledger]], [[ledger], [client]], [[sources.locate("git")]]):
         run(*pip, *remove, "bitnexus-ledger", "bitnexus-ledger-client", directory=directory)
-        run(*pip, "install", "-q", *sources.old_wheels, directory=directory)
+        run(*pip, "install", "-q", *sources.old_wheels(version), directory=directory)
         shutil.rmtree(directory / "data", ignore_errors=True)
         smoke_test(programs, directory)
         for wanted in commands:
             run(*pip, "install", "-q", *wanted, directory=directory)
-        assert "0.2.0" not in run(programs / "bitnexus", "--version", directory=directory)
+        run(programs / "python", "-c", "import bitnexus.node.protocol", directory=directory)
         run(programs / "python", "-c", ALL_FILES_INTACT, directory=directory)
         run(*pip, *remove, "bitnexus-ledger-client", directory=directory)
         run(*pip, "install", "-q", "--force-reinstall", "--no-deps", ledger, directory=directory)
-        assert smoke_test(programs, directory) > 1, "the transaction of 0.2.0 is still there"
+        assert smoke_test(programs, directory) > 1, "the old transaction is still there"
 
 
 def check_tox(sources: Sources, directory: Path) -> None:
-    """Tox, which passes keyword arguments to the build backend, builds both distributions."""
+    """Tox builds both distributions."""
     source = clone(directory / "source")
     for project in (source / CLIENT, source):
         (project / "tox.ini").write_text(TOX_INI)
@@ -422,8 +438,12 @@ CHECKS: Final[dict[str, Callable[[Sources, Path], None]]] = {
     "application": check_application,
     "client": check_client,
     "two-packages": check_two_packages,
-    "pip-upgrade": partial(check_upgrade, "pip"),
-    "uv-upgrade": partial(check_upgrade, "uv"),
+    **{
+        f"{installer}-upgrade-{version}": partial(check_upgrade, installer, version)
+        for installer in ("pip", "uv")
+        for version in UPGRADED
+    },
+    "editable": check_editable,
     "tox": check_tox,
     "strangers": check_name_collisions,
     "newest": check_newest_python,

@@ -37,7 +37,7 @@ def patched_raftos():
     except ImportError as error:
         raise ControlNotInstalledError(
             "raftos 0.2.6 is not installed: `./tools/dev test` installs it from "
-            "requirements-control.lock, without its dependencies"
+            "tools/requirements-control.lock, without its dependencies"
         ) from error
     if not isinstance(raftos.server.asyncio, AsyncioWithLoopArgument):
         raftos.server.asyncio = AsyncioWithLoopArgument("asyncio")

@@ -21,9 +21,9 @@ from tools.environment import TO_RUN, TO_TEST, Environment, SetUpError, Step
 
 ROOT = Path(__file__).resolve().parents[2]
 LAUNCHER = ROOT / "tools" / "dev"
-VENV, LIBRARIES, POSTGRES = "-m venv", "-r requirements.lock", "-r requirements-postgres.lock"
+VENV, LIBRARIES, POSTGRES = "-m venv", "-r requirements.lock", "-r tools/requirements-postgres.lock"
 PROJECT = "--editable ."
-TESTS, CONTROL = "-r requirements-test.lock", "-r requirements-control.lock"
+TESTS, CONTROL = "-r tools/requirements-test.lock", "-r tools/requirements-control.lock"
 
 
 @pytest.fixture
@@ -124,8 +124,8 @@ def corrupt_stamp(checkout, text):
     ("spoil", "argument"),
     [
         (change_lock, "requirements.lock"),
-        (change_lock, "requirements-test.lock"),
-        (change_lock, "requirements-control.lock"),
+        (change_lock, "tools/requirements-test.lock"),
+        (change_lock, "tools/requirements-control.lock"),
         (lose_interpreter, ""),
         (corrupt_stamp, "not JSON"),
         (corrupt_stamp, "[]"),

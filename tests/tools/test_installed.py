@@ -5,9 +5,9 @@ The environment links to the libraries of this one, so nothing is downloaded.
 """
 
 import importlib.metadata
-import os
 import sys
 import sysconfig
+import tomllib
 import venv
 from pathlib import Path
 from zipfile import ZipFile
@@ -15,14 +15,8 @@ from zipfile import ZipFile
 import pytest
 
 from tests.house_rules import ROOT
-from tools.packages import CLIENT, run, smoke_test
+from tools.packages import CLIENT, LAYERS, run, smoke_test
 
-BUILD = """
-import sys
-sys.path.insert(0, sys.argv[1])
-import build_backend
-build_backend.build_wheel(wheel_directory=sys.argv[2], config_settings={}, metadata_directory=None)
-"""
 UNRELATED_SUITE = """
 import pytest
 
@@ -32,6 +26,19 @@ def ledger_cluster():
 
 def test_it(ledger_cluster, pytestconfig):
     assert 3 == pytestconfig.getoption("--ledger-nodes")
+"""
+CLIENT_LIBRARIES = ("msgspec", "nacl", "_cffi", "zmq", "pyzmq")
+CLIENT_ALONE = """
+import importlib, pickle, pkgutil, bitnexus, bitnexus.node.client as client
+from bitnexus import *
+for module in pkgutil.walk_packages(client.__path__, f"{client.__name__}."):
+    importlib.import_module(module.name)
+assert DeclinedError is pickle.loads(b"cbitnexus.node.account_types\\nDeclinedError\\n.")
+help(bitnexus)
+try:
+    bitnexus.Node
+except ImportError as error:
+    print(error)
 """
 PYTEST_AFTER_IMPORT = "import bitnexus, pytest; raise SystemExit(pytest.main(['-W', 'error']))"
 
@@ -56,14 +63,17 @@ def pip(programs, *arguments):
 
 
 def build_and_install(programs, project, output):
-    run(
-        sys.executable,
-        "-c",
-        BUILD,
-        ROOT / CLIENT,
-        os.path.relpath(output, project),
-        directory=project,
-    )
+    """Build from a copy whose links are text files, as in a ZIP archive or on Windows."""
+    source = output.with_name("source")
+    files = run("git", "ls-files", ":!tests", ":!docs", directory=ROOT).splitlines()
+    for name in files:
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        file = ROOT / name
+        (source / name).write_bytes(
+            bytes(file.readlink()) if file.is_symlink() else file.read_bytes()
+        )
+    build = f"from setuptools import build_meta; build_meta.build_wheel({str(output)!r})"
+    run(sys.executable, "-c", build, directory=source / project)
     pip(programs, "install", "--no-deps", "--no-compile", *output.glob("*.whl"))
 
 
@@ -75,7 +85,7 @@ def programs(tmp_path_factory):
         patch.setenv("CFLAGS", "-fsyntax-only")  # skips the optional compiled part, which is slow
         for name in ("PYTHONPATH", "PYTEST_ADDOPTS", "PYTEST_DISABLE_PLUGIN_AUTOLOAD"):
             patch.delenv(name, raising=False)
-        build_and_install(programs, ROOT, directory / "wheel")
+        build_and_install(programs, ".", directory / "wheel")
         yield programs
 
 
@@ -85,28 +95,44 @@ def test_unrelated_pytest_suite_passes_with_warnings_as_errors(programs, tmp_pat
         assert "1 passed" in run(programs / "python", *command, directory=tmp_path)
 
 
-def test_wheel_holds_one_copy_of_the_client(programs):
+def test_wheel_has_each_source_file_once_and_no_development_files(programs):
     (wheel,) = programs.parents[1].glob("wheel/*.whl")
+    sources = run("git", "ls-files", *LAYERS, "tools/src/*.*", ":!*.md", directory=ROOT).split()
+    expected = {
+        name.removeprefix("tools/src/") if name.startswith("tools/") else f"bitnexus/{name}"
+        for name in sources
+    }
     with ZipFile(wheel) as archive:
-        copies = [name for name in archive.namelist() if name.endswith("client/blocking.py")]
-    assert ["bitnexus/node/client/blocking.py"] == copies
+        assert expected == {name for name in archive.namelist() if ".dist-info/" not in name}
 
 
-def test_light_client_supports_help_and_star_import(tmp_path, monkeypatch):
+def test_ledger_requires_the_libraries_of_the_client_but_not_the_client():
+    ledger, client = (
+        tomllib.loads((directory / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+        for directory in (ROOT, ROOT / CLIENT)
+    )
+    assert set(client["dependencies"]) <= set(ledger["dependencies"])
+    assert not [each for each in ledger["dependencies"] if client["name"] in each]
+
+
+def test_light_client_needs_only_its_own_libraries(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
     programs = new_environment(tmp_path)
-    build_and_install(programs, ROOT / CLIENT, tmp_path / "wheel")
-    program = "import bitnexus; from bitnexus import *; Ledger, ConflictError; help(bitnexus)"
-    manual = run(programs / "python", "-c", program, directory=tmp_path)
+    build_and_install(programs, CLIENT, tmp_path / "wheel")
+    for library in tmp_path.glob("environment/lib/python*/site-packages/*"):
+        if library.is_symlink() and not library.name.startswith(CLIENT_LIBRARIES):
+            library.unlink()
+    manual = run(programs / "python", "-c", CLIENT_ALONE, directory=tmp_path)
     assert "class Ledger(" in manual
     assert "class Node(" not in manual
+    assert "Node is part of bitnexus-ledger, and only" in manual
 
 
 @pytest.mark.cluster
 @pytest.mark.thorough
 def test_ledger_works_alone_and_is_repaired_after_the_client_is_uninstalled(programs, tmp_path):
     assert 1 == smoke_test(programs, tmp_path)
-    build_and_install(programs, ROOT / CLIENT, tmp_path / "wheel")
+    build_and_install(programs, CLIENT, tmp_path / "wheel")
     pip(programs, "uninstall", "--yes", "bitnexus-ledger-client")
     (wheel,) = programs.parents[1].glob("wheel/*.whl")
     pip(programs, "install", "--force-reinstall", "--no-deps", "--no-compile", wheel)

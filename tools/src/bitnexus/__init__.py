@@ -1,8 +1,8 @@
 """BitNexus Ledger: `from bitnexus import Ledger, LedgerClient, Node`, and what they raise.
 
 Each name is imported on first use, so that a client does not load the code of a node.
-`bitnexus-ledger` contains all names. `bitnexus-ledger-client` lacks `Node` and the other names that
-need PostgreSQL, LMDB or a server.
+`bitnexus-ledger` contains all names. `bitnexus-ledger-client` lacks the libraries that `Node` and
+the errors of an embedded node need.
 
 PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it started.
 """
@@ -185,16 +185,12 @@ else:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module  # noqa: PLC0415 - for the names alone
 
-        home = f"{__name__}.{_HOMES[name]}"
-        try:
-            value = getattr(import_module(home), name)
-        except ModuleNotFoundError as error:
-            if error.name != home:
-                raise
+        if not _is_installed(name):
             raise ImportError(
                 f"{name} is part of bitnexus-ledger, and only bitnexus-ledger-client is installed",
-                name=home,
-            ) from None
+                name=f"{__name__}.{_HOMES[name]}",
+            )
+        value = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
         globals()[name] = value
         return value
 
@@ -205,9 +201,15 @@ def __dir__() -> list[str]:
 
 def _installed_names() -> list[str]:
     """Return the public names that the installed distribution provides."""
+    return sorted(filter(_is_installed, _HOMES))
+
+
+def _is_installed(name: str) -> bool:
+    if not _HOMES[name].startswith(("node.runtime.", "node.peers.")):
+        return True
     from importlib.util import find_spec  # noqa: PLC0415 - keeps `import bitnexus` fast
 
-    return sorted(name for name, home in _HOMES.items() if find_spec(f"{__name__}.{home}"))
+    return find_spec(f"{__name__}.cluster") is not None  # the client lacks this package
 
 
 _NAMES: Final = {
