@@ -43,7 +43,10 @@ class Declines:
             draw = terms.options.draw
             names = {*draw.sources, draw.target} if draw else {p.account for p in terms.postings}
         own = map(_list_of, names) if 0 < len(names) <= _MAX_NAMES else [(_ANY_ACCOUNT, 0)]
-        rows = [(number, index, position, 0, tag, 0, 0, 0) for number, tag in ((_ALL, 0), *own)]
+        rows = [
+            tree.make_row((number, index, position), amount=tag)
+            for number, tag in ((_ALL, 0), *own)
+        ]
         self._rows += rows
         return len(rows)
 
@@ -64,7 +67,9 @@ class Declines:
         """Yield the rows with a tag. Some other rows count too, so that `limit` bounds the work."""
         bounds = (number, 0, 0), (number, *before)
         rows = enumerate(tree.walk(self._store, self._root(), bounds, before.index, -1), 1)
-        return (row[1:3] for count, row in rows if row[4] == tag or count % _SEARCHED_ROWS == 0)
+        for count, row in rows:
+            if row[tree.AMOUNT] == tag or count % _SEARCHED_ROWS == 0:
+                yield row[tree.BLOCK], row[tree.POSITION]
 
     def _root(self) -> list[tree.Branch]:
         return tree.BRANCHES.decode(self._store.head.declines or b"[]")

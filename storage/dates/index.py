@@ -64,8 +64,17 @@ _DAY_US: Final = 86_400 * 10**6
 
 _Changes = list[tuple[Key, int]]
 """A hold's recorded changes of one account's held amount, in booking order."""
-_Entry = tuple[int, int, int, int, int, int, int, StatusChange | None]
-"""A key, the account's version, amount, held amount and balance, and the state of the hold."""
+
+
+class _Entry(msgspec.Struct, gc=False):
+    """An entry that is not in its account's record yet. `held` and `balance` are its results."""
+
+    key: Key
+    version: int
+    amount: int
+    held: int
+    balance: int
+    hold: StatusChange | None
 
 
 class AccountRecord(msgspec.Struct, array_like=True, gc=False):
@@ -120,17 +129,17 @@ class DateIndex:
             if stored.verdict not in EFFECTIVE and isinstance(terms, Movement):
                 self._unsaved_entries += self.declines.add(terms, index, position)
             day = day_number((terms.date if isinstance(terms, Movement) else None) or block_date)
-            states, hold = [], None
+            key, states, hold = (day, index, position), [], None
             for result in results:
                 if type(result) is AccountState:
                     states.append(result)
                 elif type(result) is StatusChange and result.deadline_us is not None:
                     hold, payees = result, hold_payees(Decision(operation, None, results), result)
-                    key = result.deadline_us >> DEADLINE_SHIFT, index, position
-                    self.incoming.changes.append((hold.transfer, key, payees))
+                    listed = result.deadline_us >> DEADLINE_SHIFT, index, position
+                    self.incoming.changes.append((hold.transfer, listed, payees))
                     self._unsaved_entries += len(payees)
             for one in states:
-                entry = day, index, position, one.version, one.amount, one.held, one.balance, hold
+                entry = _Entry(key, one.version, one.amount, one.held, one.balance, hold)
                 pending[one.name].append(entry)
             self._unsaved_entries += len(states)
         self.store.head.index, self.store.head.hash = index, block.hash
@@ -149,12 +158,14 @@ class DateIndex:
         raw = self.store.get(ACCOUNTS, name.encode())
         record = _RECORD.decode(raw) if raw else AccountRecord()
         if entries := self._pending.pop(name, None):
-            if record.version + len(entries) != entries[-1][3]:
+            if record.version + len(entries) != entries[-1].version:
                 raise self.store.damage(f"account {name!r} has the wrong version {record.version}")
             record.version += len(entries)
             if record.is_indexed:
                 self._extend(record, entries)
-                self._add_marks(record, entries[-entries[0][3] % MARK_VERSIONS :: MARK_VERSIONS])
+                self._add_marks(
+                    record, [one for one in entries if one.version % MARK_VERSIONS == 0]
+                )
             self.store.put(ACCOUNTS, name.encode(), _RECORD.encode(record))
         if record.version < version:
             raise self.store.damage(f"account {name!r} lacks version {version}")
@@ -171,14 +182,14 @@ class DateIndex:
         """Return the first entries of `tree.walk`, each with its balance and held amount."""
         stored = tree.walk(self.store, record.root, bounds, index, step)
         rows = merge(stored, tree.select(record.rows, *bounds, index)[::step], reverse=step < 0)
-        groups = islice(groupby(rows, lambda row: row[:3]), limit)
+        groups = islice(groupby(rows, tree.key_of), limit)
         if not (entries := [(key, list(own)) for key, own in groups][::step]):
             return []
         opening, page = self.totals(record, entries[0][0], index), []
         balance, held = opening.money_in - opening.money_out, opening.held
         for key, own in entries:
-            for *_, amount, change, _, _ in own:
-                balance, held = balance + amount, held + change
+            for row in own:
+                balance, held = balance + row[tree.AMOUNT], held + row[tree.HELD_CHANGE]
             page.append((key, balance, held))
         return page[::step]
 
@@ -198,14 +209,14 @@ class DateIndex:
     def _add_marks(self, record: AccountRecord, entries: list[_Entry]) -> None:
         if entries:
             places = _PLACES.decode(self.store.pop_node(record.marks)) if record.marks else []
-            places += (entry[1:3] for entry in entries)
+            places += ((block, position) for _day, block, position in (one.key for one in entries))
             record.marks = self.store.add_node(_PLACES.encode(places[-_MARKS:]))
 
     def _extend(self, record: AccountRecord, entries: list[_Entry]) -> None:
         rows, holds = record.rows, None
-        for day, index, position, _, amount, held, balance, hold in entries:
-            change, record.held = held - record.held, held
-            rows.append((day, index, position, 0, amount, change, balance, held))
+        for entry in entries:
+            hold, change, record.held = entry.hold, entry.held - record.held, entry.held
+            rows.append((*entry.key, 0, entry.amount, change, entry.balance, entry.held))
             if hold is None or not (change or hold.has_ended):
                 continue
             if holds is None:
@@ -214,7 +225,7 @@ class DateIndex:
                 )
             if change:
                 changes = holds.setdefault(hold.transfer, [])
-                if (corrections := _add_change(changes, (day, index, position), change)) is None:
+                if (corrections := _add_change(changes, entry.key, change)) is None:
                     record.is_indexed, record.rows = False, []
                     return
                 rows += corrections
@@ -266,6 +277,6 @@ def _add_change(changes: _Changes, key: Key, units: int) -> list[Row] | None:
         if other >= key:
             stored = change if other == key else held_change(booked - units, change)
             if correction := held_change(booked, change) - stored:
-                rows.append((*other, key[1], 0, correction, 0, 0))
+                rows.append(tree.make_row(other, since=key[tree.BLOCK], held_change=correction))
         booked += change
     return rows if len(rows) <= MAX_CORRECTIONS else None

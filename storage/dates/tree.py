@@ -26,11 +26,12 @@ FANOUT: Final = 16
 Key = tuple[int, int, int]
 """An entry's day number, block and position."""
 Row = tuple[int, int, int, int, int, int, int, int]
-"""A key, `since`, the changes of the balance and of the held amount, and their recorded values.
+"""A plain tuple of the fields below, which is several times faster to create than a named tuple.
 
-`since` is 0 for an entry. Otherwise the row corrects that entry's held amount from block `since`
-on. Rows are plain tuples, which are several times faster to create than named tuples.
+`SINCE` is 0 for an entry. Otherwise the row corrects that entry's held amount from block `SINCE`
+on. `AMOUNT` and `HELD_CHANGE` are the changes, and `BALANCE` and `HELD` are the recorded results.
 """
+DAY, BLOCK, POSITION, SINCE, AMOUNT, HELD_CHANGE, BALANCE, HELD = range(8)
 _Item = TypeVar("_Item")
 
 
@@ -59,6 +60,16 @@ class Branch(NamedTuple):
 
 _COLUMNS: Final = Codec(list[list[int]])
 BRANCHES: Final = Codec(list[Branch])
+
+
+def make_row(key: Key, *, since: int = 0, amount: int = 0, held_change: int = 0) -> Row:
+    """Return a row without recorded results."""
+    return (*key, since, amount, held_change, 0, 0)
+
+
+def key_of(row: Row) -> Key:
+    """Return the key of a row's entry."""
+    return row[DAY], row[BLOCK], row[POSITION]
 
 
 def insert(store: RecordStore, root: list[Branch], rows: list[Row]) -> list[Branch]:
@@ -101,7 +112,7 @@ def walk(
 def select(rows: list[Row], start: Key, end: Key, index: int) -> list[Row]:
     """Return the sorted rows from `start` and before `end` that exist as of block `index`."""
     within = rows[bisect_left(rows, start) : bisect_left(rows, end)]
-    return [row for row in within if (row[3] or row[1]) <= index]
+    return [row for row in within if (row[SINCE] or row[BLOCK]) <= index]
 
 
 def totals_of(rows: Sequence[Row]) -> Totals:
@@ -142,9 +153,9 @@ def _leaves(store: RecordStore, rows: list[Row]) -> list[Branch]:
         Branch(
             link=store.add_node(_encode_leaf(part)),
             is_leaf=True,
-            first=part[0][:3],
-            last=part[-1][:3],
-            first_block=min(blocks := [row[3] or row[1] for row in part]),
+            first=key_of(part[0]),
+            last=key_of(part[-1]),
+            first_block=min(blocks := [row[SINCE] or row[BLOCK] for row in part]),
             last_block=max(blocks),
             totals=totals_of(part),
         )
