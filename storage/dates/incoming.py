@@ -1,24 +1,22 @@
 """The open holds of the whole ledger, with the accounts that they credit.
 
 A hold gives its payees no new version, so their records could not show that a hold is missing. The
-holds are therefore in buckets that the store's head links to. A read decodes all open holds.
+holds are therefore in runs that the store's head links to. Each run is less than half as long as
+the run before it, so a hold is rewritten a logarithmic number of times. A read decodes all runs.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from heapq import nsmallest
+from itertools import chain
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
 
 from bitnexus.storage.dates.records import Codec
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable
 
     from bitnexus.storage.dates.records import RecordStore
-
-_BUCKETS: Final = 64
 
 HoldKey = tuple[int, int, int]
 """The window of a hold's deadline, and the block and the position of its newest change."""
@@ -33,20 +31,20 @@ class IncomingHolds:
     def __init__(self, store: RecordStore) -> None:
         self._store = store
         self.changes: list[_Hold] = []
-        """The changes that are not in the buckets yet, in chain order."""
+        """The changes that are not in a run yet, in chain order."""
 
     def merge(self) -> None:
-        """Move the changes into the buckets."""
-        store, buckets = self._store, self._store.head.hold_buckets
-        changed: defaultdict[int, list[_Hold]] = defaultdict(list)
-        for hold in self.changes:
-            changed[crc32(hold[0]) % _BUCKETS].append(hold)
-            store.head.holds_index = hold[1][1]
-        for number, changes in changed.items():
-            stored = _HOLDS.decode(store.pop_node(buckets.pop(number))) if number in buckets else []
-            newest = {hold[0]: hold for hold in stored + changes}
-            if holds := [hold for hold in newest.values() if hold[2]]:
-                buckets[number] = store.add_node(_HOLDS.encode(holds))
+        """Move the changes into a new run, which absorbs the newest runs unless they are longer."""
+        if not (holds := self.changes):
+            return
+        store, runs = self._store, self._store.head.hold_runs
+        _id, (_window, store.head.holds_index, _position), _payees = holds[-1]
+        while runs and runs[-1][1] <= 2 * len(holds):
+            holds = _HOLDS.decode(store.pop_node(runs.pop()[0])) + holds
+        newest = {hold[0]: hold for hold in holds}.values()
+        # An ended hold stays listed while an older run may list it as open.
+        if holds := [hold for hold in newest if hold[2] or runs]:
+            runs.append((store.add_node(_HOLDS.encode(holds), compress=False), len(holds)))
         self.changes.clear()
 
     def keys(self, name: str, index: int, after: HoldKey, limit: int) -> list[HoldKey] | None:
@@ -56,10 +54,7 @@ class IncomingHolds:
         own = (key for _, key, payees in self._holds_at(index) if name in payees and key > after)
         return nsmallest(limit, own)
 
-    def _holds_at(self, index: int) -> Iterator[_Hold]:
-        changed = {hold[0]: hold for hold in self.changes if hold[1][1] <= index}
-        yield from changed.values()
-        for link in self._store.head.hold_buckets.values():
-            yield from (
-                one for one in _HOLDS.decode(self._store.node(link)) if one[0] not in changed
-            )
+    def _holds_at(self, index: int) -> Iterable[_Hold]:
+        runs = [_HOLDS.decode(self._store.node(link)) for link, _ in self._store.head.hold_runs]
+        changes = (hold for hold in self.changes if hold[1][1] <= index)
+        return {hold[0]: hold for hold in chain(*runs, changes)}.values()

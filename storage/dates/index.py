@@ -31,7 +31,7 @@ from bitnexus.consensus.accounts.results import (
     decode_result,
 )
 from bitnexus.consensus.decisions import EFFECTIVE, SALT_BYTES, decode_stored
-from bitnexus.storage.dates import tree
+from bitnexus.storage.dates import id_tree, tree
 from bitnexus.storage.dates.declines import Declines
 from bitnexus.storage.dates.incoming import IncomingHolds
 from bitnexus.storage.dates.records import ACCOUNTS, Codec, Link
@@ -86,7 +86,7 @@ class AccountRecord(msgspec.Struct, array_like=True, gc=False):
     """The sorted rows that are not in the tree yet."""
     root: list[Branch] = []
     holds: Link = b""
-    """The changes of the open holds, if there are any."""
+    """The changes of each open hold, in a `storage.dates.id_tree`."""
     marks: Link = b""
     """The places of the newest versions that are multiples of `MARK_VERSIONS`."""
     is_indexed: bool = True
@@ -94,7 +94,7 @@ class AccountRecord(msgspec.Struct, array_like=True, gc=False):
 
 _RECORD: Final = Codec(AccountRecord)
 _PLACES: Final = Codec(list[tuple[int, int]])
-_HOLDS: Final = Codec(list[tuple[bytes, _Changes]])
+_CHANGES: Final = Codec(_Changes)
 
 
 class DateIndex:
@@ -195,8 +195,8 @@ class DateIndex:
 
     def hold_places(self, record: AccountRecord, before: Place, limit: int) -> list[Place]:
         """Return the newest entries before a place, of the holds that still reserve money."""
-        holds = _HOLDS.decode(self.store.node(record.holds)) if record.holds else []
-        reserving = (changes for _, changes in holds if sum(units for _, units in changes))
+        holds = map(_CHANGES.decode, id_tree.values(self.store, record.holds))
+        reserving = (changes for changes in holds if sum(units for _, units in changes))
         places = (key[1:] for changes in reserving for key, _ in changes if key[1:] < before)
         return [Place(*place) for place in nlargest(limit, places)]
 
@@ -213,28 +213,31 @@ class DateIndex:
             record.marks = self.store.add_node(_PLACES.encode(places[-_MARKS:]))
 
     def _extend(self, record: AccountRecord, entries: list[_Entry]) -> None:
-        rows, holds = record.rows, None
+        rows = record.rows
+        steps: defaultdict[bytes, list[tuple[Key, int, bool]]] = defaultdict(list)
         for entry in entries:
             hold, change, record.held = entry.hold, entry.held - record.held, entry.held
             rows.append((*entry.key, 0, entry.amount, change, entry.balance, entry.held))
-            if hold is None or not (change or hold.has_ended):
-                continue
-            if holds is None:
-                holds = dict(
-                    _HOLDS.decode(self.store.pop_node(record.holds)) if record.holds else ()
-                )
-            if change:
-                changes = holds.setdefault(hold.transfer, [])
-                if (corrections := _add_change(changes, entry.key, change)) is None:
-                    record.is_indexed, record.rows = False, []
-                    return
-                rows += corrections
-            if hold.has_ended:
-                holds.pop(hold.transfer, None)
-        if holds is not None:
-            record.holds = self.store.add_node(_HOLDS.encode([*holds.items()])) if holds else b""
+            if hold is not None and (change or hold.has_ended):
+                steps[hold.transfer].append((entry.key, change, hold.has_ended))
+
+        def update_hold(hold_id: bytes, stored: bytes) -> bytes:
+            changes = _CHANGES.decode(stored) if stored else []
+            for key, change, has_ended in steps[hold_id]:
+                if change and record.is_indexed:
+                    corrections = _add_change(changes, key, change)
+                    record.is_indexed = corrections is not None
+                    rows.extend(corrections or ())
+                if has_ended:
+                    return b""
+            return _CHANGES.encode(changes)
+
+        if steps:
+            record.holds = id_tree.update(self.store, record.holds, sorted(steps), update_hold)
         rows.sort()
-        if len(rows) >= INLINE_ROWS:
+        if not record.is_indexed:
+            record.rows = []
+        elif len(rows) >= INLINE_ROWS:
             record.root, record.rows = tree.insert(self.store, record.root, rows), []
 
 

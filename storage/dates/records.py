@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 ACCOUNTS: Final = "accounts"
 NODES: Final = "nodes"
-LAYOUT: Final = Layout("dates", 3, (ACCOUNTS, NODES))
+LAYOUT: Final = Layout("dates", 4, (ACCOUNTS, NODES))
 _SALT: Final = b"salt"
 _HEAD: Final = b"head"
 _NUMBER_BYTES: Final = 6
@@ -72,9 +72,10 @@ class Head(msgspec.Struct, array_like=True):
     index: int = 0  # the genesis block has no decisions
     hash: bytes = b""
     last_node: int = 0
-    hold_buckets: dict[int, Link] = {}
+    hold_runs: list[tuple[Link, int]] = []
+    """The runs of `storage.dates.incoming`, oldest first, each with its length."""
     holds_index: int = 0
-    """The last block that has changed `hold_buckets` (`storage.dates.incoming`)."""
+    """The last block that has changed `hold_runs`."""
     declines: bytes = b""
     """The encoded root of `storage.dates.declines`."""
 
@@ -120,11 +121,11 @@ class RecordStore:
         value = self._verified(NODES, key, self._read(NODES, key), mac)
         return zlib.decompress(value, _RAW_DEFLATE)
 
-    def add_node(self, value: bytes) -> Link:
-        """Store a value under a new number."""
+    def add_node(self, value: bytes, *, compress: bool = True) -> Link:
+        """Store a value under a new number. Compression is wasted on ids and MACs."""
         self.head.last_node += 1
         key = self.head.last_node.to_bytes(_NUMBER_BYTES)
-        return key + self.put(NODES, key, zlib.compress(value, 1, _RAW_DEFLATE))
+        return key + self.put(NODES, key, zlib.compress(value, int(compress), _RAW_DEFLATE))
 
     def pop_node(self, link: Link) -> bytes:
         """Delete a node, and return its value."""

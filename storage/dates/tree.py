@@ -159,7 +159,7 @@ def _leaves(store: RecordStore, rows: list[Row]) -> list[Branch]:
             last_block=max(blocks),
             totals=totals_of(part),
         )
-        for part in _split(rows, LEAF_ROWS)
+        for part in split(rows, LEAF_ROWS)
     ]
 
 
@@ -194,11 +194,11 @@ def _parents(store: RecordStore, branches: list[Branch]) -> list[Branch]:
             last_block=max(one.last_block for one in part),
             totals=combined([one.totals for one in part]),
         )
-        for part in _split(branches, FANOUT)
+        for part in split(branches, FANOUT)
     ]
 
 
-def _split(items: list[_Item], limit: int) -> list[list[_Item]]:
+def split(items: list[_Item], limit: int) -> list[list[_Item]]:
     """Split a list evenly into the fewest parts of at most `limit` items."""
     size, count = len(items), -(-len(items) // limit)
     return [items[size * part // count : size * (part + 1) // count] for part in range(count)]

@@ -11,8 +11,8 @@ from random import Random
 import pytest
 
 from bitnexus.node.testing.node import MemoryNode
+from bitnexus.storage.dates import id_tree, records, tree
 from bitnexus.storage.dates import index as date_index
-from bitnexus.storage.dates import records, tree
 from bitnexus.storage.dates.index import LAST_DAY, DateIndex, day_number, day_text
 from bitnexus.storage.dates.records import RecordStore
 from bitnexus.storage.errors import DamagedStoreError
@@ -44,6 +44,7 @@ def tiny(monkeypatch):
         monkeypatch.setattr(date_index, name, value)
     monkeypatch.setattr(tree, "LEAF_ROWS", 6)
     monkeypatch.setattr(tree, "FANOUT", 3)
+    monkeypatch.setattr(id_tree, "NODE_ITEMS", 2)
 
 
 @contextmanager

@@ -1,0 +1,72 @@
+"""A B-tree that maps ids to bytes. An update rewrites only the paths to the changed ids.
+
+A node repeats the links of its children, so the link of the root authenticates the whole map,
+including the absence of an id. An empty node is removed, but small nodes are not merged.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.storage.dates.records import Codec, Link
+from bitnexus.storage.dates.tree import split
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from bitnexus.storage.dates.records import RecordStore
+
+NODE_ITEMS: Final = 64
+
+_Items = list[tuple[bytes, bytes]]
+"""The sorted ids of a leaf with their values, or each child's first id with its link."""
+_NODE: Final = Codec(tuple[bool, _Items])
+"""Whether the node is a leaf, and its items."""
+
+
+def update(
+    store: RecordStore, root: Link, ids: list[bytes], change: Callable[[bytes, bytes], bytes]
+) -> Link:
+    """Set each of the sorted ids to `change(id, value)`, and return the new root.
+
+    An empty value stands for a missing id, and an empty link for an empty map.
+    """
+    nodes = _update(store, root, ids, change)
+    while len(nodes) > 1:
+        nodes = _add_nodes(store, nodes, is_leaf=False)
+    return nodes[0][1] if nodes else b""
+
+
+def values(store: RecordStore, root: Link) -> Iterator[bytes]:
+    """Yield all values."""
+    is_leaf, items = _NODE.decode(store.node(root)) if root else (True, [])
+    for _, value in items:
+        yield from (value,) if is_leaf else values(store, value)
+
+
+def _update(
+    store: RecordStore, link: Link, ids: list[bytes], change: Callable[[bytes, bytes], bytes]
+) -> _Items:
+    """Replace a node, and return the first id and the link of each node that takes its place."""
+    is_leaf, items = _NODE.decode(store.pop_node(link)) if link else (True, [])
+    if is_leaf:
+        leaf = dict(items)
+        for one in ids:
+            if value := change(one, leaf.pop(one, b"")):
+                leaf[one] = value
+        return _add_nodes(store, sorted(leaf.items()), is_leaf=True)
+    ends = [bisect_left(ids, first) for first, _ in items[1:]]
+    children: _Items = []
+    for (first, child), start, end in zip(items, [0, *ends], [*ends, len(ids)], strict=True):
+        children += (
+            _update(store, child, ids[start:end], change) if start < end else [(first, child)]
+        )
+    return children if len(children) == 1 else _add_nodes(store, children, is_leaf=False)
+
+
+def _add_nodes(store: RecordStore, items: _Items, *, is_leaf: bool) -> _Items:
+    return [
+        (part[0][0], store.add_node(_NODE.encode((is_leaf, part)), compress=False))
+        for part in split(items, NODE_ITEMS)
+    ]

@@ -1,0 +1,71 @@
+"""The structures of open holds equal a dictionary, and a change costs little among many holds."""
+
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from bitnexus.storage.dates import id_tree
+from bitnexus.storage.dates.incoming import IncomingHolds
+from bitnexus.storage.dates.records import RecordStore
+
+
+@pytest.fixture
+def store(tmp_path):
+    made = RecordStore(tmp_path / "dates", secret=b"secret", reserve_bytes=0)
+    with closing(made.environment):
+        yield made
+
+
+def unsaved_bytes(store):
+    return sum(map(len, store._unsaved.values()))
+
+
+def test_the_id_tree_equals_a_dictionary_and_leaves_no_node_behind(store, monkeypatch):
+    monkeypatch.setattr(id_tree, "NODE_ITEMS", 3)
+    chance, model, root = Random(1), {}, b""
+
+    def change(key, value):
+        assert model.pop(key, b"") == value
+        if chance.random() < kept_share:
+            model[key] = chance.randbytes(4)
+        return model.get(key, b"")
+
+    for kept_share in [0.9] * 40 + [0.1] * 80 + [0.9] * 20 + [0]:
+        ids = {chance.randbytes(1) for _ in range(chance.choice([1, 5, 60]))}
+        root = id_tree.update(store, root, sorted(ids if kept_share else model), change)
+        assert [model[key] for key in sorted(model)] == list(id_tree.values(store, root))
+    assert (b"", 0) == (root, unsaved_bytes(store))
+
+
+def test_a_change_of_one_id_rewrites_one_path(store):
+    chance = Random(2)
+    ids = sorted(chance.randbytes(16) for _ in range(20_000))
+    root = id_tree.update(store, b"", ids, lambda *_: b"value")
+    store.save()
+    id_tree.update(store, root, [ids[9_999]], lambda *_: b"other")
+    assert unsaved_bytes(store) < 10_000
+
+
+def test_incoming_holds_equal_a_dictionary(store):
+    chance, model, incoming = Random(3), {}, IncomingHolds(store)
+    for index in range(1, 300):
+        for position in range(chance.choice([1, 2, 30])):
+            hold_id, payees = chance.randbytes(1), chance.choice([[], ["ada"], ["bob"]])
+            incoming.changes.append((hold_id, (7, index, position), payees))
+            model[hold_id] = (7, index, position), payees
+        if chance.random() < 0.7:
+            incoming.merge()
+        expected = sorted(key for key, payees in model.values() if "ada" in payees)
+        assert expected == incoming.keys("ada", index, (0, 0, 0), 999)
+
+
+def test_saves_of_incoming_holds_do_not_rewrite_the_older_holds(store):
+    chance, incoming, written = Random(4), IncomingHolds(store), []
+    for index, count in enumerate([20_000] + [200] * 20):
+        incoming.changes += [(chance.randbytes(16), (7, index, n), ["ada"]) for n in range(count)]
+        incoming.merge()
+        written.append(unsaved_bytes(store))
+        store.save()
+    assert sum(written[1:]) < written[0]
+    assert len(store.head.hold_runs) <= 5
