@@ -27,8 +27,8 @@ EQUIVALENCE_TESTS: Final = (
     "tests/consensus/test_plain.py",
     "tests/node/api/test_fast_decoder.py",
     "tests/node/api/test_fast_responses.py",
-    "tests/storage/test_index_records.py",
-    "tests/storage/test_row_offsets.py",
+    "tests/storage/index/test_index_records.py",
+    "tests/storage/index/test_row_offsets.py",
 )
 FALLBACK_TESTS: Final = (
     "tests/cluster/test_c_library_real.py",
@@ -45,10 +45,10 @@ FALLBACK_TESTS: Final = (
     "tests/cluster/offline/test_payment_chains.py",
     "tests/node/runtime/test_bulk_copy.py",
     "tests/node/test_stored_data.py",
-    "tests/storage/test_index.py",
-    "tests/storage/test_index_records.py",
-    "tests/storage/test_indexer.py",
-    "tests/storage/test_row_offsets.py",
+    "tests/storage/index/test_index.py",
+    "tests/storage/index/test_index_records.py",
+    "tests/node/index/test_indexer.py",
+    "tests/storage/index/test_row_offsets.py",
     "tests/e2e",
 )
 TESTS: Final = {"sanitized": EQUIVALENCE_TESTS, "absent": FALLBACK_TESTS}

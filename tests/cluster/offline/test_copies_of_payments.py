@@ -23,7 +23,7 @@ from tests.node.payment_books import blocks_of, payment_ledger
 from tests.postgres_fixture import database, postgres
 from tests.storage.bank import Bank
 from tests.storage.builders import ROOT
-from tests.storage.test_checkpoint_schema import as_node
+from tests.storage.postgres.test_checkpoint_schema import as_node
 
 __all__ = ["database", "postgres"]
 

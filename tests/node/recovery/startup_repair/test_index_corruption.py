@@ -37,9 +37,9 @@ from bitnexus.storage.index.store import IndexStore, remove_index, user_key
 from tests.node.real_nodes import cluster_folders
 from tests.node.recovery.startup_repair.test_block_corruption import quick, quiet, until, write
 from tests.storage.builders import Author
+from tests.storage.chain.test_salvage import damage
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store, rows_of
 from tests.storage.index_rows import move_row
-from tests.storage.test_salvage import damage
 
 USERS = ("ada", "bob")
 

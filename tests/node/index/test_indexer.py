@@ -27,6 +27,9 @@ from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from tests.node.transport_members import until
 from tests.storage.builders import RESERVE_BYTES, Author
+from tests.storage.chain_folder import author
+
+__all__ = ["author"]
 
 
 @dataclass

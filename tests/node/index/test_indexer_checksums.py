@@ -13,9 +13,9 @@ from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.storage.chain.rows import NUMBER, count_of, header_record, sum_of
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
-from tests.storage.test_indexer import chain
+from tests.node.index.test_indexer import author, chain
 
-__all__ = ["chain"]
+__all__ = ["author", "chain"]
 
 
 def indexer_with_blocks(*verified):

@@ -100,7 +100,7 @@ def test_kill_during_a_migration_leaves_a_consistent_version(old, step, version)
     """Earlier steps are kept, and the next open resumes with the interrupted step."""
     code = (
         "import sys; from pathlib import Path;"
-        "from tests.storage.test_migrations import open_new; open_new(Path(sys.argv[1]))"
+        "from tests.storage.lmdb.test_migrations import open_new; open_new(Path(sys.argv[1]))"
     )
     ended = subprocess.run(
         [sys.executable, "-c", code, str(old)],

@@ -21,7 +21,7 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from tests.node.archive_stage import make_folder
 from tests.storage.bank import ANN, Bank
-from tests.storage.test_checkpoint_schema import as_node, fetch
+from tests.storage.postgres.test_checkpoint_schema import as_node, fetch
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 

@@ -7,7 +7,7 @@ from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.schema import OutdatedViewsError, installed_version
 from tests.storage.bank import Bank
-from tests.storage.test_checkpoint_schema import as_node, fetch
+from tests.storage.postgres.test_checkpoint_schema import as_node, fetch
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
