@@ -30,6 +30,18 @@ NODE_ORDER: Final = (
 ).split()
 """The directories and modules of node/. Each may import only itself and those before it."""
 
+INNER_ORDER: Final = {
+    "node.system": "printable allocator * aio limits files log",
+    "node.protocol": "amounts rights errors outcomes json_types account_types operation_results "
+    "tree_types public_keys client_keys input *",
+    "node.keys": "identity file_modes access *",
+    "node.proofs": "* witness",
+    "node.recovery": "bootstrap repository startup_repair *",
+    "node.api": "* http zmq_port",
+    "cluster.bookkeeping": "* imports reports reconcile",
+}
+"""The same rule within some directories. `*` stands for all entries that are not named."""
+
 PACKAGE: Final = "bitnexus"
 """The package that contains all layers except `tools`, which is not installed."""
 
@@ -161,6 +173,25 @@ def node_import_order(source: Source) -> list[str]:
         for each in imports_of(source, source.nodes)
         for name in later
         if f"{each.module}.{each.name}.".startswith(f"{PACKAGE}.node.{name}.")
+    ]
+
+
+def inner_import_order(source: Source) -> list[str]:
+    """Within the directories of INNER_ORDER, imports follow that order."""
+    _, *parts = source.module.split(".")
+    directory = ".".join(parts[:2])
+    if directory not in INNER_ORDER or len(parts) < 3:
+        return []
+    order, prefix = INNER_ORDER[directory].split(), f"{PACKAGE}.{directory}."
+
+    def rank(name: str) -> int:
+        return order.index(name if name in order else "*")
+
+    return [
+        source.at(each.line, f"{directory}.{parts[2]} may not import {directory}.{name}")
+        for each in imports_of(source, source.nodes)
+        if (target := f"{each.module}.{each.name}").startswith(prefix)
+        if rank(name := target.removeprefix(prefix).split(".")[0]) > rank(parts[2])
     ]
 
 

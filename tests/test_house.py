@@ -138,6 +138,13 @@ def test_an_import_against_the_order_of_node_is_found(path, text, expected):
     assert [True] * bool(expected) == [expected in breach for breach in breaches]
 
 
+def test_merged_directories_keep_their_inner_order():
+    expect_none([breach for one in sources() for breach in house_rules.inner_import_order(one)])
+    planted = Source("node/api/routes.py", "from bitnexus.node.api.http import server")
+    (breach,) = house_rules.inner_import_order(planted)
+    assert "node.api.routes may not import node.api.http" in breach
+
+
 def test_nothing_is_left_unfinished() -> None:
     """No file contains a marker for unfinished work."""
     texts = [path for path in files_under(ROOT) if path.suffix in TEXT_SUFFIXES]
