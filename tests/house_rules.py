@@ -180,7 +180,7 @@ def inner_import_order(source: Source) -> list[str]:
     """Within the directories of INNER_ORDER, imports follow that order."""
     _, *parts = source.module.split(".")
     directory = ".".join(parts[:2])
-    if directory not in INNER_ORDER or len(parts) < 3:
+    if source.layer not in LAYERS[:-1] or directory not in INNER_ORDER or len(parts) < 3:
         return []
     order, prefix = INNER_ORDER[directory].split(), f"{PACKAGE}.{directory}."
 

@@ -40,6 +40,7 @@ class Ledger:
 
     async def hold(self, holds: int) -> str:
         """Place holds on the payers in turn, and return the id of the last hold."""
+        batch = []
         for start in range(0, holds, _BATCH):
             batch = [
                 NewTransfer(

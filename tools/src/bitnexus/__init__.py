@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.moved_modules import MovedModules
 
-sys.meta_path.append(MovedModules())  # type: ignore[arg-type]  # see its `find_spec`
+sys.meta_path.append(MovedModules())
 
 if TYPE_CHECKING:
     # The names are grouped by module. The import sorter would give each its own statement.
