@@ -1,4 +1,4 @@
-// Writes statements and trial balances as CSV (RFC 4180). The output must match that of cluster/bookkeeping/reports/tables.py.
+// Writes CSV files (RFC 4180). Statements and trial balances must match those of cluster/bookkeeping/reports/tables.py.
 
 import { exactAmount } from "./money.js";
 import { writeJson } from "./api.js";
@@ -8,6 +8,7 @@ const RECORD_COLUMNS = ["time_utc", "kind", "amount", "currency", "details", "id
 const ACCOUNT_COLUMNS = [
   "date", "recorded", "kind", "status", "counterparty", "memo", "reference", "amount", "balance", "held", "currency", "transfer",
 ];
+const TRANSFER_COLUMNS = ["date", "time_utc", "kind", "status", "account", "amount", "currency", "memo", "reference", "metadata", "transfer", "original"];
 const TRIAL_BALANCE_COLUMNS = ["account", "currency", "opening", "money_in", "money_out", "balance", "from", "to", "block", "locked"];
 /** Matches the start of a spreadsheet formula, including after `;` or a tab, which some spreadsheets treat as separators. */
 const FORMULA = /(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])/g;
@@ -27,6 +28,13 @@ export function statementCsv(statement, { from, to }) {
 export const trialBalanceCsv = ({ rows, read_index: index, locked }, { from = "", to = "" }) => csvOf([TRIAL_BALANCE_COLUMNS, ...rows.map(({ name, own }) => [
   asText(name), own.currency, own.opening, own.money_in, own.money_out, own.balance, from, to, String(index), locked ? "yes" : "no",
 ])]);
+
+/** Return the CSV text for transfers, with one line for each posting. A transfer without postings has one line. */
+export const transfersCsv = (rows) => csvOf([TRANSFER_COLUMNS, ...rows.flatMap((row) => {
+  const details = [asText(row.memo ?? ""), asText(row.reference ?? ""), detailsOf(row.metadata ?? {}), row.id, row.original ?? ""];
+  const postings = row.postings.length > 0 ? row.postings : [{ account: "", amount: "", currency: "" }];
+  return postings.map(({ account, amount, currency }) => [row.date, timeCell(row.timestamp), row.kind, row.status, asText(account), amount, currency, ...details]);
+})]);
 
 // Excel needs the byte order mark to detect UTF-8.
 const csvOf = (lines) => `\ufeff${lines.map((cells) => `${cells.map(quoted).join(",")}\r\n`).join("")}`;

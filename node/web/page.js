@@ -19,7 +19,7 @@ import { HealthView } from "./health.js";
 import { MonthEndView } from "./month_end.js";
 import { Overview } from "./overview.js";
 import { TransferView } from "./transfer.js";
-import { TransfersView } from "./transfers.js";
+import { TransfersView } from "./transfers_view.js";
 import { Title, focusTitle, clearCache } from "./components.js";
 import { printable } from "./printable.js";
 import { RecordView } from "./record.js";

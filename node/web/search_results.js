@@ -23,8 +23,8 @@ export const SearchView = ({ subject: text, clusterState: { cluster } }) => html
       : html`<span class="soft">No block has this number. The newest block is ${number(cluster.applied_index)}.</span>`}</p></div></section>`}
   <section class="card" aria-label="What to try"><h2>What to try</h2>
     <p>Enter the whole reference or id with its prefix, such as <code>order-${INDEX.test(text) ? text : 17}</code>. Letter case matters.</p>
-    <p>Amounts, dates, memos and metadata are not searched. To find a payment by amount or date, open the payer's or the payee's${" "}
-      <a href=${addressOf("accounts")}>account</a> and filter its entries.</p>
+    <p>This page does not search amounts, dates, memos or metadata. The search on the${" "}
+      <a href=${addressOf("transfers", null, { memo: text })}>Transfers page</a> does.</p>
     <p><a href=${addressOf("user", text)}>Show the records of the user <bdi>${text}</bdi></a></p></section>`;
 
 export function MatchingAccounts({ text }) {

@@ -1,19 +1,15 @@
-// The transfers view, which lists the latest transfers or the transfers with a reference, and the parts of a transfer's row.
+// The table of transfers, and the parts of a transfer's row.
 
 import { html } from "./html.js";
-import { addressOf, go } from "./router.js";
-import { NewButtons } from "./new_buttons.js";
-import { AccountLink, Day, Freshness, PageLink, QueryResult, Title, useQuery } from "./components.js";
+import { addressOf } from "./router.js";
+import { AccountLink, Day } from "./components.js";
 import { declineText } from "./declines.js";
-import { fetchFresh, findTransfers } from "./history.js";
 import { Money } from "./money.js";
 import { padded, partiesOf, refundedOf, sideOf, totalsOf } from "./remainders.js";
 import { label, number } from "./format.js";
 
 export const ACTIVITY_PATH = "api/v1/ledger/activity";
-const PAGE_ROWS = 50;
 const SHOWN_NAMES = 2;
-const OUTCOMES = [["", "All"], ["accepted", "Accepted"], ["declined", "Declined"]];
 const KINDS = new Map([
   ["open", "Account opened"], ["update", "Account changed"], ["lock_period", "Period lock"],
   ["void", "Release"], ["expire", "Expiry"], ["reverse", "Refund"],
@@ -22,36 +18,6 @@ const STATUSES = new Map([["voided", "Released"], ["reversed", "Refunded"]]);
 
 export const transferAddress = (id) => addressOf("transfer", id);
 export const kindText = (kind) => KINDS.get(kind) ?? label(kind);
-
-export function TransfersView({ filters, access }) {
-  const { reference, outcome = "", after } = filters;
-  const found = useQuery(`transfers ${JSON.stringify(filters)}`, () => (reference
-    ? findTransfers({ reference, after, limit: PAGE_ROWS })
-    : fetchFresh(ACTIVITY_PATH, { outcome, after, limit: PAGE_ROWS })));
-  const search = (event) => {
-    event.preventDefault();
-    go(addressOf("transfers", null, { reference: new FormData(event.target).get("reference").trim() }));
-  };
-  const nothing = (data) => {
-    if (reference) return after ? "No further transfer has this reference." : "No transfer has this reference. A reference must match exactly.";
-    return data.next ? "No matching transfers in these blocks. Older blocks may have some." : "No matching transfers.";
-  };
-  return html`
-    <div class="heading"><${Title} kind=${reference && "Transfers with the reference"}><bdi>${reference ?? "Transfers"}</bdi><//><${NewButtons} access=${access} /></div>
-    <div class="heading">
-      <nav class="choices" aria-label="Outcome">${OUTCOMES.map(([value, title]) => html`
-        <a href=${addressOf("transfers", null, { outcome: value })} aria-current=${!reference && value === outcome ? "true" : null}>${title}</a>`)}</nav>
-      <form class="find" key=${reference} onSubmit=${search}>
-        <input type="search" name="reference" aria-label="Reference" placeholder="Reference" defaultValue=${reference} /><button>Find</button></form>
-    </div>
-    <${QueryResult} of=${found}>${(data) => html`
-      <${Freshness} data=${data} />
-      ${data.transfers.length ? html`<div class="panel"><${TransferTable} rows=${data.transfers} /></div>` : html`<p class="empty">${nothing(data)}</p>`}
-      <nav class="pages" aria-label="Pages">
-        <${PageLink} to=${after && addressOf("transfers", null, { reference, outcome })}>${reference ? "Oldest" : "Newest"}<//>
-        <${PageLink} to=${data.next && addressOf("transfers", null, { reference, outcome, after: data.next })}>${reference ? "Newer" : "Older"}<//>
-      </nav>`}<//>`;
-}
 
 /** `otherRow` renders a row that is not a transfer. */
 export const TransferTable = ({ rows, otherRow }) => html`

@@ -1,0 +1,120 @@
+// The search of the transfers view: its form, and a scan that shows its progress and can be stopped or saved as CSV.
+
+import { useEffect, useRef, useState } from "./vendor/preact.js";
+import { html } from "./html.js";
+import { InputError, readAmount } from "./amount_input.js";
+import { ErrorNote, Freshness, saveFile, useAction } from "./components.js";
+import { transfersCsv } from "./csv.js";
+import { fetchFresh } from "./history.js";
+import { useScan } from "./scan.js";
+import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
+import { count, number } from "./format.js";
+
+const PAGE_ROWS = 50;
+const FILE_PAGE_ROWS = 1000;
+const METADATA = "metadata.";
+const FIELDS = [
+  ["under", "Account or group", { type: "text", placeholder: "customers:ada" }],
+  ["memo", "Memo contains", { type: "text" }],
+  ["min_amount", "Minimum amount", { type: "text", inputmode: "decimal" }],
+  ["max_amount", "Maximum amount", { type: "text", inputmode: "decimal" }],
+  ["from", "First day", { type: "date", max: "9999-12-31" }],
+  ["to", "Last day", { type: "date", max: "9999-12-31" }],
+  ["currency", "Currency", { type: "text" }],
+];
+
+/** Return the filters of an address that make a search. They have the names of the API's parameters. */
+export const searchIn = (filters) => Object.fromEntries(Object.entries(filters)
+  .filter(([name, value]) => name.startsWith(METADATA) || (value && FIELDS.some(([field]) => field === name))));
+
+/** The inputs are uncontrolled, so that a poll cannot erase them. */
+export function SearchForm({ search, onSearch }) {
+  const [submit, , problem] = useAction((event) => {
+    event.preventDefault();
+    onSearch(readForm(new FormData(event.target)));
+  });
+  const isSearch = Object.keys(search).length > 0;
+  const keys = Object.keys(search).filter((name) => name.startsWith(METADATA));
+  return html`
+    <details class="fold screen-only" open=${isSearch}><summary>Search by metadata, amount, date or memo</summary>
+      <form class="filters period search-fields" aria-label="Search transfers" autocomplete="off" onSubmit=${submit}>
+        ${(keys.length > 0 ? keys : [METADATA]).map((name) => html`
+          <label>Metadata key<input type="text" name="key" placeholder="invoice" defaultValue=${name.slice(METADATA.length)} /></label>
+          <label>Metadata value<input type="text" name="value" defaultValue=${search[name]} /></label>`)}
+        ${FIELDS.map(([name, title, attributes]) => html`<label>${title}<input name=${name} ...${attributes} defaultValue=${search[name]} /></label>`)}
+        <p class="take-away"><button class="main">Search</button>
+          ${isSearch && html`<button type="button" class="link" onClick=${() => onSearch({})}>Show all</button>`}</p>
+      </form>
+      ${problem && html`<${ErrorNote} problem=${problem} />`}
+    </details>`;
+}
+
+/** Convert the form's fields to filters. Throws InputError. */
+function readForm(form) {
+  const search = Object.fromEntries(FIELDS.map(([name]) => [name, form.get(name).trim()]));
+  search.currency = search.currency.toUpperCase();
+  search.min_amount &&= readAmount(search.min_amount, undefined, "the minimum amount");
+  search.max_amount &&= readAmount(search.max_amount, undefined, "the maximum amount");
+  const values = form.getAll("value");
+  form.getAll("key").forEach((key, place) => {
+    const [name, value] = [key.trim(), values[place].trim()];
+    if (!name !== !value || METADATA + name in search) throw new InputError("Enter each metadata key once, with its value.");
+    if (name) search[METADATA + name] = value;
+  });
+  return search;
+}
+
+export function SearchResults({ query }) {
+  const firstPage = useRef(null);
+  const [shown, setShown] = useState(PAGE_ROWS);
+  const isSaving = useRef(false);
+  const scan = useScan("transfers", async (after) => {
+    // A request omits empty values, so the node would not apply this filter.
+    if (Object.keys(query).some((name) => name.startsWith(METADATA) && !query[name])) throw new InputError("Enter a value for each metadata key.");
+    const page = await fetchFresh(ACTIVITY_PATH, { ...query, after, limit: isSaving.current ? FILE_PAGE_ROWS : PAGE_ROWS });
+    firstPage.current ??= page;
+    return page;
+  }, { rows: PAGE_ROWS });
+  const { rows, isBusy, isDone, problem } = scan;
+  const save = () => saveFile(isDone ? "transfers.csv" : "transfers-partial.csv", transfersCsv(rows), "text/csv;charset=utf-8");
+  useEffect(() => {
+    if (isBusy) return;
+    if (isDone && isSaving.current) save();
+    isSaving.current = false;
+  }, [isBusy]);
+  const saveAll = () => {
+    isSaving.current = true;
+    scan.finish();
+  };
+  const showMore = () => {
+    setShown(Math.min(shown, rows.length) + PAGE_ROWS);
+    if (scan.resume && rows.length < shown + PAGE_ROWS) scan.resume();
+  };
+  return html`
+    <section aria-label="Search results">
+      ${firstPage.current && html`<${Freshness} data=${firstPage.current} />`}
+      <div class="heading scan"><${Progress} scan=${scan} newest=${firstPage.current?.read_index} />
+        <div class="take-away">
+          ${isBusy && html`<button type="button" onClick=${scan.stop}>Stop</button>`}
+          ${!isBusy && rows.length > 0 && html`<button type="button" onClick=${isDone ? save : saveAll}>Download ${isDone ? "" : "all as "}CSV</button>`}
+          ${scan.resume && rows.length > 0 && html`<button type="button" class="link" onClick=${save}>Download the ${count(rows.length, "transfer")} found so far</button>`}
+        </div></div>
+      ${problem && html`<${ErrorNote} problem=${problem} />`}
+      ${rows.length > 0 && html`<div class="panel"><${TransferTable} rows=${rows.slice(0, shown)} /></div>`}
+      ${(rows.length > shown || (scan.resume && !(problem instanceof InputError) && problem?.status !== 400)) && html`
+        <p class="pages"><button type="button" onClick=${showMore}>${rows.length > shown ? "Show more" : "Continue the search"}</button></p>`}
+    </section>`;
+}
+
+/** How far a scan has come from the block `newest` towards block 0. */
+function Progress({ scan: { rows, next, isBusy, isDone, problem }, newest }) {
+  const found = count(rows.length, "matching transfer");
+  if (isDone) return html`<p role="status">${rows.length > 0 ? found : "No matching transfers"}. The search is complete.</p>`;
+  if (!next) return html`<p role="status">${isBusy ? "Searching…" : !problem && "Stopped."}</p>`;
+  const searched = newest - blockOf(next);
+  return html`<p role="status"><progress aria-label="Blocks searched" max=${newest} value=${searched} />
+    ${isBusy ? "Searching… " : ""}${found} in the newest ${number(searched)} of ${count(newest, "block")}.</p>`;
+}
+
+/** Return the block index in the first eight bytes of a cursor. See node/api/history_query.py. */
+const blockOf = (cursor) => [...atob(cursor.replaceAll("-", "+").replaceAll("_", "/")).slice(0, 8)].reduce((index, byte) => index * 256 + byte.charCodeAt(0), 0);

@@ -1,0 +1,115 @@
+"""The search on the explorer's Transfers page."""
+
+import csv
+import json
+from urllib.parse import parse_qs
+
+import pytest
+from playwright.sync_api import expect
+
+from bitnexus.node.books import read_budget
+from tests.browser.test_page_accounts import MARKUP, PHONE, books, visit
+from tests.node.books_stage import pay
+
+__all__ = ["books"]
+pytestmark = pytest.mark.cluster
+
+
+def search(page, **fields):
+    form = page.get_by_role("form", name="Search transfers")
+    for label, text in fields.items():
+        form.get_by_label(label.replace("_", " ")).fill(text)
+    form.get_by_role("button", name="Search").click()
+
+
+def results(page):
+    return page.get_by_role("region", name="Search results")
+
+
+def download(page, name):
+    with page.expect_download() as started:
+        page.get_by_role("button", name=name).click()
+    with started.value.path().open(encoding="utf-8-sig", newline="") as file:
+        return started.value.suggested_filename, list(csv.DictReader(file))
+
+
+@pytest.mark.parametrize("context_options", [{}, PHONE])
+def test_a_search_is_part_of_the_address_and_can_be_saved(page, books):
+    node, (_, ada, shop) = books.node, books.run(books.open())
+    metadata = {"a&b": f"{ada} +1"}
+    details = {"metadata": metadata, "memo": f"={MARKUP}", "date": "2024-03-01"}
+    paid = books.run(node.transfer(ada, shop, "49.90", "EUR", **details))
+    books.run(node.transfer(ada, shop, "49.90", "EUR", memo="Other"))
+    refund = books.run(node.reverse(paid.id, memo="Refund"))
+    visit(page, books, "transfers", token="ada")
+    page.get_by_text("Search by metadata").click()
+    search(
+        page, Metadata_key="a&b", Metadata_value=f"{ada} +1", Minimum_amount="49,90", Currency="eur"
+    )
+    memos = results(page).locator("td.what a")
+    expect(memos).to_have_text(["Refund", f"={MARKUP}"])
+    assert {
+        "metadata.a&b": [f"{ada} +1"],
+        "min_amount": ["49.90"],
+        "currency": ["EUR"],
+    } == parse_qs(page.url.partition("?")[2])
+    page.reload()
+    expect(results(page)).to_contain_text("2 matching transfers. The search is complete.")
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+    name, rows = download(page, "Download CSV")
+    assert "transfers.csv" == name
+    assert {
+        (refund.id, ada, "49.90", "Refund"),
+        (refund.id, shop, "-49.90", "Refund"),
+        (paid.id, ada, "-49.90", f"'={MARKUP}"),
+        (paid.id, shop, "49.90", f"'={MARKUP}"),
+    } == {(row["transfer"], row["account"], row["amount"], row["memo"]) for row in rows}
+    assert metadata == json.loads(rows[-1]["metadata"])
+    search(page, Last_day="2024-03-01", Memo_contains="TEA", Account_or_group=ada)
+    expect(memos).to_have_text([f"={MARKUP}"])
+    page.go_back()
+    expect(memos).to_have_count(2)
+    page.get_by_role("link", name="Declined").click()
+    expect(results(page)).to_contain_text("No matching transfers. The search is complete.")
+
+
+def test_an_invalid_search_shows_no_transfers(page, books):
+    books.run(books.open())
+    for query, message in (
+        ("metadata.invoice=", "Enter a value for each metadata key"),
+        ("min_amount=2&max_amount=1", "is less than"),
+    ):
+        visit(page, books, f"transfers?{query}")
+        expect(page.get_by_role("alert")).to_contain_text(message)
+        expect(page.get_by_role("table")).to_have_count(0)
+    search(page, Minimum_amount="1,250")
+    expect(page.get_by_role("alert").first).to_contain_text("is ambiguous")
+
+
+def test_a_long_scan_can_be_stopped_and_continued_and_saves_all_results(page, books, monkeypatch):
+    _, ada, shop = books.run(books.open("1000"))
+    for count in (130, 1, 1, 1):
+        batch = [pay(ada, shop, "1", memo="needle")] * count
+        books.run(books.post("transfers/batch", {"transfers": batch}))
+    monkeypatch.setattr(read_budget, "SEARCHED_BYTES", 1)
+    held = []
+    page.route("**/activity?*after=*", lambda route: held.append(route))  # noqa: PLW0108 - Playwright sets an attribute
+    with page.expect_request("**/activity?*after=*"):
+        visit(page, books, "transfers?memo=needle")
+    status, newest = results(page).get_by_role("status"), books.node.applied_index
+    progress = f"1 matching transfer in the newest 0 of {newest} blocks."
+    expect(status).to_have_text(f"Searching… {progress}")
+    page.get_by_role("button", name="Stop").click()
+    expect(status).to_have_text(progress)
+    monkeypatch.undo()
+    with page.expect_response("**/activity?*after=*"):
+        held[0].continue_()
+    name, rows = download(page, "found so far")
+    assert ("transfers-partial.csv", 2, 1) == (name, len(rows), len(held))
+    page.unroute("**/activity?*after=*")
+    page.get_by_role("button", name="Continue the search").click()
+    expect(status).to_have_text(f"51 matching transfers in the newest 3 of {newest} blocks.")
+    name, rows = download(page, "Download all as CSV")
+    assert ("transfers.csv", 266, 133) == (name, len(rows), len({row["transfer"] for row in rows}))
+    page.get_by_role("button", name="Show more").click()
+    expect(results(page).locator("td.what")).to_have_count(101)
