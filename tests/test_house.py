@@ -207,6 +207,8 @@ def test_every_imported_library_is_a_requirement() -> None:
         allowed = for_tests if source.layer in {"tests", "tools", "docs"} else declared
         if source.path == PLUGIN:  # only pytest loads this file
             allowed = declared | {canonicalize_name(each.name) for each in requirements("pytest")}
+        if source.path == "node/client/tracing.py":  # only if the application has imported it
+            allowed = declared | {"opentelemetry-api"}
         for each in house_rules.imports_of(source, source.nodes):
             top = each.module.split(".")[0]
             if top in sys.stdlib_module_names or top in {house_rules.PACKAGE, "tools", "tests"}:

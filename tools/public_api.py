@@ -21,6 +21,7 @@ from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.routes import ROUTES
+from bitnexus.node.client.search import SearchFilters
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.operations import Details
 from bitnexus.node.protocol.problem_kinds import ProblemKind
@@ -35,6 +36,7 @@ LIST: Final = ROOT / "docs" / "public-api.txt"
 NOT_PUBLIC: Final = "command bench"
 """New entries with this prefix serve benchmarks, and are not added to the list."""
 
+_UNPACKED: Final = {f"Unpack[{one.__name__}]": one for one in (Details, SearchFilters)}
 _LITERALS: Final = (type(None), bool, int, float, str, bytes)
 
 
@@ -123,8 +125,8 @@ def _signature(function: Callable[..., object]) -> str:
         return ""
     shown = []
     for one in parameters:
-        if one.annotation == "Unpack[Details]":
-            keys = Details.__annotations__
+        if unpacked := _UNPACKED.get(one.annotation):
+            keys = unpacked.__annotations__
             shown += [inspect.Parameter(key, one.KEYWORD_ONLY, default=None) for key in keys]
         elif one.name != "self":
             shown.append(one.replace(annotation=one.empty, default=_default(one)))

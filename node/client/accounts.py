@@ -320,7 +320,7 @@ class AccountCalls(HttpCalls, WriteMethods):
             consistency=consistency,
         )
         path = f"{_ACCOUNTS}/{path_segment(account)}/statement"
-        async for page in self._pages(path, Statement, query, account):
+        async for page in self._pages("statement", path, Statement, query, account):
             yield page
 
     async def get_transfer(
@@ -634,7 +634,9 @@ class AccountCalls(HttpCalls, WriteMethods):
             after=after,
             consistency=consistency,
         )
-        async for page in self._pages(f"{LEDGER_PATH}account-tree", TreePage, query):
+        async for page in self._pages(
+            "account_tree", f"{LEDGER_PATH}account-tree", TreePage, query
+        ):
             yield page
 
     async def _batch_body(

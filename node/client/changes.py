@@ -11,6 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urljoin
 
+from msgspec.structs import replace
+
 from bitnexus.consensus.membership.rules import TRANSIENT_REFUSALS
 from bitnexus.node.client.errors import ProtocolError, UnknownChangeFateError
 from bitnexus.node.client.http import ConnectError, RequestError, origin_of
@@ -55,7 +57,7 @@ async def make_change(nodes: HttpNodes, request: Request, attempts: Attempts) ->
         UnavailableError: no leader was found in time. Nothing was changed.
         UnknownChangeFateError: the change may have been applied.
     """
-    answer_s = nodes.silence_s
+    answer_s, request = nodes.silence_s, replace(request, calls=attempts.calls)
     while True:
         url = nodes.urls[attempts.begin()]
         response: Response | None = None

@@ -14,6 +14,7 @@ from bitnexus.node.client.errors import NoHttpError, NotFoundError, ProtocolErro
 from bitnexus.node.client.lazy_imports import asyncio, urllib_parse
 from bitnexus.node.client.outcomes import refusal, validating
 from bitnexus.node.client.retrying import RETRIED, Attempts, Request, problem_of
+from bitnexus.node.client.tracing import traced
 from bitnexus.node.protocol.input.identifiers import describe_id, id_to_bytes, warn_if_ambiguous
 from bitnexus.node.protocol.input.signing import sign_all
 from bitnexus.node.protocol.shapes import Cluster
@@ -77,11 +78,12 @@ class HttpCalls:
         return decode_body(response, shape)
 
     def _pages(
-        self, path: str, shape: type[_Shape], query: dict[str, str], *subjects: str
+        self, call: str, path: str, shape: type[_Shape], query: dict[str, str], *subjects: str
     ) -> AsyncIterator[_Shape]:
-        """Yield all pages of the list at `path`."""
+        """Yield all pages of the list at `path`. Each page is traced under the name `call`."""
+        get = traced(call, self._get)
         return all_pages(
-            lambda **more: self._get(
+            lambda **more: get(
                 path, shape, query | query_of(**more), is_timed=True, subjects=subjects
             )
         )

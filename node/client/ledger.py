@@ -88,6 +88,7 @@ from bitnexus.node.client.retrying import (
     Request,
     check_token,
 )
+from bitnexus.node.client.tracing import trace_calls
 from bitnexus.node.protocol.client_keys import parse_key
 from bitnexus.node.protocol.input.account_requests import check_batch_size
 from bitnexus.node.protocol.input.identifiers import HashLike, IdLike, IdSource, to_hash
@@ -168,6 +169,7 @@ _ADDED_AT_ONCE: Final = 10_000
 _Shape = TypeVar("_Shape", bound=msgspec.Struct)
 
 
+@trace_calls
 class LedgerClient(ApprovalCalls, ProofCalls):
     """An asyncio ledger client with failover. Use it with `async with`, on one event loop.
 
@@ -503,7 +505,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         query = query_of(limit=_ADDED_AT_ONCE, consistency=consistency)
         query |= _selected(since, until, kind)
         totals, path = Totals(), f"{LEDGER_PATH}totals/{path_segment(user_id)}"
-        async for page in self._pages(path, TotalsPage, query):
+        async for page in self._pages("totals", path, TotalsPage, query):
             totals.merge(page.totals, page.without_amount)
         return replace(page, totals=totals.listed(), without_amount=totals.without_amount)
 

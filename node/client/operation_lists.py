@@ -9,6 +9,7 @@ from bitnexus.node.client.accounts import AccountCalls, BatchOutcomes
 from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
 from bitnexus.node.client.outcomes import validating
 from bitnexus.node.client.shared_requests import GroupWrite, operations_request
+from bitnexus.node.client.tracing import traced
 from bitnexus.node.client.write_requests import member_of
 from bitnexus.node.protocol.account_shapes import OperationResults, read_listed
 from bitnexus.node.protocol.input.operation_lists import ListMethods, check_size, first_with_id
@@ -18,12 +19,19 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.node.client.retrying import Attempts
-    from bitnexus.node.protocol.input.operation_lists import Draft
+    from bitnexus.node.protocol.input.operation_lists import AsyncOperations, Draft
     from bitnexus.node.protocol.operation_results import AnyResult
 
 
 class ListCalls(AccountCalls, ListMethods):
     """The methods `atomic` and `batch` of `LedgerClient`."""
+
+    def _list(
+        self, *, is_atomic: bool, is_dry_run: bool, timeout_s: float | None
+    ) -> AsyncOperations:
+        operations = super()._list(is_atomic=is_atomic, is_dry_run=is_dry_run, timeout_s=timeout_s)
+        operations.submit = traced("atomic" if is_atomic else "batch", operations.submit)
+        return operations
 
     async def _decide_list(
         self, drafts: Sequence[Draft], *, is_atomic: bool, is_dry_run: bool, timeout_s: float | None

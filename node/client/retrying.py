@@ -33,6 +33,7 @@ from bitnexus.node.client.http import (
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.subjects import subject_of
+from bitnexus.node.client.tracing import Call, begin_attempt, context_headers, current_calls
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.problem_kinds import (
     CLUSTER_ID_HEADER,
@@ -111,6 +112,8 @@ class Request(msgspec.Struct, frozen=True):
     is_timed: bool = False
     subjects: Sequence[str | None] = ()
     """The ids or accounts that the response may be about. None allows a success that names none."""
+    calls: Sequence[Call] = ()
+    """The traced calls that wait for the response."""
 
 
 _READ_CLUSTER: Final = Request("GET", "/api/v1/cluster")
@@ -259,6 +262,7 @@ class HttpNodes(NodePicker):
         self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]
     ) -> Response:
         """Try the nodes until one returns a final response. Raises OutOfTimeError."""
+        request = msgspec.structs.replace(request, calls=attempts.calls)
 
         async def ask(node: int) -> Response | Failure:
             url = self.urls[node]
@@ -314,11 +318,14 @@ class HttpNodes(NodePicker):
 
     async def attempt(self, url: str, request: Request, attempt_s: float) -> Response:
         """Send a request to one node, once. Raises RequestError or ClusterMismatchError."""
-        if url not in self._pin.checked:
-            deadline = monotonic() + attempt_s
-            await self._check_cluster(url, attempt_s)
-            attempt_s = max(_SHORTEST_ATTEMPT_S, deadline - monotonic())
-        return await self._send(url, request, attempt_s)
+        with begin_attempt(request.calls, url) as attempt:
+            if url not in self._pin.checked:
+                await self._check_cluster(url, attempt_s)
+                attempt_s = max(_SHORTEST_ATTEMPT_S, attempt.began_s + attempt_s - monotonic())
+            response = await self._send(url, request, attempt_s)
+            attempt.outcome = response.status_code
+            attempt.request_id = response.headers.get("x-request-id", "")
+        return response
 
     async def _read_status(self, node: int) -> Response:
         return await self.attempt(self.urls[node], _READ_CLUSTER, _STATUS_TIMEOUT_S)
@@ -376,7 +383,7 @@ class HttpNodes(NodePicker):
             self._with_password.get(url, url),
             request.path,
             parameters=parameters,
-            headers=self._pin_header(),
+            headers=self._pin_header() | context_headers(request.calls),
             body=request.body,
             # Shorter than the attempt, so that a connect timeout is reported as "not sent".
             connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
@@ -436,6 +443,7 @@ class Attempts:
         """Start a call. Raises UsageError if the client is closed or used on another loop."""
         self._loop = nodes.check_use()
         self._nodes = nodes
+        self.calls = current_calls()
         self.timeout_s = max(0.0, timeout_s)  # NaN also becomes 0
         self.is_shared = False
         """True if several calls share the request. `first_answer` then makes only one attempt."""
@@ -457,12 +465,13 @@ class Attempts:
         """Return the retry state of a request for new calls. It has their earliest deadline."""
         shared = copy(min(calls, key=attrgetter("_deadline")))
         shared.is_shared = True
+        shared.calls = tuple([call for one in calls for call in one.calls])
         return shared
 
     def after(self, shared: Attempts) -> Attempts:
         """Return the state of a shared request with this call's deadline, to continue alone."""
         own = copy(shared)
-        own.is_shared, own.timeout_s = False, self.timeout_s
+        own.is_shared, own.timeout_s, own.calls = False, self.timeout_s, self.calls
         own._deadline = self._deadline  # noqa: SLF001 - our own copy
         return own
 

@@ -18,6 +18,7 @@ from bitnexus.node.client.retrying import (
     failure_of,
     node_timeout_ms,
 )
+from bitnexus.node.client.tracing import begin_attempt
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.protocol.batch_limits import check_batch
 from bitnexus.node.protocol.outcomes import Wait
@@ -147,10 +148,11 @@ class Ports(NodePicker):
         async def ask(node: int) -> tuple[PortOutcome, ...] | Failure:
             link = self._links[node]
             try:
-                if not self._is_checked(node):
-                    await self._check_cluster(node, attempts.attempt_s())
-                incarnation = self._pin.incarnation
-                outcomes = await link.ask(make, attempts.attempt_s())
+                with begin_attempt(attempts.calls, self._names[node]):
+                    if not self._is_checked(node):
+                        await self._check_cluster(node, attempts.attempt_s())
+                    incarnation = self._pin.incarnation
+                    outcomes = await link.ask(make, attempts.attempt_s())
             except LinkError as error:
                 is_sent = error.may_be_recorded
                 return Failure(str(error), may_be_recorded=is_sent, is_unreachable=not is_sent)

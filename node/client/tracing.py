@@ -1,0 +1,217 @@
+"""Observes each call of a client: logs it if it is slow, and reports it to OpenTelemetry.
+
+Neither a span nor a log line has a call's arguments or an error's message, because they can contain
+amounts, names and metadata.
+
+The span never becomes OpenTelemetry's current span. A direct call ends in another context than it
+began in (see `direct.py`), and could not restore the caller's span.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+import sys
+from contextvars import ContextVar
+from time import monotonic
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
+
+import msgspec
+
+from bitnexus.node.protocol.account_types import DeclinedError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Sequence
+    from logging import Logger
+
+    from opentelemetry.trace import Span, Tracer
+
+Parameters = ParamSpec("Parameters")
+Value = TypeVar("Value")
+
+SLOW_CALL_S: Final = 1.0
+_SHOWN_ATTEMPTS: Final = 10
+_ID: Final = re.compile(r"[\w.:/+@-]{1,128}", re.ASCII)
+"""The ids that can be logged. A proxy may return any text as a request id."""
+_COROUTINE_FLAG: Final = 0x80
+"""`inspect.CO_COROUTINE`. Importing `inspect` would slow down the import of the client."""
+
+
+class Attempt(msgspec.Struct, gc=False):
+    """One request to one node. It lasts for a `with` block, whose exception is its outcome."""
+
+    node: str
+    began_s: float
+    ended_s: float = 0.0
+    outcome: object = "done"
+    """An HTTP status, or the name of an exception's class."""
+    request_id: str = ""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, _error: object, _trace: object) -> None:
+        self.ended_s = monotonic()
+        if kind is not None:
+            self.outcome = "cancelled" if kind.__name__ == "CancelledError" else kind.__name__
+
+    def fields(self, call_began_s: float) -> dict[str, Any]:
+        """Describe the attempt. A shared request can still be in flight when its call ends."""
+        return {
+            "node": self.node,
+            "after_ms": round((self.began_s - call_began_s) * 1000),
+            "took_ms": round(((self.ended_s or monotonic()) - self.began_s) * 1000),
+            "outcome": str(self.outcome) if self.ended_s else "pending",
+        } | _ids(request_id=self.request_id)
+
+
+class Call(msgspec.Struct, gc=False):
+    """One call of a public method, including the calls that the method makes."""
+
+    name: str
+    began_s: float
+    attempts: list[Attempt]
+    span: Any = None
+    """OpenTelemetry's span, if the application uses tracing."""
+    is_over: bool = False
+
+
+_current: Final[ContextVar[Call | None]] = ContextVar("bitnexus_call", default=None)
+"""The newest call of the context. It is never reset, because a direct call changes its context."""
+
+
+def current_calls() -> tuple[Call, ...]:
+    """Return the call that is running, if any."""
+    call = _current.get()
+    return () if call is None or call.is_over else (call,)
+
+
+def begin_attempt(calls: Sequence[Call], node: str) -> Attempt:
+    """Add an attempt to the calls that it serves."""
+    attempt = Attempt(node, monotonic())
+    for call in calls:
+        call.attempts.append(attempt)
+    return attempt
+
+
+def context_headers(calls: Sequence[Call]) -> dict[str, str]:
+    """Return the headers that propagate the trace context of a request's calls.
+
+    A shared request can have only one context, so the spans of its other calls get a link to it.
+    """
+    if not (spans := [call.span for call in calls if call.span is not None]):
+        return {}
+    from opentelemetry import context, propagate, trace
+
+    first = next((span for span in spans if span.is_recording()), spans[0])
+    for span in spans:
+        if span is not first and hasattr(span, "add_link"):  # since opentelemetry-api 1.23
+            span.add_link(first.get_span_context())
+    headers: dict[str, str] = {}
+    # The context has only the span, because the running task may belong to another call.
+    propagate.inject(headers, trace.set_span_in_context(first, context.Context()))
+    return headers
+
+
+def trace_calls(client: type[Value]) -> type[Value]:
+    """Trace every public coroutine method of a class, except for `aclose`."""
+    for name in dir(client):
+        method = getattr(client, name)
+        is_call = isinstance(method, FunctionType) and method.__code__.co_flags & _COROUTINE_FLAG
+        if is_call and not name.startswith("_") and name != "aclose":
+            setattr(client, name, functools.wraps(method)(traced(name, method)))
+    return client
+
+
+def traced(
+    name: str, method: Callable[Parameters, Coroutine[Any, Any, Value]]
+) -> Callable[Parameters, Coroutine[Any, Any, Value]]:
+    """Return a function that runs `method` as a call, unless it is a part of another call."""
+
+    async def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Value:
+        if (outer := _current.get()) is not None and not outer.is_over:
+            return await method(*args, **kwargs)
+        call = Call(name, monotonic(), [])
+        # An application that uses OpenTelemetry has imported it.
+        if "opentelemetry.trace" in sys.modules:
+            call.span = _start_span(name)
+        _current.set(call)
+        try:
+            result = await method(*args, **kwargs)
+        except BaseException as error:
+            _end(call, error)
+            raise
+        _end(call, result)
+        return result
+
+    return run
+
+
+def _start_span(name: str) -> Span | None:
+    """Return None if the application has not configured a tracer provider."""
+    tracer, kind = _tracer()
+    span = tracer.start_span(f"bitnexus {name}", kind=kind)
+    return span if span.get_span_context().is_valid else None
+
+
+@functools.cache
+def _tracer() -> tuple[Tracer, Any]:
+    from opentelemetry import trace
+
+    return trace.get_tracer("bitnexus"), trace.SpanKind.CLIENT
+
+
+def _end(call: Call, result: object) -> None:
+    call.is_over, took_s = True, monotonic() - call.began_s
+    if took_s >= SLOW_CALL_S:
+        _log_slow_call(call, result, took_s)
+    if call.span is not None:
+        _end_span(call.span, call, result)
+
+
+def _log_slow_call(call: Call, result: object, took_s: float) -> None:
+    trace_id = call.span and f"{call.span.get_span_context().trace_id:032x}"
+    summary = {"took_ms": round(took_s * 1000), **_summary(call, result), **_ids(trace_id=trace_id)}
+    parts = [summary, *(one.fields(call.began_s) for one in call.attempts[-_SHOWN_ATTEMPTS:])]
+    texts = [" ".join(f"{name}={value}" for name, value in part.items()) for part in parts]
+    _logger().warning("slow call %s: %s", call.name, " | ".join(texts))
+
+
+@functools.cache
+def _logger() -> Logger:
+    import logging
+
+    logger = logging.getLogger("bitnexus.slow_calls")
+    logger.addHandler(logging.NullHandler())  # a program without logging prints nothing
+    return logger
+
+
+def _end_span(span: Span, call: Call, result: object) -> None:
+    from opentelemetry.trace import StatusCode
+
+    if span.is_recording():
+        attempts = [one.fields(call.began_s) for one in call.attempts[-_SHOWN_ATTEMPTS:]]
+        for attempt in attempts:
+            span.add_event("attempt", attempt)
+        span.set_attributes({f"bitnexus.{k}": v for k, v in _summary(call, result).items()})
+        if isinstance(result, BaseException) and not isinstance(result, DeclinedError):
+            span.set_attribute("error.type", type(result).__name__)
+            span.set_status(StatusCode.ERROR)
+    span.end()
+
+
+def _summary(call: Call, result: object) -> dict[str, Any]:
+    """Describe a call's result or error, with the request id of its last response."""
+    responded = (one for one in call.attempts if one.request_id)
+    last = max(responded, key=lambda one: one.ended_s, default=None)
+    identifier = getattr(result, "id", None) or getattr(result, "transaction_id", None)
+    return {
+        "outcome": type(result).__name__ if isinstance(result, BaseException) else "ok",
+        "attempts": len(call.attempts),
+    } | _ids(id=identifier, request_id=last and last.request_id)
+
+
+def _ids(**ids: object) -> dict[str, str]:
+    """Return the ids that are set and are safe to log."""
+    return {name: str(value) for name, value in ids.items() if value and _ID.fullmatch(str(value))}
