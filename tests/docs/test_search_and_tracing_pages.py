@@ -1,0 +1,72 @@
+"""Runs the examples of docs/search.md and docs/tracing.md."""
+
+import asyncio
+import json
+import logging
+import os
+import re
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+
+import pytest
+import pytest_asyncio
+
+from bitnexus.node.api.http.server import HttpServer
+from tests.house_rules import ROOT
+from tests.node.real_nodes import cluster_folders, start_all
+from tests.programs import require_program
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+def examples(page, language):
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    return re.findall(rf"(?s)```{language}\n(.*?)```", text)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def served(tmp_path_factory):
+    async with AsyncExitStack() as stack:
+        (node,) = await start_all(stack, cluster_folders(tmp_path_factory.mktemp("node"), 1))
+        await node.require_format(3, may_switch=True, timeout_s=60)
+        server = HttpServer(node, "127.0.0.1", 0)
+        await server.start()
+        stack.push_async_callback(server.stop)
+        yield node, server.url
+
+
+async def run(url, *command):
+    env = {"PATH": os.environ["PATH"], "NODE": url, "BITNEXUS_NODES": url}
+    return await asyncio.to_thread(subprocess.check_output, command, env=env, text=True)
+
+
+async def test_the_python_searches_print_their_comments():
+    program = "".join(examples("search.md", "python"))
+    printed = await run("", sys.executable, "-c", program)
+    assert re.findall(r"print\(.*  # (.*)", program) == printed.splitlines()
+
+
+async def test_the_curl_examples(served):
+    require_program("curl")
+    node, url = served
+    for name in ("bank", "shop"):
+        await node.open_account(name, currency="EUR", floor=None)
+    for invoice in (1042, 1043):
+        metadata = {"invoice": invoice}
+        await node.transfer("bank", "shop", "1", "EUR", memo="Red shoes", metadata=metadata)
+    page = json.loads(await run(url, "sh", "-c", *examples("search.md", "sh")))
+    assert [{"invoice": 1042}] == [one["metadata"] for one in page["transfers"]]
+    printed = await run(url, "sh", "-c", *examples("tracing.md", "sh"))
+    assert examples("tracing.md", "text")[0] == printed
+
+
+async def test_the_traced_call_is_in_the_audit_log(served, caplog):
+    caplog.set_level(logging.INFO, "bitnexus.audit")
+    printed = await run(served[1], sys.executable, "-c", *examples("tracing.md", "python"))
+    call, parent = json.loads("[" + printed.replace("}\n{", "},{") + "]")
+    assert ("bitnexus open_account", "SpanKind.CLIENT") == (call["name"], call["kind"])
+    assert parent["context"]["span_id"] == call["parent_id"]
+    trace_id = parent["context"]["trace_id"].removeprefix("0x")
+    ids = f"request_id={call['attributes']['bitnexus.request_id']} trace_id={trace_id}"
+    assert 2 == caplog.text.count(ids)
