@@ -142,7 +142,9 @@ def traced(
         except BaseException as error:
             _end(call, error)
             raise
-        _end(call, result)
+        call.is_over = True
+        if call.span is not None or monotonic() - call.began_s >= SLOW_CALL_S:  # saves a call
+            _end(call, result)
         return result
 
     return run

@@ -72,7 +72,10 @@ async def test_a_slow_call_is_logged_with_its_attempts(slow_calls):
     async with AsyncExitStack() as stack:
         scripts = HangUp(), Answer(503, b"", {"X-Request-Id": "a | b"}), Silence(), receipt
         urls = [(await stack.enter_async_context(ScriptedNode(one))).url for one in scripts]
-        await record(await stack.enter_async_context(LedgerClient(urls)))
+        client = await stack.enter_async_context(LedgerClient(urls))
+        delays_s = iter([60, 60, 0.5])  # hedge only the third attempt
+        client._nodes.hedge_s = lambda _: next(delays_s)
+        await record(client)
     assert [
         (
             f"slow call record_transaction: outcome=ok attempts=4 id={ID} request_id=r-2"
