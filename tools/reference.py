@@ -1,4 +1,4 @@
-"""Generates the pages in `docs/reference/` from the commands, routes and metrics of the product.
+"""Generates `docs/reference/` and the TypeScript client's types from the product's declarations.
 
 Run `./tools/dev run python -m tools.reference` after you change a help text or a description.
 """
@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from bitnexus.cluster.cli.app import COMMANDS
 from bitnexus.node.api.metric_help import GROUP_NOTES, METRIC_GROUPS
-from bitnexus.node.api.openapi import make_document
+from bitnexus.node.api.openapi import EXTENSIBLE_ENUM, make_document
 from bitnexus.node.api.routes import ROUTES
+from tools import typescript_types
 from tools.public_api import ROOT, all_commands
 
 if TYPE_CHECKING:
@@ -40,10 +41,11 @@ def pages() -> dict[str, str]:
 
 
 def main() -> None:
-    """Write the pages."""
+    """Write the pages and the types."""
     DIRECTORY.mkdir(exist_ok=True)
     for name, text in pages().items():
         (DIRECTORY / name).write_text(text, encoding="utf-8")
+    typescript_types.PATH.write_text(typescript_types.module(COMMAND), encoding="utf-8")
 
 
 def _commands() -> Iterator[str]:
@@ -157,7 +159,10 @@ def _type(schema: Json) -> str:
 
 
 def _about(schema: Json) -> str:
-    return _sentences(*(one.get("description") for one in (*schema.get("anyOf", ()), schema)))
+    parts = (*schema.get("anyOf", ()), schema)
+    values = ", ".join(f"`{value}`" for one in parts for value in one.get(EXTENSIBLE_ENUM, ()))
+    known = bool(values) and f"Values: {values}"
+    return _sentences(*(one.get("description") for one in parts), known)
 
 
 def _metrics() -> Iterator[str]:

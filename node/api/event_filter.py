@@ -50,7 +50,7 @@ _MAX_SEARCHES: Final = 64
 """A block's bytes are not searched for the patterns of a larger scope."""
 
 
-class _ChangedAccount(Account, frozen=True, kw_only=True):
+class ChangedAccount(Account, frozen=True, kw_only=True):
     """An account, and the operation that has opened or updated it."""
 
     id: str
@@ -158,7 +158,7 @@ def _scoped(decision: EncodedDecision, scope: Users) -> bytes:
 def _encode_item(value: object, recorded: Recorded) -> bytes:
     """Encode a transfer, or an account together with the operation that changed it."""
     if isinstance(value, Account):
-        value = _ChangedAccount(
+        value = ChangedAccount(
             **asdict(value),
             id=uuid_text(recorded.receipt.id),
             kind=kind_shown(recorded.decision),

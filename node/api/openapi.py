@@ -5,19 +5,28 @@ from __future__ import annotations
 import inspect
 import json
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 import msgspec
 
+from bitnexus.consensus.membership.rules import ChangeRefusal
 from bitnexus.node.api.query import ChoiceParam, IntParam, KeyedParam, TextParam
 from bitnexus.node.api.reply import JSON
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import error_response
+from bitnexus.node.api.webhook_shapes import WEBHOOKS
 from bitnexus.node.protocol.account_shapes import ListedResult, TransferResult
+from bitnexus.node.protocol.account_types import (
+    DeclineReason,
+    EntryKind,
+    OperationKind,
+    TransferKind,
+    TransferStatus,
+)
 from bitnexus.node.protocol.shapes import BatchEntry, FilteredBlock, Problem
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.routes import ResponseSpec, Route
@@ -29,8 +38,31 @@ A replicated ledger. Send any request to any node. Followers redirect cluster ch
 Hashes, keys and signatures are lower-case hex. Responses have ids as UUID strings. Times are
 RFC 3339 in UTC with microseconds. Errors are problem details (RFC 9457). A retry with the same
 transaction id is always safe. If the node requires authentication, send your token as a bearer
-token or as the password of Basic authentication.
+token or as the password of Basic authentication. `x-extensible-enum` lists the values that a field
+of a response has in this release. A later release can add values.
 """
+EXTENSIBLE_ENUM: Final = "x-extensible-enum"
+"""Replaces `enum` in responses, because generated clients reject a value that `enum` lacks."""
+_STATUS: Final = {"status": get_args(TransferStatus)}
+_REASON: Final = {"reason": get_args(DeclineReason)}
+_TRANSFER: Final = {"kind": get_args(TransferKind), **_STATUS, **_REASON}
+_OPERATION: Final = {"kind": get_args(OperationKind), **_REASON}
+_FROZEN: Final = {"frozen": ("debits", "all")}
+_KNOWN_VALUES: Final[dict[str, Mapping[str, Sequence[str]]]] = {
+    "Account": _FROZEN,
+    "ChangedAccount": _FROZEN | {"kind": ("open", "update")},
+    "Entry": {"kind": get_args(EntryKind)},
+    "GroupMember": _OPERATION,
+    "OperationResult": _OPERATION
+    | {"status": ("posted", "held", "voided", "accepted", "declined", "failed")},
+    "OriginalState": _STATUS,
+    "Problem": {"reason": (*get_args(DeclineReason), *ChangeRefusal, "timeout")},
+    "StatementRow": {"kind": get_args(EntryKind), **_STATUS},
+    "Transfer": _TRANSFER,
+    "TransferResult": _TRANSFER | {"status": ("posted", "held", "declined", "failed")},
+    "TruncatedData": _TRANSFER | _OPERATION,
+}
+"""The values of the fields that the structs declare as plain text, by schema and field."""
 _REMOVABLE: Final = {
     "floor": 'The lowest allowed `available` as a decimal string, or "none" for no limit',
     "ceiling": 'The highest balance that a credit may leave, as a decimal string, or "none"',
@@ -58,7 +90,7 @@ _AUTH_ERRORS: Final = (
 def make_document(routes: Sequence[Route], *, version: str) -> bytes:
     """Return the OpenAPI document as JSON. `version` is the version of the API."""
     # No route lists these: the entries of batches are only referenced, and 401 and 403 come below.
-    named: set[type] = {BatchEntry, ListedResult, TransferResult, Problem}
+    named: set[type] = {BatchEntry, ListedResult, TransferResult, Problem, *WEBHOOKS.values()}
     named.add(FilteredBlock)  # the data of an event, for which OpenAPI 3.1 has no field
     for route in routes:
         named.update(route.body)
@@ -70,6 +102,7 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
         _make_defaults_safe(component)
         if "description" in component:  # Markdown renders a docstring's indented lines as code
             component["description"] = inspect.cleandoc(component["description"])
+    _list_known_values(components)
     schemas = dict(zip(in_order, references, strict=True))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
@@ -79,6 +112,7 @@ def make_document(routes: Sequence[Route], *, version: str) -> bytes:
         "info": {"title": "BitNexus ledger", "version": version, "description": _DESCRIPTION},
         "servers": [{"url": "/", "description": "The node that served this document"}],
         "paths": paths,
+        "webhooks": {name: _webhook(schemas[shape]) for name, shape in WEBHOOKS.items()},
         "components": {
             "schemas": components,
             "securitySchemes": {
@@ -106,6 +140,27 @@ def _make_defaults_safe(component: dict[str, Any]) -> None:
         if (default := schema.pop("default", None)) not in (None, [], (), {}):
             sentences = (schema.get("description"), f"Default: {json.dumps(default)}")
             schema["description"] = ". ".join(filter(None, sentences))
+
+
+def _list_known_values(components: dict[str, Any]) -> None:
+    """Add the values of each `status`, `reason` and `kind`, and of each webhook's `type`."""
+    for name, fields in _KNOWN_VALUES.items():
+        for field, values in fields.items():
+            schema = components[name]["properties"][field]
+            schema.get("anyOf", [schema])[0][EXTENSIBLE_ENUM] = values
+    for shape in WEBHOOKS.values():
+        properties = components[shape.__name__]["properties"]
+        properties["type"] = {"type": "string", EXTENSIBLE_ENUM: properties["type"]["enum"]}
+
+
+def _webhook(schema: dict[str, Any]) -> dict[str, Any]:
+    operation = {
+        "description": "`bitnexus relay` sends this request, signed as a Standard Webhook.",
+        "security": [],
+        "requestBody": {"required": True, "content": {JSON.decode("ascii"): {"schema": schema}}},
+        "responses": {"2XX": {"description": "The relay continues with the next webhook"}},
+    }
+    return {"post": operation}
 
 
 def _with_formats(part: Any) -> Any:  # noqa: ANN401 - any part of a document

@@ -1,5 +1,6 @@
-"""The generated pages in docs/reference/ are up to date."""
+"""The generated pages in docs/reference/ and the TypeScript types are up to date."""
 
+from tools import typescript_types
 from tools.reference import COMMAND, DIRECTORY, pages
 
 
@@ -10,3 +11,8 @@ def test_the_reference_is_up_to_date():
         name for name in written | expected if written.get(name) != expected.get(name)
     )
     assert not outdated, f"docs/reference/ is outdated ({', '.join(outdated)}). Run: {COMMAND}"
+
+
+def test_the_typescript_types_are_up_to_date():
+    is_current = typescript_types.module(COMMAND) == typescript_types.PATH.read_text("utf-8")
+    assert is_current, f"{typescript_types.PATH} is outdated. Run: {COMMAND}"

@@ -3,20 +3,24 @@
 import json
 
 import httpx
+import msgspec
 import pytest
 import pytest_asyncio
 from nacl.signing import SigningKey
 from openapi_schema_validator import OAS31Validator
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
+from bitnexus.cluster.relay.events import RawBlock
 from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import Draw
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.api.explorer import load_explorer
+from bitnexus.node.api.openapi import EXTENSIBLE_ENUM
 from bitnexus.node.api.routes import BATCH_ROUTE, ROUTES, SUBMIT_ROUTE
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, UnknownChangeError
+from tests.node.access_stage import bearer
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.books_stage import pay, served_books
 
@@ -127,6 +131,12 @@ CALLS = [
 ]
 
 
+def validate(body, schema, document):
+    """Validate a body. A value that `x-extensible-enum` does not list is an error too."""
+    text = json.dumps({**schema, "components": document["components"]})
+    OAS31Validator(json.loads(text.replace(EXTENSIBLE_ENUM, "enum"))).validate(body)
+
+
 def check_response(document, method, path, response):
     """Check that the status and media type are documented, and validate a JSON body."""
     listed = document["paths"][path][method.lower()]["responses"][str(response.status_code)]
@@ -134,8 +144,7 @@ def check_response(document, method, path, response):
     content = {name.partition(";")[0]: one for name, one in listed["content"].items()}
     assert content.keys() & {media_type, "*/*"}
     if media_type.endswith("json"):
-        schema = {**content[media_type]["schema"], "components": document["components"]}
-        OAS31Validator(schema).validate(response.json())
+        validate(response.json(), content[media_type]["schema"], document)
     return listed
 
 
@@ -257,6 +266,26 @@ async def test_account_responses_match_the_document(ledger, method, path, target
     response = await books.send(method, url.path, body, **url.params)
     assert status == response.status_code, response.text
     check_response(document, method, LEDGER + path, response)
+
+
+@pytest.mark.asyncio(loop_scope="module")
+async def test_webhooks_match_the_document(ledger):
+    books, _, document = ledger
+    webhooks, last = [], (await books.read("accounts"))["read_index"]
+    url, headers = "events?from=0&user_prefix=", bearer(books.tokens["admin"])
+    async with books.http.stream("GET", url, headers=headers) as response:
+        async for line in response.aiter_lines():
+            if line.startswith("data: "):
+                block = msgspec.json.decode(line.removeprefix("data: "), type=RawBlock)
+                webhooks += [webhook for _, webhook in block.webhooks]
+                if block.index >= last:
+                    break
+    names = set()
+    for body in (json.loads(one.body) for full in webhooks for one in (full, full.shortened())):
+        names.add(name := "truncated" if "truncated" in body else body["type"].partition(".")[0])
+        content = document["webhooks"][name]["post"]["requestBody"]["content"]["application/json"]
+        validate(body, content["schema"], document)
+    assert document["webhooks"].keys() == names
 
 
 CHANGES = [
