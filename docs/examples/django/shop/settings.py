@@ -1,0 +1,16 @@
+"""The smallest settings that run the shop."""
+
+import os
+
+INSTALLED_APPS = ["shop"]
+ROOT_URLCONF = "shop.views"
+ALLOWED_HOSTS = ["127.0.0.1"]
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": "shop.db",
+        "ATOMIC_REQUESTS": True,
+        "OPTIONS": {"transaction_mode": "IMMEDIATE"},  # SQLite only: concurrent writers wait
+    }
+}
+LEDGER_NODES = os.environ.get("BITNEXUS_NODES", "http://127.0.0.1:8001")
