@@ -1,6 +1,7 @@
-// ESLint's recommended rules for all JavaScript files. CommonJS finds the packages on NODE_PATH.
+// ESLint's recommended rules for all JavaScript and TypeScript files. CommonJS finds the packages on NODE_PATH.
 const js = require("@eslint/js");
 const globals = require("globals");
+const typescript = require("typescript-eslint");
 
 // These files predate the linter. Do not add to the list.
 const exempt = [
@@ -19,8 +20,9 @@ const exempt = [
 ];
 
 module.exports = [
-  { ignores: [...exempt, "node/web/vendor/", ".*/", "build/", "data/", "chaos-*/"] },
+  { ignores: [...exempt, "node/web/vendor/", ".*/", "build/", "**/dist/", "data/", "chaos-*/"] },
   js.configs.recommended,
+  ...typescript.configs.recommended.map((config) => ({ ...config, files: ["**/*.ts", "**/*.mts"] })),
   { files: ["node/web/**/*.js"], languageOptions: { globals: globals.browser } },
   { ignores: ["node/web/**"], languageOptions: { globals: globals.node } },
 ];

@@ -1,4 +1,4 @@
-"""JavaScript files follow ESLint's recommended rules, unless the configuration exempts them."""
+"""JavaScript and TypeScript files follow ESLint's recommended rules, unless they are exempt."""
 
 import subprocess
 
@@ -21,3 +21,8 @@ def test_the_checkout_has_no_findings():
 def test_a_new_file_is_checked():
     done = eslint("--stdin", "--stdin-filename=node/web/new.js", text="misspelled();")
     assert "no-undef" in done.stdout, done.stderr
+
+
+def test_a_new_typescript_file_is_checked():
+    done = eslint("--stdin", "--stdin-filename=tools/new.ts", text="export let amount: any;")
+    assert "no-explicit-any" in done.stdout, done.stderr

@@ -1,0 +1,8 @@
+// The public names of the package.
+export * from "./errors.js";
+export type { LedgerEvent } from "./events.js";
+export type * from "./generated.js";
+export { idToUuid } from "./ids.js";
+export { Ledger, type ListOptions, type Operation, type Result, type TransferRequest } from "./ledger.js";
+export type { CallOptions, LedgerOptions } from "./nodes.js";
+export { verifyWebhook, WebhookVerificationError, type WebhookEvent } from "./webhooks.js";

@@ -1,0 +1,292 @@
+// `Ledger`: builds each request, checks that the response belongs to it, and reports a true outcome.
+import { checked, pathSegment } from "./arguments.js";
+import { BatchError, ConflictError, DeclinedError, InvalidContentError, UnknownOutcomeError } from "./errors.js";
+import { followEvents, type LedgerEvent } from "./events.js";
+import type * as api from "./generated.js";
+import { idToUuid, memberUuid, newId } from "./ids.js";
+import { type Call, type CallOptions, type LedgerOptions, Nodes, type Request } from "./nodes.js";
+import { errorOf, expectMatch, Failure, kindOf } from "./problems.js";
+
+type With<Field extends keyof api.NewTransfer> = Required<Pick<api.NewTransfer, Field>>;
+/** A transfer has `postings`, or else a source, a target and an amount. */
+export type TransferRequest = api.NewTransfer &
+  (With<"postings"> | (With<"to" | "currency"> & (With<"from"> | With<"sources">) & (With<"amount"> | With<"up_to">)));
+/** One operation of a group or a batch. It has exactly one field. */
+export type Operation = Omit<api.NewOperation, "transfer"> & { transfer?: TransferRequest };
+/** The result of one operation of a group, a batch or a dry run. */
+export type Result = Omit<api.OperationResult, "status" | "problem"> & { status: Exclude<api.OperationResult["status"], "failed"> };
+
+export interface ListOptions extends CallOptions {
+  /** Decide against the current state, and record nothing. A decline is then a result, not an error. */
+  dry_run?: boolean;
+}
+
+type Page = { next: string | null; read_index: number };
+
+const BASE = "/api/v1/ledger/";
+
+/** A client of one cluster. Create it once, and share it between concurrent calls. */
+export class Ledger {
+  readonly #nodes: Nodes;
+
+  constructor(options: LedgerOptions) {
+    this.#nodes = new Nodes(options);
+  }
+
+  /** Opens an account. If the account already exists with the same settings, returns it. */
+  async openAccount(request: api.NewAccount, options?: CallOptions): Promise<api.Account> {
+    const body = checked(request, "NewAccount", "open");
+    return this.#write("POST", "accounts", body, options, (result: api.Account) => result.account === body.account);
+  }
+
+  async updateAccount(request: api.NamedChange, options?: CallOptions): Promise<api.Account> {
+    const { account, ...body } = checked(request, "NamedChange", "update");
+    return this.#write("PATCH", `accounts/${pathSegment(account)}`, body, options, (result: api.Account) => result.account === account);
+  }
+
+  /** Moves money, or reserves it if `hold_s` is set. Throws DeclinedError if the ledger declines. */
+  async transfer(request: TransferRequest, options?: CallOptions): Promise<api.Transfer> {
+    return this.#write("POST", "transfers", checked(request, "NewTransfer", "transfer"), options, hasUuid);
+  }
+
+  /** Posts all or part of the hold `original`. */
+  async capture(request: api.NamedCapture, options?: CallOptions): Promise<api.Transfer> {
+    return this.#followUp("capture", "NamedCapture", request, options);
+  }
+
+  /** Releases all or part of the hold `original`. */
+  async void(request: api.NamedPart, options?: CallOptions): Promise<api.Transfer> {
+    return this.#followUp("void", "NamedPart", request, options);
+  }
+
+  /** Adds an amount to the hold `original`, or extends its deadline. */
+  async increase(request: api.NamedIncrease, options?: CallOptions): Promise<api.Transfer> {
+    return this.#followUp("increase", "NamedIncrease", request, options);
+  }
+
+  /** Refunds all or part of the transfer or capture `original`. */
+  async reverse(request: api.NamedPart, options?: CallOptions): Promise<api.Transfer> {
+    return this.#followUp("reverse", "NamedPart", request, options);
+  }
+
+  /** Records up to 100 operations, all or none. Throws the DeclinedError of the member that caused a decline. */
+  async atomic(operations: Operation[], options: ListOptions = {}): Promise<Result[]> {
+    const { dry_run = false, ...callOptions } = checked(options, "ListOptions", "options");
+    const [list, members] = checkedList(operations);
+    if (list.length === 0) return [];
+    const id = members.find((member) => member.id !== undefined)?.id ?? (members[0].id = newId());
+    const uuids = members.map((member, position) => (member.id === undefined ? memberUuid(id, position) : idToUuid(member.id)));
+    const call = this.#begin(callOptions);
+    const read = (results: api.OperationResult[]) => {
+      expectMatch(results.every((result) => result.status !== "failed"));
+      return results as Result[];
+    };
+    const results = await this.#nodes.send(listRequest({ operations: list, atomic: true, dry_run }, uuids, read), call).catch((error) => {
+      throw dry_run ? error : trueError(error, id, call);
+    });
+    const declines = dry_run ? [] : results.filter((result) => result.status === "declined");
+    const cause = declines.find((result) => result.reason !== "group_declined") ?? declines[0];
+    if (cause) throw new DeclinedError(cause, results.indexOf(cause));
+    return results;
+  }
+
+  /** Decides up to 2,000 operations separately and in order. A decline is a result with the `status` "declined". */
+  async batch(operations: Operation[], options: ListOptions = {}): Promise<Result[]> {
+    const { dry_run = false, ...callOptions } = checked(options, "ListOptions", "options");
+    const [list, members] = checkedList(operations);
+    if (list.length === 0) return [];
+    const ids = members.map((member) => (member.id ??= newId()));
+    const call = this.#begin(callOptions);
+    const errorAt = (position: number, error: unknown) => (dry_run ? error : trueError(error, ids[position], call)) as Error;
+    const known = new Map<number, Result | Error>();
+    // Every attempt sends the whole batch, to keep its order. A rejection is therefore final only in the last response.
+    const read = (results: api.OperationResult[]) => {
+      const outcomes = results.map((result, position) =>
+        known.get(position) ?? (result.status === "failed" ? errorOf(result.problem as api.Problem) : (result as Result)));
+      const failures = outcomes.filter((outcome) => outcome instanceof Failure);
+      for (const [position, outcome] of outcomes.entries()) {
+        if (!(outcome instanceof Error) || outcome instanceof ConflictError) known.set(position, outcome);
+        else if (failures.length === 0) known.set(position, errorAt(position, outcome));
+      }
+      if (failures.length > 0) throw Object.assign(failures[0], { mayBeRecorded: failures.some((one) => one.mayBeRecorded) });
+    };
+    const ending = await this.#nodes.send(listRequest({ operations: list, dry_run }, ids.map(idToUuid), read), call).catch((error) => {
+      if (known.size === 0 && (dry_run || !call.mayBeRecorded)) throw error;
+      return error instanceof Error ? error : new Error(String(error)); // a signal's reason can be any value
+    });
+    const outcomes = ids.map((_, position) => known.get(position) ?? errorAt(position, ending));
+    if (outcomes.some((outcome) => outcome instanceof Error)) throw new BatchError(outcomes);
+    return outcomes as Result[];
+  }
+
+  /** Returns an account with its balance, now or at an earlier time. Throws NotFoundError. */
+  async account(name: string, query: api.AccountQuery = {}, options?: CallOptions): Promise<api.Account> {
+    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => result.account === name);
+  }
+
+  /** Returns a transfer with its current status, even if it was declined. Throws NotFoundError. */
+  async getTransfer(id: string, query: api.ReadQuery = {}, options?: CallOptions): Promise<api.Transfer> {
+    return this.#get(`transfers/${idToUuid(id)}`, "ReadQuery", query, options, (result: api.Transfer) => hasUuid(result, idToUuid(id)));
+  }
+
+  /** Returns the group that has a member with this id. Throws NotFoundError. */
+  async getGroup(id: string, query: api.ReadQuery = {}, options?: CallOptions): Promise<api.Group> {
+    const isMatch = (group: api.Group) => group.members?.some((member) => member.id === idToUuid(id));
+    return this.#get(`groups/${idToUuid(id)}`, "ReadQuery", query, options, isMatch);
+  }
+
+  /** Yields the accounts, sorted by name. */
+  async *accounts(query: api.AccountsQuery = {}, options?: CallOptions): AsyncGenerator<api.Account, void> {
+    for await (const page of pages(query, (next) => this.accountsPage(next, options))) yield* page.accounts;
+  }
+
+  async accountsPage(query: api.AccountsQuery = {}, options?: CallOptions): Promise<api.AccountPage> {
+    return this.#get("accounts", "AccountsQuery", query, options, (page: api.AccountPage) => page.accounts);
+  }
+
+  /** Yields an account's entries, each with the resulting balance, newest first. */
+  async *entries(account: string, query: api.EntriesQuery = {}, options?: CallOptions): AsyncGenerator<api.Entry, void> {
+    for await (const page of pages(query, (next) => this.entriesPage(account, next, options))) yield* page.entries;
+  }
+
+  async entriesPage(account: string, query: api.EntriesQuery = {}, options?: CallOptions): Promise<api.EntryPage> {
+    return this.#get(`accounts/${pathSegment(account)}/entries`, "EntriesQuery", query, options, (page: api.EntryPage) => page.entries);
+  }
+
+  /** Yields the pages of a statement. Every page has the opening and the closing balance of the whole period. */
+  statement(account: string, query: api.StatementQuery = {}, options?: CallOptions): AsyncGenerator<api.Statement, void> {
+    return pages(query, (next) => this.statementPage(account, next, options));
+  }
+
+  async statementPage(account: string, query: api.StatementQuery = {}, options?: CallOptions): Promise<api.Statement> {
+    const isMatch = (page: api.Statement) => page.rows && page.account === account;
+    return this.#get(`accounts/${pathSegment(account)}/statement`, "StatementQuery", query, options, isMatch);
+  }
+
+  /** Yields the transfers that match the filters, newest first. */
+  activity(query: api.ActivityQuery = {}, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
+    return transfers(query, (next) => this.activityPage(next, options));
+  }
+
+  async activityPage(query: api.ActivityQuery = {}, options?: CallOptions): Promise<api.TransferPage> {
+    return this.#get("activity", "ActivityQuery", query, options, hasTransfers);
+  }
+
+  /** Yields the transfers with a reference, oldest first, each followed by its follow-ups. */
+  findTransfers(query: api.ReferenceQuery, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
+    return transfers(query, (next) => this.findTransfersPage(next, options));
+  }
+
+  async findTransfersPage(query: api.ReferenceQuery, options?: CallOptions): Promise<api.TransferPage> {
+    return this.#get("transfers", "ReferenceQuery", query, options, hasTransfers);
+  }
+
+  /** Yields a transfer's accepted follow-ups, such as its refunds, oldest first. */
+  followUps(id: string, query: api.PageQuery = {}, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
+    return transfers(query, (next) => this.followUpsPage(id, next, options));
+  }
+
+  async followUpsPage(id: string, query: api.PageQuery = {}, options?: CallOptions): Promise<api.TransferPage> {
+    return this.#get(`transfers/${idToUuid(id)}/follow-ups`, "PageQuery", query, options, hasTransfers);
+  }
+
+  /** Yields the open holds that debit an account, newest first. */
+  holds(account: string, query: api.PageQuery = {}, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
+    return transfers(query, (next) => this.holdsPage(account, next, options));
+  }
+
+  async holdsPage(account: string, query: api.PageQuery = {}, options?: CallOptions): Promise<api.TransferPage> {
+    return this.#get(`accounts/${pathSegment(account)}/holds`, "PageQuery", query, options, hasTransfers);
+  }
+
+  /** Yields the open holds that credit an account. */
+  incomingHolds(account: string, query: api.PageQuery = {}, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
+    return transfers(query, (next) => this.incomingHoldsPage(account, next, options));
+  }
+
+  async incomingHoldsPage(account: string, query: api.PageQuery = {}, options?: CallOptions): Promise<api.TransferPage> {
+    return this.#get(`accounts/${pathSegment(account)}/incoming-holds`, "PageQuery", query, options, hasTransfers);
+  }
+
+  /** Yields each matching block once and in order, without end. To resume, pass `index + 1` as `from`, and `hash` as `previous_hash`. */
+  async *events(query: api.EventsQuery = {}, options: CallOptions = {}): AsyncGenerator<LedgerEvent, void> {
+    yield* followEvents(this.#nodes, `${BASE}events`, checked(query, "EventsQuery", "query"), checked(options, "CallOptions", "options"));
+  }
+
+  #begin(options: CallOptions = {}): Call {
+    return this.#nodes.begin(checked(options, "CallOptions", "options"));
+  }
+
+  #followUp(action: string, shape: string, request: api.NamedPart, options?: CallOptions): Promise<api.Transfer> {
+    const { original, ...body } = checked(request, shape, action);
+    return this.#write("POST", `transfers/${idToUuid(original)}/${action}`, body, options, hasUuid);
+  }
+
+  async #write<T>(
+    method: "POST" | "PATCH", path: string, body: { id?: string }, options: CallOptions | undefined, isMatch: (result: T, uuid: string) => boolean,
+  ): Promise<T> {
+    const id = (body.id ??= newId());
+    const uuid = idToUuid(id);
+    const call = this.#begin(options);
+    const read = matching((result: T) => isMatch(result, uuid));
+    return this.#nodes.send({ method, path: BASE + path, body: JSON.stringify(body), uuids: [uuid], read }, call).catch((error) => {
+      throw trueError(error, id, call);
+    });
+  }
+
+  #get<T>(path: string, shape: string, query: object, options: CallOptions | undefined, isMatch: (result: T) => unknown): Promise<T> {
+    return this.#nodes.send({ path: BASE + path, query: checked(query, shape, "query"), read: matching(isMatch) }, this.#begin(options));
+  }
+}
+
+/** After an attempt that may have recorded a write, only a decline or a conflict proves the outcome. */
+function trueError(error: unknown, id: string, call: Call): unknown {
+  const isProven = !call.mayBeRecorded || error instanceof DeclinedError || error instanceof ConflictError;
+  return isProven ? error : new UnknownOutcomeError(id, error);
+}
+
+function matching<T>(isMatch: (result: T) => unknown): (result: T) => T {
+  return (result) => {
+    expectMatch(isMatch(result));
+    return result;
+  };
+}
+
+function hasUuid(transfer: api.Transfer, uuid: string): boolean {
+  return transfer.id === uuid && Array.isArray(transfer.postings);
+}
+
+function hasTransfers(page: api.TransferPage): boolean {
+  return Array.isArray(page.transfers);
+}
+
+/** Returns a checked copy of a list, and the body of each of its operations. */
+function checkedList(operations: Operation[]): [Operation[], { id?: string }[]] {
+  const list = checked(operations, "NewOperation[]", "operations");
+  const invalid = list.findIndex((operation) => Object.keys(operation).length !== 1);
+  if (invalid >= 0) throw new InvalidContentError(`operations[${invalid}]`, "must have exactly one field, such as `transfer`");
+  return [list, list.flatMap((operation) => Object.values(operation))];
+}
+
+function listRequest<T>(
+  body: { operations: Operation[]; atomic?: true; dry_run: boolean }, uuids: string[], convert: (results: api.OperationResult[]) => T,
+): Request<T> {
+  const read = ({ results, dry_run }: { results?: api.OperationResult[]; dry_run?: boolean }) => {
+    expectMatch(dry_run === body.dry_run && results?.length === uuids.length);
+    expectMatch(results.every(({ id, status, problem }, position) => id === uuids[position] && (status !== "failed" || kindOf(problem))));
+    return convert(results);
+  };
+  return { method: "POST", path: `${BASE}operations`, body: JSON.stringify(body), uuids, read };
+}
+
+/** Yields all pages of a list. No page is older than the previous page, at any node. */
+async function* pages<Query, P extends Page>(query: Query, read: (query: Query) => Promise<P>): AsyncGenerator<P, void> {
+  for (let page = await read(query); ; page = await read({ ...query, after: page.next, min_index: page.read_index })) {
+    yield page;
+    if (page.next === null) return;
+  }
+}
+
+async function* transfers<Query>(query: Query, read: (query: Query) => Promise<api.TransferPage>): AsyncGenerator<api.Transfer, void> {
+  for await (const page of pages(query, read)) yield* page.transfers;
+}

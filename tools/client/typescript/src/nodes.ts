@@ -1,0 +1,196 @@
+// Sends a request to one node after another until a node returns a final response, and pins the cluster.
+import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+import { checked, queryString } from "./arguments.js";
+import { CertificateError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
+import type { Problem } from "./generated.js";
+import { Endpoint, Exchange } from "./http.js";
+import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
+
+export interface LedgerOptions {
+  /** The URLs of the cluster's nodes. */
+  urls: string[];
+  token?: string | undefined;
+  /** The certificate of the cluster's CA, as PEM text. It replaces the default CAs. */
+  ca?: string | undefined;
+  /** The only cluster to accept. The default is the cluster of the first node that responds. */
+  cluster_id?: string | undefined;
+  /** The only incarnation to accept. By default, the client follows the cluster's recoveries. */
+  incarnation?: string | undefined;
+  /** The limit for a call, including its retries. The default is 30,000. */
+  timeout_ms?: number | undefined;
+  /** The time after which a call moves from a silent node to the next node. The default is 5,000. */
+  attempt_timeout_ms?: number | undefined;
+}
+
+export interface CallOptions {
+  /** Ends the call with the signal's reason, or with UnknownOutcomeError if a write may have been recorded. */
+  signal?: AbortSignal | undefined;
+  timeout_ms?: number | undefined;
+}
+
+export interface Request<T> {
+  method?: "POST" | "PATCH";
+  path: string;
+  query?: object;
+  body?: string;
+  /** The UUIDs of a write's operations. A problem that names another id belongs to another request. */
+  uuids?: string[];
+  isStream?: boolean;
+  /** Converts a successful response's body, or an unread stream. Throws a Failure to retry. */
+  read(body: never): T;
+}
+
+const CLUSTER_PATH = "/api/v1/cluster";
+const REQUEST_ID_PREFIX = "bitnexus-ts-";
+const FIRST_PAUSE_MS = 50;
+const LONGEST_PAUSE_MS = 1000;
+const SHORTEST_RETRY_MS = 50;
+/** The longest timeout that a node accepts. */
+const MAX_ATTEMPT_MS = 60_000;
+const MAX_TIMER_MS = 2 ** 31 - 1;
+
+/** The retry state of one call. */
+export class Call {
+  readonly deadline: number;
+  /** True if any attempt so far may have recorded something. */
+  mayBeRecorded = false;
+  /** The node of the latest attempt. */
+  node = 0;
+  /** For each node: its failures, and the earliest time of its next attempt. */
+  readonly states: { failures: Failure[]; readyAt: number }[];
+
+  constructor(count: number, timeoutMs: number, readonly signal?: AbortSignal) {
+    this.deadline = performance.now() + timeoutMs;
+    this.states = Array.from({ length: count }, () => ({ failures: [], readyAt: 0 }));
+  }
+}
+
+export class Nodes {
+  readonly #endpoints: Endpoint[];
+  readonly #options: LedgerOptions;
+  #clusterId?: string;
+  #incarnation?: string;
+  /** The node at which the next attempt starts. */
+  #current = 0;
+
+  constructor(options: LedgerOptions) {
+    const { urls, token, ca, cluster_id, incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
+    if (urls.length === 0) throw new UsageError("urls: list at least one node");
+    if (token !== undefined && !/^[!-~]+$/.test(token)) throw new UsageError("token: must be one word of ASCII characters");
+    if (ca?.includes("-----BEGIN ") === false) throw new UsageError('ca: must be PEM text, as from readFileSync(path, "utf8")');
+    this.#endpoints = urls.map((url) => new Endpoint(url.trim(), ca));
+    this.#clusterId = cluster_id;
+    this.#incarnation = incarnation ?? cluster_id; // a cluster's id is also its first incarnation
+  }
+
+  get incarnation(): string | undefined {
+    return this.#incarnation;
+  }
+
+  begin({ timeout_ms, signal }: CallOptions): Call {
+    return new Call(this.#endpoints.length, timeout_ms ?? this.#options.timeout_ms ?? 30_000, signal);
+  }
+
+  /** Tries the nodes until one returns a final response, the time is up, or no node is left. */
+  async send<T>(request: Request<T>, call: Call): Promise<T> {
+    if (this.#incarnation === undefined && request.path !== CLUSTER_PATH) await this.#pin(call);
+    for (;;) {
+      await this.#awaitNode(call);
+      const endpoint = this.#endpoints[call.node];
+      const exchange = new Exchange();
+      try {
+        return await this.#attempt(endpoint, exchange, request, call);
+      } catch (error) {
+        if (!(error instanceof Failure)) throw error;
+        if (!error.isFromNode) endpoint.discard(exchange);
+        call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && request.uuids !== undefined;
+        call.signal?.throwIfAborted();
+        this.noteFailure(call, error);
+      }
+    }
+  }
+
+  /** Delays the next attempt at the call's node, and moves on. Throws if no node is left. */
+  noteFailure(call: Call, failure: Failure): void {
+    const state = call.states[call.node];
+    const backoffMs = Math.min(FIRST_PAUSE_MS * 2 ** state.failures.length, LONGEST_PAUSE_MS) * (1 - Math.random() / 2);
+    const readyAt = performance.now() + Math.max(backoffMs, failure.retryAfterMs);
+    for (const other of failure.isOverload ? call.states : [state]) other.readyAt = Math.max(other.readyAt, readyAt);
+    if (failure.isPermanent && state.failures.at(-1)?.isPermanent) state.readyAt = Infinity;
+    state.failures.push(failure);
+    if (this.#current === call.node && !failure.isOverload) this.#current = (call.node + 1) % call.states.length;
+    failure.error.message = `${this.#endpoints[call.node].url}: ${failure.message}`;
+    if (call.states.every((one) => one.readyAt === Infinity)) throw failure.error;
+  }
+
+  async #pin(call: Call): Promise<void> {
+    const read = (cluster: { cluster_id: string; incarnation: string }) => {
+      expectMatch([cluster.cluster_id, cluster.incarnation].every((hash) => /^[0-9a-f]{64}$/.test(hash)));
+      this.#clusterId ??= cluster.cluster_id;
+      this.#incarnation ??= cluster.incarnation;
+    };
+    await this.send({ path: CLUSTER_PATH, read }, call);
+  }
+
+  /** Chooses the node that is ready first, and waits for it. Throws UnavailableError if that takes too long. */
+  async #awaitNode(call: Call): Promise<void> {
+    const { states, signal } = call;
+    const now = performance.now();
+    const readyAt = Math.max(now, Math.min(...states.map((state) => state.readyAt)));
+    const errors = states.flatMap(({ failures }) => failures.slice(-1).map((failure) => failure.error));
+    if (errors.length > 0 && readyAt + SHORTEST_RETRY_MS >= call.deadline) {
+      const Unavailable = errors.some((error) => error instanceof LedgerFullError) ? LedgerFullError : UnavailableError;
+      throw new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] });
+    }
+    call.node = states.map((_, step) => (this.#current + step) % states.length).find((node) => states[node].readyAt <= readyAt) ?? 0;
+    if (readyAt > now) await sleep(Math.min(Math.ceil(readyAt - now), MAX_TIMER_MS), null, { signal }).catch(() => signal?.throwIfAborted());
+    signal?.throwIfAborted();
+  }
+
+  async #attempt<T>(endpoint: Endpoint, exchange: Exchange, request: Request<T>, call: Call): Promise<T> {
+    const { method = "GET", body, uuids, isStream } = request;
+    const { token, attempt_timeout_ms = 5000 } = this.#options;
+    const timeoutMs = Math.max(1, Math.min(call.deadline - performance.now(), attempt_timeout_ms, MAX_ATTEMPT_MS));
+    // The node's timeout ends earlier, so that its response can still arrive.
+    const timeout_ms = isStream || request.path === CLUSTER_PATH ? undefined : Math.ceil(timeoutMs - Math.min(500, timeoutMs / 10));
+    const path = `${request.path}?${queryString({ ...request.query, timeout_ms })}`.replace(/\?$/, "");
+    const incarnation = this.#incarnation;
+    const headers: Record<string, string> = { "x-request-id": REQUEST_ID_PREFIX + randomUUID() };
+    if (token) headers.authorization = `Bearer ${token}`;
+    if (body) headers["content-type"] = "application/json";
+    if (this.#clusterId) headers["bitnexus-cluster-id"] = this.#clusterId;
+    if (incarnation) headers["bitnexus-incarnation"] = incarnation;
+
+    const [response, text] = await endpoint.send({ method, path, headers, body, isStream }, exchange, timeoutMs, call.signal).catch((error) => {
+      throw error instanceof UnavailableError ? new Failure(error, { isPermanent: error instanceof CertificateError }) : error;
+    });
+    const status = response.statusCode ?? 0;
+    const echo = String(response.headers["x-request-id"]); // a proxy can replace it, and older nodes omit it
+    expectMatch(echo === headers["x-request-id"] || !echo.startsWith(REQUEST_ID_PREFIX));
+    if (incarnation && incarnation !== this.#incarnation) throw new Failure(new UnavailableError("the cluster was recovered during the request"));
+    const content = parseJson(text);
+    if (isStream && status === 200 && response.headers["content-type"]?.startsWith("text/event-stream")) return request.read(response as never);
+    if (!isStream && (status === 200 || status === 201) && content && typeof content === "object") return request.read(content as never);
+
+    const problem = content as Problem;
+    const kind = kindOf(problem);
+    const delayMs = retryAfterMs(response.headers["retry-after"]);
+    if (kind === undefined || problem.status !== status) throw foreignFailure(status, delayMs);
+    if ((problem.id && uuids) || kind === "declined") expectMatch(uuids?.includes(problem.id ?? ""));
+    const error = errorOf(problem);
+    if (error instanceof Failure) error.retryAfterMs = Math.max(error.retryAfterMs, delayMs);
+    if (kind === "incarnation-mismatch" && this.#follow(String(response.headers["bitnexus-incarnations"]))) {
+      throw new Failure(new UnavailableError(problem.detail), { mayBeRecorded: false });
+    }
+    throw error;
+  }
+
+  /** Moves the pin to a node's newest incarnation if that descends from the pinned incarnation. */
+  #follow(header: string): boolean {
+    const incarnations: string[] = header.match(/[0-9a-f]{64}/g) ?? [];
+    if (this.#options.incarnation || !incarnations.includes(this.#incarnation ?? "")) return false;
+    this.#incarnation = incarnations.at(-1);
+    return true;
+  }
+}

@@ -1,0 +1,224 @@
+// The client against scripted servers: invalid arguments, failover, pinning and the event stream.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { test, type TestContext } from "node:test";
+import { inspect } from "node:util";
+import * as client from "bitnexus-ledger-client";
+
+type Received = IncomingMessage & { body: string; at: number };
+type Step = (response: ServerResponse, request: Received) => unknown;
+
+const [CLUSTER, RECOVERED, OTHER] = ["a", "b", "c"].map((digit) => digit.repeat(64));
+const PAYMENT = { from: "ada", to: "shop", amount: "1.00", currency: "EUR" };
+const ORDER = { id: "order-1", ...PAYMENT };
+
+const json = (status: number, body: object, headers = {}): Step => (response) => response.writeHead(status, headers).end(JSON.stringify(body));
+const details = (status: number, kind: string, more = {}) => ({ type: `urn:bitnexus:problem:${kind}`, status, detail: kind, ...more });
+const problem = (status: number, kind: string, more = {}, headers = {}) => json(status, details(status, kind, more), headers);
+const result = (id: string, more = {}) => ({ id: client.idToUuid(id), status: "posted", postings: [], ...more });
+const posted: Step = (response, request) => json(201, result(JSON.parse(request.body).id))(response, request);
+const lost: Step = (response) => response.destroy();
+const silent: Step = () => {};
+const stream = (text: string): Step => (response) => response.writeHead(200, { "content-type": "text/event-stream" }).end(text);
+const block = (index: number) => `id: ${index}\ndata: ${JSON.stringify({ index, hash: `hash${index}`, transactions: [] })}\n\n`;
+const incarnations = (...list: string[]) => problem(421, "incarnation-mismatch", {}, { "bitnexus-incarnations": list.join(", ") });
+
+/** Starts a server that takes one step for each request, and repeats its last step. */
+async function node(t: TestContext, ...steps: Step[]) {
+  const requests: Received[] = [];
+  const server = createServer(async (incoming, response) => {
+    const request = Object.assign(incoming, { body: (await incoming.toArray()).join(""), at: performance.now() });
+    steps[Math.min(requests.push(request), steps.length) - 1](response, request);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, requests };
+}
+
+function ledgerOf(nodes: { url: string }[], options: Partial<client.LedgerOptions> = {}) {
+  return new client.Ledger({ urls: nodes.map(({ url }) => url), cluster_id: CLUSTER, ...options });
+}
+
+test("an invalid argument names its field, and nothing is sent", async (t) => {
+  const server = await node(t, posted);
+  const ledger = ledgerOf([server]);
+  const circle: Record<string, unknown> = {};
+  circle.next = circle;
+  const pay = (fields: object) => () => ledger.transfer({ ...ORDER, ...fields });
+  const refund = (amount: unknown) => () => ledger.reverse({ original: "order-1", amount: amount as string });
+  const cases: [string, () => Promise<unknown>][] = [
+    ...[NaN, undefined, null, "600", 0.5].map((hold_s): [string, () => Promise<unknown>] => ["transfer.hold_s", pay({ hold_s })]),
+    ...[NaN, undefined, null, 5, 5n].map((amount): [string, () => Promise<unknown>] => ["reverse.amount", refund(amount)]),
+    ["transfer.id", pay({ id: undefined })],
+    ["id", pay({ id: "" })],
+    ["transfer.hold", pay({ hold: 600 })],
+    ["transfer.constructor", pay({ constructor: "x" })],
+    ["transfer.memo", pay({ memo: "\ud83d" })],
+    ["transfer.metadata.rate[0]", pay({ metadata: { rate: [Infinity] } })],
+    ["transfer.metadata", pay({ metadata: new Map([["a", 1]]) })],
+    ["transfer", pay({ metadata: circle })],
+    ["transfer.if_version.ada", pay({ if_version: { ada: undefined } })],
+    ["transfer.if_available.ada.min", pay({ if_available: { ada: { min: undefined } } })],
+    ["transfer.postings[0].amount", pay({ postings: [{ account: "ada", amount: -1, currency: "EUR" }] })],
+    ["open.floor", () => ledger.openAccount({ account: "ada", currency: "EUR", floor: null as never })],
+    ["operations[1].capture.amount", () => ledger.atomic([{ transfer: ORDER }, { capture: { original: "a", amount: undefined } }])],
+    ["operations[0]", () => ledger.batch([{ transfer: ORDER, void: { original: "a" } }])],
+    ["options.dry_run", () => ledger.transfer(ORDER, { dry_run: true } as never)],
+    ["options.dry_run", () => ledger.atomic([{ transfer: ORDER }], { dry_run: undefined })],
+    ["options.timeout_ms", () => ledger.transfer(ORDER, { timeout_ms: NaN })],
+    ["account", () => ledger.account(undefined as never)],
+    ["account", () => ledger.account("")],
+    ["query.under", () => ledger.activity({ under: undefined }).next()],
+    ["query.after", () => ledger.accountsPage({ after: null as never })],
+    ["query.from", () => ledger.events({ from: NaN }).next()],
+  ];
+  for (const [field, call] of cases) await assert.rejects(call, { name: "InvalidContentError", field });
+  assert.equal(server.requests.length, 0);
+});
+
+test("a getter's amount is sent, and an undefined memo is left out", async (t) => {
+  const server = await node(t, posted);
+  class Refund {
+    id = "refund-1";
+    original = "order-1";
+    memo = undefined;
+    metadata = { at: new Date(0), note: undefined };
+    get amount() { return "2.00"; }
+  }
+  await ledgerOf([server]).reverse(new Refund());
+  assert.deepEqual(JSON.parse(server.requests[0].body), { id: "refund-1", metadata: { at: "1970-01-01T00:00:00.000Z" }, amount: "2.00" });
+});
+
+test("invalid options are refused, and secrets are never shown", () => {
+  const urls = ["https://node1.example"];
+  const invalid = [{ urls: [] }, { urls: ["node1:8001"] }, { urls: ["https://a:secret@b"] }, { urls, token: "secret\n" }, { urls, ca: "ca.pem" }];
+  for (const options of invalid) {
+    assert.throws(() => new client.Ledger(options), (error) => error instanceof client.UsageError && !error.message.includes("secret"));
+  }
+  assert.doesNotMatch(inspect(new client.Ledger({ urls, token: "secret" }), { depth: null, showHidden: true }), /secret/);
+});
+
+test("a write without an id has the same generated id at every node", async (t) => {
+  const nodes = [await node(t, lost), await node(t, problem(503, "unknown")), await node(t, posted)];
+  const ledger = ledgerOf(nodes);
+  const { id } = await ledger.transfer(PAYMENT);
+  assert.deepEqual(nodes.map(({ requests }) => JSON.parse(requests[0].body).id), [id, id, id]);
+  assert.notEqual((await ledger.transfer(PAYMENT)).id, id);
+  assert.deepEqual(nodes.map(({ requests }) => requests.length), [1, 1, 2]);
+});
+
+test("a silent node is left after the attempt's timeout", async (t) => {
+  const nodes = [await node(t, silent), await node(t, posted)];
+  assert.equal((await ledgerOf(nodes, { attempt_timeout_ms: 200 }).transfer(ORDER)).status, "posted");
+});
+
+test("an error is definite only if no attempt can have recorded the write", async (t) => {
+  const never = { retry_after_s: 3600 };
+  const cases: [string, ...Step[]][] = [
+    ["AccessError", problem(403, "forbidden")],
+    ["UnknownOutcomeError", lost, problem(403, "forbidden")],
+    ["ConflictError", lost, problem(409, "conflict")],
+    ["DeclinedError", lost, problem(409, "declined", { id: client.idToUuid("order-1") })],
+    ["UnavailableError", problem(429, "queue-full", never)],
+    ["LedgerFullError", problem(507, "no-space", never)],
+    ["UnknownOutcomeError", problem(503, "unknown"), problem(429, "queue-full", never)],
+    ["RejectedError", json(413, {})],
+    ["UnknownOutcomeError", json(403, { type: "about:blank", status: 403, detail: "a proxy's page" })],
+  ];
+  for (const [name, ...steps] of cases) await assert.rejects(ledgerOf([await node(t, ...steps)]).transfer(ORDER), { name });
+});
+
+test("a response to another request is retried on a new connection", async (t) => {
+  const foreign = [
+    json(201, result("order-2")),
+    problem(409, "declined", { id: client.idToUuid("order-2") }),
+    problem(403, "forbidden", {}, { "x-request-id": "bitnexus-ts-other" }),
+  ];
+  const server = await node(t, ...foreign, posted);
+  assert.equal((await ledgerOf([server]).transfer(ORDER)).id, client.idToUuid("order-1"));
+  assert.equal(new Set(server.requests.map(({ socket }) => socket)).size, 4);
+});
+
+test("a rejection in a batch is not final while the batch is sent again", async (t) => {
+  const failed = (id: string, status: number, kind: string) => result(id, { status: "failed", problem: details(status, kind) });
+  const first = json(200, { dry_run: false, results: [result("a"), failed("b", 403, "forbidden"), failed("c", 429, "queue-full")] });
+  const batch = ["a", "b", "c"].map((id) => ({ transfer: { ...PAYMENT, id } }));
+  await assert.rejects(ledgerOf([await node(t, first, lost, problem(401, "unauthenticated"))]).batch(batch), (error: client.BatchError) => {
+    const outcomes = error.outcomes.map((outcome) => (outcome instanceof Error ? outcome.name : outcome.status));
+    assert.deepEqual(outcomes, ["posted", "UnknownOutcomeError", "UnknownOutcomeError"]);
+    return true;
+  });
+});
+
+test("Retry-After delays the next attempt, at all nodes after a 429", async (t) => {
+  const nodes = [await node(t, problem(429, "queue-full", {}, { "retry-after": "1" }), posted), await node(t, posted)];
+  await ledgerOf(nodes).transfer(ORDER);
+  const [first, second] = nodes.flatMap(({ requests }) => requests);
+  assert.ok(second.at - first.at >= 990);
+  const closed = await node(t, json(503, {}, { "retry-after": new Date(Date.now() + 3_600_000).toUTCString() }));
+  await ledgerOf([closed, await node(t, lost, lost, posted)]).transfer(ORDER);
+  assert.equal(closed.requests.length, 1);
+});
+
+test("an abort has an unknown outcome only after a write was sent", async (t) => {
+  let controller = new AbortController();
+  const server = await node(t, () => controller.abort("stop"));
+  const ledger = ledgerOf([server], { timeout_ms: Infinity, attempt_timeout_ms: 60_000 });
+  await assert.rejects(ledger.transfer(ORDER, { signal: controller.signal }), { name: "UnknownOutcomeError", id: "order-1", cause: "stop" });
+  await assert.rejects(ledger.transfer(ORDER, { signal: controller.signal }), (reason) => reason === "stop");
+  assert.equal(server.requests.length, 1);
+  controller = new AbortController();
+  await assert.rejects(ledger.account("ada", {}, { signal: controller.signal }), (reason) => reason === "stop");
+});
+
+test("the first node sets the pin, and the client follows only a recovery of that history", async (t) => {
+  const first = await node(t, json(200, { cluster_id: CLUSTER, incarnation: CLUSTER }), incarnations(CLUSTER, RECOVERED));
+  const second = await node(t, posted, incarnations(CLUSTER));
+  const ledger = ledgerOf([first, second], { cluster_id: undefined });
+  await ledger.transfer(ORDER);
+  const pins = [first.requests[1], second.requests[0]].map(({ headers }) => [headers["bitnexus-cluster-id"], headers["bitnexus-incarnation"]]);
+  assert.deepEqual(pins, [[CLUSTER, CLUSTER], [CLUSTER, RECOVERED]]);
+
+  const forked = ledgerOf([await node(t, incarnations(CLUSTER, RECOVERED), incarnations(CLUSTER, OTHER))]);
+  await assert.rejects(forked.transfer(ORDER), client.ClusterMismatchError);
+  const fixed = ledgerOf([await node(t, incarnations(CLUSTER, RECOVERED), incarnations(CLUSTER, RECOVERED), posted)], { incarnation: CLUSTER });
+  await assert.rejects(fixed.transfer(ORDER), client.ClusterMismatchError);
+});
+
+test("values, fields and events of a later release are passed on or skipped", async (t) => {
+  const decline = problem(409, "declined", { id: client.idToUuid("order-1"), reason: "too_late" });
+  const steps = [json(201, result("order-1", { status: "settling", fee: 1 })), decline, stream(`event: hint\ndata: {}\n\n${block(1)}`)];
+  const ledger = ledgerOf([await node(t, ...steps)]);
+  assert.deepEqual(await ledger.transfer(ORDER), result("order-1", { status: "settling", fee: 1 }));
+  await assert.rejects(ledger.transfer(ORDER), { name: "DeclinedError", reason: "too_late" });
+  for await (const event of ledger.events()) return assert.equal(event.index, 1);
+});
+
+test("a list continues after an empty page, and never goes back in time", async (t) => {
+  const pages = [{ transfers: [], next: "a+b", read_index: 7 }, { transfers: [result("a")], next: null, read_index: 8 }];
+  const server = await node(t, ...pages.map((page) => json(200, page)));
+  const found = [];
+  for await (const transfer of ledgerOf([server]).activity({ under: "a b" })) found.push(transfer);
+  assert.deepEqual(found, [result("a")]);
+  assert.match(server.requests[1].url ?? "", /\?under=a%20b&after=a%2Bb&min_index=7&/);
+});
+
+test("a stream resumes at another node after its last complete event", async (t) => {
+  const first = await node(t, stream("id: 4\n\n"), stream(block(6) + block(9)), problem(410, "position-lost"));
+  const second = await node(t, stream(block(5) + block(6) + block(8).slice(0, -5)), stream(block(8)));
+  const indexes: number[] = [];
+  await assert.rejects(async () => {
+    for await (const event of ledgerOf([first, second]).events()) indexes.push(event.index);
+  }, client.PositionError);
+  assert.deepEqual(indexes, [5, 6, 8]);
+  assert.deepEqual([second.requests[0], ...first.requests.slice(1)].map(({ url }) => url?.split("user_prefix=")[1]), [
+    "&from=5", "&from=7&previous_hash=hash6", "&from=9&previous_hash=hash8",
+  ]);
+});
+
+test("streams that keep ending without a block end the subscription", async (t) => {
+  const ledger = ledgerOf([await node(t, stream('event: end\ndata: {"detail":"stopping"}\n\n'))], { timeout_ms: 300 });
+  await assert.rejects(ledger.events().next(), client.UnavailableError);
+});
