@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { on, once } from "node:events";
+import { getEventListeners, on, once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
@@ -104,6 +104,15 @@ test("a batch has one outcome for each operation, up to the largest size", async
     assert.deepEqual(error.outcomes.map((outcome) => (outcome instanceof Error ? outcome.name : outcome.status)), ["posted", "ConflictError"]);
     return true;
   });
+});
+
+test("hundreds of concurrent calls can share one client and one signal", async (t) => {
+  const [ada, shop] = await open("many");
+  const warn = t.mock.method(process, "emitWarning");
+  const { signal } = new AbortController();
+  await Promise.all(Array.from({ length: 500 }, () => ledger.transfer(pay(ada, shop, "0.10"), { signal })));
+  assert.equal((await ledger.account(shop)).balance, "50.00");
+  assert.deepEqual([warn.mock.callCount(), getEventListeners(signal, "abort").length], [0, 0]);
 });
 
 test("events resume from a saved position, and detect another history", async () => {
