@@ -182,7 +182,8 @@ class ReportWriter:
         if count := self._report.differences:
             verdict = counted(count, "difference")
         if count := sum(map(self._report.is_explained, self._findings)):
-            verdict += f", with {counted(count, 'explained item')},"
+            explained = counted(count, "explained item")
+            verdict += f" and {explained}" if self._report.differences else f", with {explained},"
         return f"{verdict} as of block {self._page.read_index}{', locked' * self._is_locked}"
 
     def _print_items(self, findings: list[tuple[int, Finding]]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.reports.workbook import Sheet
+from bitnexus.cluster.bookkeeping.reports.workbook import Sheet, Style
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -13,13 +13,16 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.bookkeeping.reports.tables import Cell
 
-_SOURCE: Final = {"key": 16, "details": 40, "row": 7, "transfer": 38}
+_SOURCE: Final = {"key": 19, "details": 40, "row": 8, "transfer": 41}
 """The columns that are not printed."""
-_SHARED: Final = {"date": 11, "bank": 14, "ledger": 14}
-_TEXTS: Final = {"reference": 16, "memo": 36, "decision": 22}
-OPEN_COLUMNS: Final = {"finding": 21, "item": 7, **_SHARED, "difference": 14, "age": 7, **_TEXTS}
-MATCH_COLUMNS: Final = {"finding": 21, "item": 7, **_SHARED, "matched_by": 14, **_TEXTS}
-REJECTION_COLUMNS: Final = {"item": 7, "date": 11, **_TEXTS}
+_SHARED: Final = {"item": 8, "date": 13, "bank": 16, "ledger": 16}
+_TEXTS: Final = {"reference": 18, "memo": 38, "decision": 25}
+OPEN_COLUMNS: Final = {"finding": 24, **_SHARED, "difference": 16, "age": 8, **_TEXTS}
+MATCH_COLUMNS: Final = {"finding": 30, **_SHARED, "matched_by": 14, **_TEXTS}
+REJECTION_COLUMNS: Final = {"item": 8, "date": 13, **_TEXTS}
+_NUMBERS: Final = ("item", "date", "bank", "ledger", "difference", "age", "row")
+_LEFT: Final[Style] = {"align": "left", "indent": 1}
+_RIGHT: Final[Style] = {"align": "right", "indent": 1}
 _A4: Final = 9
 _SIGNATURE_POINTS: Final = 42
 
@@ -40,14 +43,14 @@ def add_summary(
         sheet.add([line])
     for header, *rows, last in tables:
         sheet.add([])
-        sheet.add(header, bold=True, bottom=1, aligns_right=True)
+        sheet.add(header, [{}, *[{"align": "right"}] * 2], bold=True, bottom=1)
         for row in rows:
             sheet.add(row)
         sheet.add(last, bold=True, top=1)
     for role in ("Prepared by", "Reviewed by"):
         page.set_row(sheet.rows, _SIGNATURE_POINTS)
-        sheet.add([])
-        sheet.add([f"{role} (name and signature)", "", "Date"], top=1)
+        sheet.add([""] * 3, bottom=1)
+        sheet.add([f"{role} (name and signature)", "", "Date"])
     return sheet
 
 
@@ -57,11 +60,12 @@ def add_items(
     """Add a table of lines and entries. `printed` has the widths of its first columns."""
     columns = {**printed, **_SOURCE}
     sheet = Sheet(book, title)
-    sheet.add_header(columns)
+    styles = [_RIGHT if name in _NUMBERS else _LEFT for name in columns]
+    sheet.add_header(columns, styles)
     item: Cell = ""
     for row in rows:
         cells = [row.get(name, "") for name in columns]
-        sheet.add(cells, text_wrap=True, valign="top", top=7 * (row["item"] != item))
+        sheet.add(cells, styles, text_wrap=True, valign="top", top=7 * (row["item"] != item))
         item = row["item"]
     page, last = sheet.worksheet, sheet.rows - 1
     page.autofilter(0, 0, last, len(columns) - 1)

@@ -42,6 +42,7 @@ _WIDTHS: Final = {
     "currency": 10,
 }
 _WIDTH: Final = 16
+Style = dict[str, object]
 
 
 class WorkbookLimitError(LedgerError):
@@ -59,30 +60,30 @@ class Sheet:
         self._book = book
         self._formats: dict[object, object] = {}
 
-    def add_header(self, widths: Mapping[str, int]) -> None:
+    def add_header(self, widths: Mapping[str, int], styles: Sequence[Style] = ()) -> None:
         """Write the column names as a frozen first row, and print the sheet one page wide."""
         sheet = self.worksheet
         for at, width in enumerate(widths.values()):
             sheet.set_column(at, at, width)
-        self.add(list(widths), bold=True, bottom=1)
+        self.add(list(widths), styles, bold=True, bottom=1)
         sheet.freeze_panes(1, 0)
         sheet.repeat_rows(0)
         sheet.set_landscape()
         sheet.fit_to_pages(1, 0)
 
-    def add(self, cells: Sequence[Cell], *, aligns_right: bool = False, **style: object) -> None:
+    def add(self, cells: Sequence[Cell], styles: Sequence[Style] = (), **style: object) -> None:
         """Append a row with XlsxWriter's format properties. Raises WorkbookLimitError.
 
-        `aligns_right` applies to all cells but the first.
+        `styles` has further properties for each column.
         """
         if self.rows >= MAX_ROWS:
             detail = f"a sheet holds at most {MAX_ROWS:,} rows. Choose a shorter period, or CSV"
             raise WorkbookLimitError(detail)
         for at, cell in enumerate(cells):
-            self._write(at, cell, style | {"align": "right"} if aligns_right and at else style)
+            self._write(at, cell, style | styles[at] if styles else style)
         self.rows += 1
 
-    def _write(self, at: int, cell: Cell, style: dict[str, object]) -> None:
+    def _write(self, at: int, cell: Cell, style: Style) -> None:
         sheet, text = self.worksheet, cell_text(cell)
         if isinstance(cell, dt.date) and cell.year >= _FIRST_YEAR:
             form = "yyyy-mm-dd" + " hh:mm:ss" * isinstance(cell, dt.datetime)
@@ -106,7 +107,7 @@ class Sheet:
         else:
             self.worksheet.write_string(self.rows, at, text, form)
 
-    def _format(self, form: str, style: dict[str, object]) -> object:
+    def _format(self, form: str, style: Style) -> object:
         if (key := (form, *style.items())) not in self._formats:
             self._formats[key] = self._book.add_format({"num_format": form, **style})
         return self._formats[key]
