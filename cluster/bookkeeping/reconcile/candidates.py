@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 _DAY: Final = attrgetter("day")
 _AMOUNT: Final = attrgetter("amount")
+_REFERENCE: Final = attrgetter("reference")
 _IMPORTED_FIELDS: Final = attrgetter("day", "amount", "memo", "reference")
 
 
@@ -102,7 +103,7 @@ def with_open_entries(
         for one in matches
         if one.outcome != "matched"
     ]
-    fitting = _by_open_amount(groups, entries)
+    fitting = _by_open_amount(matches, entries)
     groups += (Match("ambiguous", "amount", [], [one]) for one in entries)
     place = {entry: at for at, group in enumerate(groups) for entry in group.entries}
     for amount, equal in grouped(lines, _AMOUNT).items():
@@ -127,12 +128,17 @@ def with_open_entries(
     return [one for one in matches if one.outcome == "matched"] + [g for g in groups if g.lines]
 
 
-def _by_open_amount(groups: list[Match], entries: list[Item]) -> defaultdict[int, list[Item]]:
-    """List the entries under their own amount, their batch's sum and their unpaid remainder."""
-    fitting = grouped((*entries, *(one for group in groups for one in group.entries)), _AMOUNT)
-    for reference, batch in grouped(entries, attrgetter("reference")).items():
-        if reference and len(batch) > 1:
-            fitting[total(batch)] += batch
+def _by_open_amount(matches: list[Match], entries: list[Item]) -> defaultdict[int, list[Item]]:
+    """List the open entries under their own amount, their batch's sum and their remainder."""
+    groups = [one for one in matches if one.outcome != "matched"]
+    listed = [*entries, *(one for group in groups for one in group.entries)]
+    fitting = grouped(listed, _AMOUNT)
+    # Another line may have taken a part of a batch by its amount.
+    guesses = (one for one in matches if one.outcome == "matched" and is_guess(one))
+    taken = grouped((one for found in guesses for one in found.entries), _REFERENCE)
+    for reference, batch in grouped(listed, _REFERENCE).items():
+        for amount in {total(batch), total(batch + taken[reference])} if reference else ():
+            fitting[amount] += batch
     for group in groups:
         fitting[total(group.entries) - total(group.lines)] += group.entries
     return fitting

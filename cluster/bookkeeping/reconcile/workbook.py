@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.reports.workbook import Sheet, Style
@@ -25,6 +26,8 @@ _LEFT: Final[Style] = {"align": "left", "indent": 1}
 _RIGHT: Final[Style] = {"align": "right", "indent": 1}
 _A4: Final = 9
 _SIGNATURE_POINTS: Final = 42
+_LINE_POINTS: Final = 15
+_MAX_LINES: Final = 20
 
 
 def add_summary(
@@ -65,11 +68,15 @@ def add_items(
     item: Cell = ""
     for row in rows:
         cells = [row.get(name, "") for name in columns]
+        # LibreOffice does not fit a row to its wrapped text when it prints a new file.
+        lines = max(len(wrap(str(row.get(name, "")), width - 3)) for name, width in _TEXTS.items())
+        sheet.worksheet.set_row(sheet.rows, _LINE_POINTS * min(max(1, lines), _MAX_LINES) + 1)
         sheet.add(cells, styles, text_wrap=True, valign="top", top=7 * (row["item"] != item))
         item = row["item"]
     page, last = sheet.worksheet, sheet.rows - 1
     page.autofilter(0, 0, last, len(columns) - 1)
     page.print_area(0, 0, last, len(printed) - 1)
     page.set_paper(_A4)
+    page.set_margins(left=0.4, right=0.4)
     page.set_footer("&L&F: &A&RPage &P of &N")
     return sheet

@@ -141,6 +141,16 @@ CASES = {
         [entry(109, 4, "RUN-1"), entry(109, 5, "RUN-1")],
         "ambiguous",
     ),
+    "a garbled batch with a part that fits another line": (
+        [line(110, 9, "RUN"), line(110, 4)],
+        [entry(109, 4, "RUN-1"), entry(109, 5, "RUN-1")],
+        "ambiguous matched",
+    ),
+    "a garbled batch with a suggested part": (
+        [line(110, 9, "RUN"), line(110, 4, "RUN-7")],
+        [entry(109, 4, "RUN-1"), entry(109, 5, "RUN-1")],
+        "ambiguous",
+    ),
     "a garbled instalment": (
         [line(110, 4, "A1"), line(120, 5, "rest")],
         [entry(109, 9, "A1")],
