@@ -46,7 +46,7 @@ def add_summary(
         sheet.add([line])
     for header, *rows, last in tables:
         sheet.add([])
-        sheet.add(header, [{}, *[{"align": "right"}] * 2], bold=True, bottom=1)
+        sheet.add(header, [{}, {"align": "right"}, {"align": "right"}], bold=True, bottom=1)
         for row in rows:
             sheet.add(row)
         sheet.add(last, bold=True, top=1)
