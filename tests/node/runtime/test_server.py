@@ -279,7 +279,8 @@ async def test_alert_rules_use_existing_metrics(tmp_path):
     )
     async with Node(config) as node:
         buckets = [f"{name}_bucket" for name in (*node.latencies, "peer_round_trip_seconds")]
-        names = (*node.metrics, *buckets, "http_answers_total", "build_info")
+        of_api = "http_answers_total", "build_info", "alarm_active", "token_expiry_unix_s"
+        names = (*node.metrics, *buckets, *of_api)
     assert wanted <= {f"bitnexus_{name}" for name in names}
 
 
