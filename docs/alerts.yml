@@ -55,7 +55,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} rejects transactions for lack of space: free or add space"
-          runbook_url: docs/operating.md#full-disks
+          runbook_url: docs/disk-faults.md#full-disks
       - alert: LedgerTokenExpires
         expr: bitnexus_token_expiry_unix_s > 0 and bitnexus_token_expiry_unix_s - time() < 14 * 86400
         labels: {severity: warning}
@@ -131,7 +131,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} will run out of disk space within three days and then reject new transactions: add space"
-          runbook_url: docs/operating.md#full-disks
+          runbook_url: docs/disk-faults.md#full-disks
       - alert: LedgerDiskFails
         expr: bitnexus_disk_sync_us > 100000
         for: 10m
@@ -157,7 +157,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a clock that is {{ $value }} s behind the chain: check NTP"
-          runbook_url: docs/operating.md#clocks
+          runbook_url: docs/clocks.md
       - alert: LedgerRefuses
         expr: rate(bitnexus_http_answers_total{status=~"429|507"}[5m]) > 0
         for: 10m

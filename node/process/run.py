@@ -93,7 +93,7 @@ async def _serve(
             await _serve_restarting(config, serve_once, now_s)
         except Exception as error:
             if (path := kept.rescue_path) is not None:
-                advice = f"copy {path} before you stop this process (docs/operating.md)"
+                advice = f"copy {path} before you stop this process (docs/disk-faults.md)"
                 _log.critical("chain_deleted", error=str(error), advice=advice)
                 await asked.wait()
             raise

@@ -299,7 +299,7 @@ class Environment:
             if self._kind == "chain":  # the other stores are rebuilt from the chain
                 detail += (
                     ". Before you stop the process, copy the original file from "
-                    f"/proc/{os.getpid()}/fd/{self._file} (docs/operating.md)"
+                    f"/proc/{os.getpid()}/fd/{self._file} (docs/disk-faults.md)"
                 )
             raise StoreReplacedError(detail)
 

@@ -68,7 +68,7 @@ def test_a_node_key_and_the_authority_are_rotated_under_load(base):
         begin(machines, desk, "ledger")
         before = keys(desk)
         with load(machines, desk) as recorded:
-            follow(machines, desk, "operating.md", "Rotate a node's key")
+            follow(machines, desk, "members.md", "Rotate a node's key")
         after = keys(desk)
         assert ["node2"] == [name for name in NAMES if before[name] != after[name]]
 

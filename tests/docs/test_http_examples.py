@@ -97,7 +97,10 @@ async def test_examples_show_the_actual_responses(stage):
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "examples",
-    [examples_of("http.md"), [one for one in EXAMPLES if ACCOUNTS.match(one[1])]],
+    [
+        examples_of("http.md") + examples_of("events.md"),
+        [one for one in EXAMPLES if ACCOUNTS.match(one[1])],
+    ],
     ids=["conventions", "routes"],
 )
 async def test_account_examples_show_the_responses_of_a_real_node(tmp_path, examples):

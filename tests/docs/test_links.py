@@ -34,9 +34,11 @@ def slug(heading):
 
 
 def anchors(page):
-    """Return the anchors that GitHub generates for the headings of a page."""
-    counts = Counter(map(slug, re.findall(r"(?m)^#+ (.+)$", prose(page))))
-    return {f"{name}-{n}" if n else name for name, count in counts.items() for n in range(count)}
+    """Return the anchors that GitHub generates for a page's headings, and its explicit anchors."""
+    text = prose(page)
+    counts = Counter(map(slug, re.findall(r"(?m)^#+ (.+)$", text)))
+    headings = {f"{name}-{n}" if n else name for name in counts for n in range(counts[name])}
+    return headings | set(re.findall(r'<a id="([\w-]+)">', text))
 
 
 def exists(path, anchor):
@@ -90,10 +92,10 @@ def test_pages_named_in_the_source_exist():
     ]
 
 
-@pytest.mark.parametrize("index", ["README.md", "docs/README.md"])
-def test_index_links_to_every_page_of_the_manual(index):
-    manual = {page for page in PAGES if page.is_relative_to(ROOT / "docs")} - {ROOT / index}
-    assert set() == manual - {path for _, path, _ in links(ROOT / index)}
+def test_index_links_to_every_page_of_the_manual():
+    index = ROOT / "docs/README.md"
+    manual = {page for page in PAGES if page.is_relative_to(ROOT / "docs")} - {index}
+    assert set() == manual - {path for _, path, _ in links(index)}
 
 
 def test_broken_references_are_reported(tmp_path):
@@ -104,7 +106,7 @@ def test_broken_references_are_reported(tmp_path):
         "`tools/dev` `node/gone/` `consensus/raft.py: Raft.propose` `consensus/raft.py: Raft.xyz`\n"
         "```\n# Down\n[e](ignored.md)\n```\n"
     )
-    source = 'docs/gone.md; docs/operating.md, Members; docs/operating.md, "No such heading"'
+    source = 'docs/gone.md; docs/operating.md, Witnesses; docs/operating.md, "No such heading"'
 
     assert ["page.md#down", "gone.md"] == broken_links(page)
     assert ["node/gone/", "consensus/raft.py: xyz"] == broken_paths(page)

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/python.md and docs/retries.md, changing only the nodes' addresses.
+"""Runs the examples of the Python client's pages, changing only the nodes' addresses.
 
 test_unit_tests_page.py runs the unit tests.
 """
@@ -21,11 +21,21 @@ from tests.node.books_thread import served
 __all__ = ["served"]
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-PAGE = (DOCS / "python.md").read_text(encoding="utf-8")
-SCRIPT, BATCH, EVENTS, PROOF, _UNIT_TESTS, FAULT_TEST, EMBEDDED = re.findall(
-    r"```python\n(.*?)```", PAGE, re.DOTALL
-)
-(PAYMENT,) = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "retries.md").read_text("utf-8"))
+
+
+def page(name):
+    return (DOCS / name).read_text(encoding="utf-8")
+
+
+def examples(name):
+    return re.findall(r"(?s)```python\n(.*?)```", page(name))
+
+
+SCRIPT, BATCH, PROOF = examples("python.md")
+(PAYMENT,) = examples("retries.md")
+(EVENTS,) = examples("events.md")
+_UNIT_TESTS, FAULT_TEST = examples("testing.md")
+(EMBEDDED,) = examples("embedding.md")
 DEADLINE_S = 60.0
 
 
@@ -99,7 +109,7 @@ def test_the_fault_test(tmp_path):
 
 @pytest.mark.cluster
 def test_the_embedded_node(tmp_path):
-    commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", PAGE))
+    commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", page("embedding.md")))
     for port, free in zip(("7101", "8101"), free_ports("127.0.0.1", 2), strict=True):
         commands = commands.replace(port, str(free))
     options = {"cwd": tmp_path, "text": True, "timeout": DEADLINE_S}
@@ -112,4 +122,4 @@ def test_the_embedded_node(tmp_path):
 
 def test_every_error_of_the_client_is_in_the_table():
     for name in bitnexus._NAMES["node.client.errors"].split():
-        assert f"`{name}`" in PAGE
+        assert f"`{name}`" in page("python.md")

@@ -1,4 +1,4 @@
-"""Runs the unit tests of docs/python.md in a project of its own."""
+"""Runs the unit tests of docs/testing.md in a project of its own."""
 
 import re
 
@@ -14,7 +14,7 @@ def test_the_modules_of_a_node_are_not_rewritten(memory_ledger):
 
 
 def test_the_example_passes(tmp_path):
-    page = (ROOT / "docs/python.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
     blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     (example,) = (block for block in blocks if "memory_ledger" in block)
     code, output = run_pytest(tmp_path, "-W", "error", code=example + NOT_REWRITTEN)
