@@ -468,8 +468,14 @@ async def read_activity(api: ApiContext, request: ApiRequest) -> Reply:
 async def _names_under(api: ApiContext, request: ApiRequest) -> list[str]:
     """Return the account `under` and the accounts below it, within the token's scope."""
     query, find = request.query, partial(names_in_scope, api, request, api.node.books.names)
-    if not query.text("under") or query.text("account") or query.choice("outcome") == "declined":
-        detail = "must not be empty, or be combined with `account` or `outcome=declined`"
+    detail = None
+    if not query.text("under"):
+        detail = "must not be empty"
+    elif query.text("account"):
+        detail = "cannot be combined with `account`"
+    elif query.choice("outcome") == "declined":
+        detail = "finds no declines, because a decline changes no account. Use `account` instead"
+    if detail is not None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.under", detail)
     name = (query.text("under") or "").removesuffix(":")
     names = await find(f"{name}:", "", MAX_MERGED_ACCOUNTS + 1)
