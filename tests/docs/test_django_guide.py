@@ -58,6 +58,10 @@ class Shop:
         }
         self.export, *setup, self.server = blocks("sh")[0].splitlines()
         self.export = self.export.replace("http://127.0.0.1:8001", served.url)
+        with served.ledger() as ledger:  # the reader may have followed the README on this cluster
+            for name in ("bank", "ada"):
+                ledger.open_account(name, currency="EUR", floor=None)
+            ledger.transfer("bank", "ada", "100.00", "EUR", id="top-up-1")
         self.shell("\n".join(setup))
         self.environment["BITNEXUS_TOKEN"] = served.tokens["pay"]
         with (directory / "shop/settings.py").open("a") as settings:
@@ -112,6 +116,15 @@ def test_the_guide_quotes_the_example():
 @pytest.mark.cluster
 def test_the_example_s_own_tests(shop):
     assert "Ran 4 tests" in shop.shell("python -m django test 2>&1")
+
+
+@pytest.mark.cluster
+def test_the_example_logs_a_slow_call(shop):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        call = f"import bitnexus; bitnexus.Ledger('{url}', timeout_s=1.5).account('bank')"
+        output = shop.shell(f'python -m django shell -c "{call}" 2>&1', code=1)
+    assert "slow call account: " in output
 
 
 @pytest.mark.cluster

@@ -13,4 +13,10 @@ DATABASES = {
         "OPTIONS": {"transaction_mode": "IMMEDIATE"},  # SQLite only: concurrent writers wait
     }
 }
+LOGGING = {  # without a handler, the client's warnings about slow calls are dropped
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {"console": {"class": "logging.StreamHandler"}},
+    "root": {"handlers": ["console"]},
+}
 LEDGER_NODES = os.environ.get("BITNEXUS_NODES", "http://127.0.0.1:8001")
