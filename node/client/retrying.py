@@ -32,7 +32,7 @@ from bitnexus.node.client.http import (
 )
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
 from bitnexus.node.client.leader import LeaderFinder
-from bitnexus.node.client.subjects import subject_of
+from bitnexus.node.client.subjects import is_foreign_id, new_request_id, subject_of
 from bitnexus.node.client.tracing import Call, begin_attempt, context_headers, current_calls
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.problem_kinds import (
@@ -378,18 +378,21 @@ class HttpNodes(NodePicker):
         parameters, incarnation = dict(request.parameters), self._pin.incarnation
         if request.is_timed:
             parameters["timeout_ms"] = str(node_timeout_ms(attempt_s))
+        request_id = new_request_id()
+        headers = self._pin_header() | context_headers(request.calls)
+        headers["x-request-id"] = request_id
         sending = self._http.request(
             request.method,
             self._with_password.get(url, url),
             request.path,
             parameters=parameters,
-            headers=self._pin_header() | context_headers(request.calls),
+            headers=headers,
             body=request.body,
             # Shorter than the attempt, so that a connect timeout is reported as "not sent".
             connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
             block_s=min(MAX_BLOCKING_S, self.silence_s, attempt_s),
             on_connected=lambda: self._require_current(url, incarnation, ConnectError),
-            is_expected=lambda response: _check_subject(url, request, response),
+            is_expected=lambda response: _check_response(url, request, request_id, response),
         )
         response = await self._finish_within(url, attempt_s, sending)
         if response.status_code == _MISDIRECTED:
@@ -661,12 +664,13 @@ def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | N
         raise ValueError(f"{named_by}: {trusted}: {error.strerror}") from error
 
 
-def _check_subject(url: str, request: Request, response: Response) -> bool:
-    """Return False if a successful response lacks its subject. Raises ReadError for another."""
-    if not request.subjects or (subject := subject_of(response.content)) in request.subjects:
-        return True
-    if subject is None:
-        return response.status_code not in _OK
+def _check_response(url: str, request: Request, request_id: str, response: Response) -> bool:
+    """Return False if a success lacks its subject. Raises ReadError if it is another request's."""
+    if not is_foreign_id(response.headers.get("x-request-id", request_id), request_id):
+        if not request.subjects or (subject := subject_of(response.content)) in request.subjects:
+            return True
+        if subject is None:
+            return response.status_code not in _OK
     # The message omits the subject, which may belong to another customer.
     raise ReadError(url, "received the response to another request")
 

@@ -1,11 +1,12 @@
-"""Finds the transaction or account that a response is about, without decoding all of it.
+"""Finds the request, transaction or account that a response is about, without decoding all of it.
 
-HTTP/1.1 matches responses to requests only by their order. The transport therefore compares this
-subject with the request before it lets another call use the connection.
+HTTP/1.1 matches responses to requests only by their order. The transport therefore compares the
+request id and the subject with the request before it lets another call use the connection.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Final
 
@@ -28,6 +29,17 @@ class _Named(msgspec.Struct, gc=False):
 _NAMED: Final = msgspec.json.Decoder(_Named)
 _LEADING_ID: Final = re.compile(rb'\{(?:"(?:results|receipts)":\[\{)?"id":"([0-9a-f-]{36})"')
 """The usual start of a result. Parsing a large batch twice would cost a tenth of its CPU time."""
+_CLIENT_REQUEST_ID: Final = re.compile(r"bn-[0-9a-f]{16}")
+
+
+def new_request_id() -> str:
+    """Return a random request id. It comes from the kernel, because a fork copies a generator."""
+    return "bn-" + os.urandom(8).hex()
+
+
+def is_foreign_id(returned: str, sent: str) -> bool:
+    """Return True for the id of another request. An id of another form may be a proxy's own."""
+    return returned != sent and _CLIENT_REQUEST_ID.fullmatch(returned) is not None
 
 
 def subject_of(content: bytes) -> str | None:

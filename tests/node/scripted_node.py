@@ -35,6 +35,7 @@ class Seen:
     method: str
     target: str
     body: bytes
+    request_id: str = field(default="", compare=False)
 
     @property
     def json(self):
@@ -82,7 +83,7 @@ class ScriptedNode:
             if target == "/livez":  # the client's probe before it sends a change
                 writer.write(_encode(Answer(200)))
                 continue
-            self.seen.append(Seen(method, target, body))
+            self.seen.append(Seen(method, target, body, headers.get("x-request-id", "")))
             step = self._script.pop(0)
             if not isinstance(step, Answer | HangUp | Silence):
                 step = step(self.seen[-1])

@@ -1,6 +1,7 @@
 """A proxy's response, or the response to another request, is never taken for the call's own."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -34,6 +35,7 @@ ACCOUNT = {"currency": "EUR", "decimals": 2, "balance": "1.00", "held": "0.00", 
 ACCOUNT |= {"floor": None, "closed": False, "version": 1, "read_index": 1}
 TRANSFER = receipt_for(str(ID)) | {"kind": "transfer", "status": "posted", "postings": []}
 TRANSFER |= {"date": "2026-01-01"}
+PAGE = {"entries": [], "transfers": [], "next": None, "read_index": 1}
 
 
 def gateway_problem(status):
@@ -112,6 +114,33 @@ async def test_the_response_to_another_request_causes_a_retry(foreign, call, own
     async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
         watch_pauses(client)
         assert await call(client) == await call(client)
+
+
+@pytest.mark.parametrize(
+    ("call", "own", "foreign"),
+    [
+        (pay, TRANSFER, problem(409, "conflict")),
+        (pay, TRANSFER, problem(403, "forbidden")),
+        (lambda client: client.get_transfer(ID), TRANSFER, problem(404, "not-found")),
+        (lambda client: client.entries_page("ada"), PAGE, Answer(200, PAGE | {"next": "bob"})),
+        (lambda client: client.holds_page("ada"), PAGE, Answer(200, PAGE | {"next": "bob"})),
+    ],
+)
+async def test_a_response_with_the_id_of_another_request_causes_a_retry(call, own, foreign):
+    def echo(answer, place):
+        return lambda _: replace(answer, headers={"x-request-id": node.seen[place].request_id})
+
+    script = echo(Answer(200, own), 0), echo(foreign, 0), echo(Answer(200, own), 2)
+    async with ScriptedNode(*script) as node, LedgerClient(node.url) as client:
+        watch_pauses(client)
+        assert await call(client) == await call(client)
+
+
+@pytest.mark.parametrize("replaced", ["5c1e0f6a9b3d7e42", OTHER, "bn-0123456789abcdef.edge-1"])
+async def test_a_proxy_may_replace_the_request_id(replaced):
+    script = Answer(201, TRANSFER, {"x-request-id": replaced})
+    async with ScriptedNode(script) as node, LedgerClient(node.url) as client:
+        assert "posted" == (await pay(client)).status
 
 
 async def test_a_rejection_in_a_batch_is_not_definite_after_a_lost_attempt():
