@@ -71,6 +71,7 @@ export function SearchResults({ query }) {
   const scan = useScan("transfers", async (after) => {
     // A request omits empty values, so the node would not apply this filter.
     if (Object.keys(query).some((name) => name.startsWith(METADATA) && !query[name])) throw new InputError("Enter a value for each metadata key.");
+    if (query.under && query.outcome === "declined") throw new InputError("A search by account finds no declines. Clear the field “Account or group”.");
     const page = await fetchFresh(ACTIVITY_PATH, { ...query, after, limit: isSaving.current ? FILE_PAGE_ROWS : PAGE_ROWS });
     firstPage.current ??= page;
     return page;

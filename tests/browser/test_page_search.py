@@ -78,6 +78,7 @@ def test_an_invalid_search_shows_no_transfers(page, books):
     for query, message in (
         ("metadata.invoice=", "Enter a value for each metadata key"),
         ("min_amount=2&max_amount=1", "is less than"),
+        ("under=ada&outcome=declined", "Clear the field “Account or group”"),
     ):
         visit(page, books, f"transfers?{query}")
         expect(page.get_by_role("alert")).to_contain_text(message)
