@@ -22,7 +22,7 @@ from bitnexus.cluster.bookkeeping.reconcile.items import (
     date_of,
     day_of,
     read_books,
-    read_older,
+    read_distant,
     units,
 )
 from bitnexus.cluster.bookkeeping.reconcile.previous import carry, read_report, with_carried
@@ -118,10 +118,13 @@ def reconcile_command(
         window, balances = _window(table, rows, request), _closing_balances(table, request)
         sides = nodes.call(partial(_read_sides, rows, window, balances, previous, request))
     report = min(map(sides.compare, sides.closings), key=lambda one: one.differences)
-    if (request.bank_only or marks) and (lines := _unconfirmed_lines(report, sides)):
-        books = nodes.call(lambda ledger: read_older(ledger, sides.books, window, lines))
-        sides = sides._replace(books=books)
-        report = sides.compare(report.bank_balance)
+    if lines := _unmatched_lines(report):
+        unconfirmed = window.first if report.unexplained else report.unconfirmed_before
+        before = unconfirmed if request.bank_only or marks else None
+        books = nodes.call(lambda ledger: read_distant(ledger, sides.books, window, lines, before))
+        if len(books.older) > len(sides.books.older):
+            sides = sides._replace(books=books)
+            report = sides.compare(report.bank_balance)
     if request.decisions and marks:
         sides = sides._replace(is_mirrored=report.is_mirrored)
         with reading(request.decisions):
@@ -255,13 +258,16 @@ async def _read_sides(
     )
     cluster_id, decimals = (await ledger.cluster()).cluster_id, books.page.decimals
     carried, is_mirrored = None, request.mirrored
+    lines = [bank_line(row, books.page) for row in rows]
     if previous:
-        if reason := previous.mismatch(books.page, cluster_id, window):
+        reason = previous.mismatch(books.page, cluster_id, window)
+        if not (reason or balances):
+            reason = previous.needs_balance(lines, window, decimals)
+        if reason:
             raise CommandError(f"--previous {request.previous}: {reason}", ExitCode.USAGE)
         carried = carry(previous, window, decimals)
         books = await with_carried(ledger, books, window, carried, previous.read_index)
         is_mirrored = previous.mirrored if is_mirrored is None else is_mirrored
-    lines = [bank_line(row, books.page) for row in rows]
     closings = [_balance_units(one, decimals) for one in balances] or [None]
     return _Sides(
         lines, closings, books, window, cluster_id, carried, is_mirrored, request.confirm_amounts
@@ -275,10 +281,8 @@ def _balance_units(balance: Decimal, decimals: int) -> int | None:
         return units(rounded(balance), decimals)
 
 
-def _unconfirmed_lines(report: Report, sides: _Sides) -> list[Item]:
-    """Return the lines that could pay an older entry, if the opening balance is not confirmed."""
-    if not (report.unexplained or (report.bank_balance is None and sides.carried is None)):
-        return []
+def _unmatched_lines(report: Report) -> list[Item]:
+    """Return the lines that could pay an entry of another period."""
     listed = (one for one in report.findings if one.status in {"bank_only", "ambiguous"})
     return [line for one in listed for line in one.lines]
 

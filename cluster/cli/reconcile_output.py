@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from contextlib import ExitStack
 from decimal import Decimal
@@ -10,9 +11,17 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from bitnexus.cluster.bookkeeping.imports.tables import IMPORT_COLUMNS
 from bitnexus.cluster.bookkeeping.reconcile.items import date_of, total
+from bitnexus.cluster.bookkeeping.reconcile.previous import checksum
 from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES
 from bitnexus.cluster.bookkeeping.reports.tables import BYTE_ORDER_MARK, cell_text, csv_line
-from bitnexus.cluster.cli.output import counted, cut, print_line, print_table, write_json
+from bitnexus.cluster.cli.output import (
+    counted,
+    cut,
+    encode_json,
+    print_line,
+    print_table,
+    write_json,
+)
 from bitnexus.cluster.cli.statement import new_output, writing_workbook
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.amounts import EXACT
@@ -71,6 +80,7 @@ class ReportWriter:
         self._findings = sorted(
             report.findings, key=lambda one: (_ORDER.index(self._section(one)), one.members[0].day)
         )
+        self._notes = {k: v for one in report.findings for k, v in report.notes(one).items()}
         self._first, self._last = date_of(report.window.first), date_of(report.window.last)
         self._is_locked = self._last.isoformat() <= (page.locked_through or "")
 
@@ -108,21 +118,22 @@ class ReportWriter:
             }
             for one in self._findings
         ]
-        write_json(
-            {
-                "account": page.account,
-                "currency": page.currency,
-                "cluster_id": self._cluster_id,
-                "from": self._first,
-                "to": self._last,
-                "read_index": page.read_index,
-                "locked": self._is_locked,
-                "mirrored": report.is_mirrored,
-                "reconciled": not report.differences,
-                "statement": {name: amount for name, _, amount in self._statement()},
-                "items": items,
-            }
-        )
+        unconfirmed = report.unconfirmed_before
+        document = {
+            "account": page.account,
+            "currency": page.currency,
+            "cluster_id": self._cluster_id,
+            "from": self._first,
+            "to": self._last,
+            "read_index": page.read_index,
+            "locked": self._is_locked,
+            "mirrored": report.is_mirrored,
+            "unconfirmed_before": unconfirmed and date_of(unconfirmed),
+            "reconciled": not report.differences,
+            "statement": {name: amount for name, _, amount in self._statement()},
+            "items": items,
+        }
+        write_json(document | {"checksum": checksum(json.loads(encode_json(document)))})
 
     def save(self, output: Path | None, bank_only: Path | None) -> None:
         """Write the requested files, or neither if one fails. Raises CommandError."""
@@ -194,7 +205,7 @@ class ReportWriter:
                 row["source"] = one.transfer or f"row {one.row}{' of an earlier file' * is_carried}"
                 row["reference"] = cut(one.reference, _SHOWN_CHARACTERS)
                 row["memo"] = cut(one.memo or ", ".join(one.details), _SHOWN_CHARACTERS)
-                rows.append(row | {"note": self._note(one, finding) or ""})
+                rows.append(row | {"note": self._notes.get(one.key, "")})
         optional = [
             name for name in ("age", "note") if any(one.get(name, "") != "" for one in rows)
         ]
@@ -232,7 +243,7 @@ class ReportWriter:
         if finding.basis == "decision":
             return f"pair {(finding.lines or finding.entries)[0].key}"
         if self._report.is_explained(finding):
-            return f"explain {self._note(item, finding)}"
+            return f"explain {self._notes[item.key]}"
         return ""
 
     def _rejections(self) -> Iterator[dict[str, Cell]]:
@@ -250,9 +261,6 @@ class ReportWriter:
                         "key": line.key,
                         "decision": f"reject {entry.key}",
                     }
-
-    def _note(self, item: Item, finding: Finding) -> str | None:
-        return self._report.decisions.notes.get(item.key) if finding.is_open else None
 
     def _csv_rows(self) -> Iterator[Sequence[Cell]]:
         def cells(**row: Cell) -> list[Cell]:
@@ -341,7 +349,7 @@ class ReportWriter:
 
     def _fields(self, item: Item, finding: Finding) -> dict[str, object]:
         optional = {
-            "note": self._note(item, finding),
+            "note": self._notes.get(item.key),
             "rejected": sorted(self._report.decisions.rejected.get(item.key, ())),
             "partner": item.partner,
             "may_have_cleared": finding.is_open and item in self._report.doubtful,

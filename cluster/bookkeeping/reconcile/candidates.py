@@ -34,6 +34,8 @@ class Decisions:
     rejected: dict[str, set[str]] = field(default_factory=dict)
     """For each line, the entries that are other payments."""
     notes: dict[str, str] = field(default_factory=dict)
+    scopes: dict[str, frozenset[str]] = field(default_factory=dict)
+    """For each carried note, the lines and entries that were explained together."""
 
     def allows(self, line: Item, entry: Item) -> bool:
         """Return whether the line and the entry can still be the same payment."""
@@ -147,9 +149,9 @@ def _by_open_amount(matches: list[Match], entries: list[Item]) -> defaultdict[in
 def older_candidates(
     lines: list[Item], older: list[Item], references: References, decisions: Decisions
 ) -> list[Match]:
-    """List unmatched lines with the likeliest of the older entries that have their amount.
+    """List unmatched lines with the likeliest of the distant entries that have their amount.
 
-    One rejection releases a line, because a fee or a price can have any number of older entries.
+    One rejection releases a line, because a fee or a price can have any number of such entries.
     """
     by_amount, matches = grouped(older, _AMOUNT), []
     for amount, equal in grouped(lines, _AMOUNT).items():
@@ -157,7 +159,10 @@ def older_candidates(
         near = [one for one in equal if keys.isdisjoint(decisions.rejected.get(one.key, ()))]
         if keys and near:
             named = set(references.named(near, by_amount[amount]))
-            ranked = sorted((one in named, one.day, one.key, one) for one in by_amount[amount])
+            ranked = sorted(
+                (one in named, -abs(one.day - near[0].day), one.key, one)
+                for one in by_amount[amount]
+            )
             likeliest = sorted((one[-1] for one in ranked[-len(near) :]), key=_DAY)
             matches.append(Match("ambiguous", "amount", sorted(near, key=_DAY), likeliest))
     return matches

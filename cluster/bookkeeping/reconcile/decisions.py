@@ -88,6 +88,7 @@ class DecisionFile:
             [keys for keys in earlier.pairs if changed.isdisjoint(keys)] + self._pairs(draft),
             {key: set(others) for key, others in earlier.rejected.items()},
             {key: note for key, note in earlier.notes.items() if key not in marks},
+            dict(earlier.scopes),
         )
         for line, entry in self._rejections:
             decisions.rejected.setdefault(line, set()).add(entry)
@@ -137,6 +138,11 @@ class DecisionFile:
     def _pairs(self, report: Report) -> list[set[str]]:
         named = defaultdict(list)
         for one in self._marked(report.items.values(), "pair"):
+            if one in report.cleared:
+                place = self.marks[one.key].place
+                raise TableError(
+                    f"{place}: this entry cleared before the period. Clear the decision"
+                )
             named[self.marks[one.key].text.casefold()].append(one)
         for members in named.values():
             if not _adds_up(members):
@@ -187,6 +193,7 @@ class DecisionFile:
             for one in self._seen(found.members, "explain"):
                 source = one if one in marked else marked[0]
                 report.decisions.notes[one.key] = self.marks[source.key].text
+                report.decisions.scopes.pop(one.key, None)
 
     def _findings(self, report: Report, verb: str) -> Iterator[tuple[Finding, list[Item]]]:
         for found in report.findings:

@@ -81,7 +81,7 @@ class Books(NamedTuple):
     closing: int
     """The balance at the end of the period."""
     older: Sequence[Item] = ()
-    """Entries before the period that have probably cleared. Only a person can match them."""
+    """Entries of other periods, which probably have other lines. Only a person can match them."""
 
     def with_older(self, entries: Iterable[Item]) -> Books:
         """Return a copy whose `older` also has those of `entries` that it lacks."""
@@ -119,16 +119,21 @@ async def read_books(
     return Books(page, _without_openings(entries), closing)
 
 
-async def read_older(
-    ledger: LedgerClient, books: Books, window: Window, lines: list[Item]
+async def read_distant(
+    ledger: LedgerClient, books: Books, window: Window, lines: list[Item], before: int | None
 ) -> Books:
-    """Add all entries before the period that have the amount of a line, with either sign."""
+    """Add the entries that have the amount of a line, with either sign.
+
+    Reads all entries after the window, and all entries before the day `before` unless it is None.
+    """
     page, amounts, found = books.page, {abs(one.amount) for one in lines}, []
-    async for older in ledger.statement(
-        page.account, until=date_of(window.first - 1), at_index=page.read_index, page_size=PAGE_SIZE
-    ):
-        entries = (entry_of(row, page.decimals) for row in older.rows)
-        found += [one for one in entries if abs(one.amount) in amounts]
+    earlier = [] if before is None else [(None, date_of(before - 1))]
+    for since, until in (*earlier, (date_of(window.last + window.days + 1), None)):
+        async for part in ledger.statement(
+            page.account, since=since, until=until, at_index=page.read_index, page_size=PAGE_SIZE
+        ):
+            entries = (entry_of(row, page.decimals) for row in part.rows)
+            found += [one for one in entries if abs(one.amount) in amounts]
     return books.with_older(one for one in found if not one.memo.startswith(OPENING_MEMO))
 
 

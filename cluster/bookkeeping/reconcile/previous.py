@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import datetime as dt
+from collections import Counter
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from decimal import Decimal
+from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
@@ -72,7 +74,12 @@ class SavedReport(msgspec.Struct, rename={"first": "from", "last": "to"}):
     last: dt.date
     read_index: int
     mirrored: bool | None
+    unconfirmed_before: dt.date | None
+    statement: dict[str, Decimal]
     items: list[_Finding]
+    checksum: str
+    is_edited: bool = False
+    """Set by `read_report` if the checksum does not fit."""
 
     def mismatch(self, page: Statement, cluster_id: str, window: Window) -> str | None:
         """Return why a reconciliation cannot continue this report, or None if it can."""
@@ -100,6 +107,25 @@ class SavedReport(msgspec.Struct, rename={"first": "from", "last": "to"}):
                 "days between first. If the bank has no lines on those days, pass "
                 f"`--from {self.last + dt.timedelta(days=1)}`"
             )
+        if self.is_edited:
+            return "the report was edited. Reconcile that period again, with `--decisions`"
+        return None
+
+    def needs_balance(self, lines: list[Item], window: Window, decimals: int) -> str | None:
+        """Return the difference that a statement without a balance would hide, if there is one."""
+        if amount := self.statement.get("unexplained"):
+            return (
+                f"the report has an unexplained difference of {amount:f}. Pass `--closing-balance`"
+            )
+        remaining = Counter((one.day, one.amount) for one in lines)
+        for saved in (one for found in self.items for one in found.bank):
+            line = saved.item(decimals, 1)
+            remaining[line.day, line.amount] -= 1
+            if line.day >= window.first and remaining[line.day, line.amount] < 0:
+                return (
+                    f"the report has a line of {saved.amount:f} on {saved.date}, which this "
+                    "statement lacks. Download the whole period, or pass `--closing-balance`"
+                )
         return None
 
 
@@ -114,22 +140,33 @@ class Carried:
     early: set[str] = field(default_factory=set)
     """The keys of entries of the period that the bank had before the first report."""
     decisions: Decisions = field(default_factory=Decisions)
+    unconfirmed_before: int | None = None
+
+
+def checksum(document: object) -> str:
+    """Return a checksum of a JSON document that does not depend on its layout."""
+    return sha256(msgspec.json.encode(document, order="sorted")).hexdigest()
 
 
 def read_report(stream: BinaryIO) -> SavedReport:
     """Decode a saved report. Raises TableError or TextFileError."""
     try:
-        return msgspec.json.decode(b"".join(utf8_chunks(stream)), type=SavedReport)
+        document = msgspec.json.decode(b"".join(utf8_chunks(stream)))
+        report = msgspec.convert(document, SavedReport)
     except msgspec.DecodeError as error:
         raise TableError(
             f"not a report of `bitnexus reconcile --json`, version 0.6 or later ({error}). "
             "Reconcile that period again, and save the output under a new name"
         ) from error
+    report.is_edited = document.pop("checksum") != checksum(document)
+    return report
 
 
 def carry(report: SavedReport, window: Window, decimals: int) -> Carried:
     """Return the items before the period that have not cleared wholly before it."""
     carried, first, sign = Carried(), date_of(window.first), -1 if report.mirrored else 1
+    if report.unconfirmed_before:
+        carried.unconfirmed_before = report.unconfirmed_before.toordinal()
     recent = {one.transfer for found in report.items for one in found.ledger if one.date >= first}
     for found in report.items:
         members = [*found.bank, *found.ledger]
@@ -141,9 +178,10 @@ def carry(report: SavedReport, window: Window, decimals: int) -> Carried:
             carried.decisions.pairs.append({one.key for one in members})
         elif found.status == "in_transit_at_start" and not found.bank:
             carried.early.update(one.key for one in members)
+        notes = {one.key: one.note for one in members if one.note}
+        carried.decisions.notes |= notes
+        carried.decisions.scopes |= dict.fromkeys(notes, frozenset(notes))
         for one in members:
-            if one.note:
-                carried.decisions.notes[one.key] = one.note
             if one.rejected:
                 carried.decisions.rejected[one.key] = one.rejected
             if one.date < first:

@@ -56,6 +56,10 @@ class Report:
     decisions: Decisions
     doubtful: set[Item] = field(default_factory=set)
     """The entries before the period that may or may not have cleared before it."""
+    cleared: set[Item] = field(default_factory=set)
+    """The entries that cleared before the period, according to the previous reports."""
+    unconfirmed_before: int | None = None
+    """The first day that was reconciled, if no balance has confirmed the entries before it."""
     findings: list[Finding] = field(default_factory=list)
     adjustments: Counter[str] = field(default_factory=Counter)
     """What the findings of each status add to the ledger's balance."""
@@ -78,7 +82,14 @@ class Report:
 
     def is_explained(self, finding: Finding) -> bool:
         """Return whether an open finding has a note that covers all its lines and entries."""
-        return finding.is_open and all(one.key in self.decisions.notes for one in finding.members)
+        return finding.is_open and len(self.notes(finding)) == len(finding.members)
+
+    def notes(self, finding: Finding) -> dict[str, str]:
+        """Return a finding's notes by key. A note ends if a line or entry leaves the finding."""
+        notes, scopes = self.decisions.notes, self.decisions.scopes
+        keys = {one.key for one in finding.members if one.key in notes}
+        is_whole = all(scope <= keys for scope in {scopes[key] for key in keys if key in scopes})
+        return {key: notes[key] for key in keys} if finding.is_open and is_whole else {}
 
     def difference(self, finding: Finding) -> int:
         """Return what an open finding adds to the ledger's balance."""
@@ -126,6 +137,8 @@ def reconcile(
     report = Report(
         window, is_mirrored, best.books.closing, closing, items, comparison.references, decisions
     )
+    if closing is None:
+        report.unconfirmed_before = carried.unconfirmed_before if carried else window.first
     comparison.classify(report, best, confirms_amounts=confirms_amounts)
     return report
 
@@ -183,6 +196,11 @@ class _Comparison:
         report.adjustments["bank_only"] += total(lines)
         older = unmatched(self._unconfirmed(report, reading.books, due, lines), matches)
         report.doubtful.update(older)
+        if self._carried:
+            reconciled = range(report.unconfirmed_before or 0, first)
+            report.cleared = {one for one in reading.books.older if one.day in reconciled}
+            report.cleared -= report.doubtful
+        older += unmatched((one for one in reading.books.older if one.day > last), matches)
         matches = candidates.older_candidates(lines, older, self.references, self._decisions)
         for found in matches:
             report.adjustments["bank_only"] -= total(found.lines)
@@ -218,18 +236,19 @@ class _Comparison:
         self, report: Report, books: Books, due: set[Item], lines: list[Item]
     ) -> list[Item]:
         """Return the earlier entries that neither a balance nor a report shows to have cleared."""
-        first, older = self._window.first, list(books.older)
+        first = self._window.first
+        older = [one for one in books.older if one.day < first]
         preceding = [
             one for one in books.entries if one.day < first and not (one in due or one.partner)
         ]
         if report.unexplained:
             return preceding + older
+        unconfirmed = [one for one in older if one.day < (report.unconfirmed_before or 0)]
+        named = self.references.named(lines, unconfirmed)
         if self._carried:
-            keys = {one.key for one in self._carried.candidates}
+            keys = {one.key for one in (*self._carried.candidates, *named)}
             return [one for one in older if one.key in keys]
-        if report.bank_balance is None:
-            return preceding + self.references.named(lines, older)
-        return []
+        return preceding + named if report.bank_balance is None else []
 
 
 def _equal_pairs(found: Match) -> int:

@@ -138,7 +138,7 @@ def test_open_items_age_until_they_clear(bank, has_balance):
     ("entry", "line", "has_balance", "expected"),
     [
         ("04-05", "03-31", True, ["in_transit_at_end"]),
-        ("04-06", "03-31", True, ["bank_only"]),
+        ("04-06", "03-31", True, ["ambiguous"]),
         ("03-31", "03-31", True, ["matched"]),
         ("03-01", "03-01", True, ["matched"]),
         ("03-27", "04-01", True, ["in_transit_at_end"]),
@@ -275,6 +275,80 @@ def test_a_note_covers_its_item_until_the_item_changes(bank):
     bank.report(f"{APRIL} --previous last.json")
     may = bank.report(f"{MAY} --previous last.json", DIFFERS)
     assert ["ambiguous"] == [one["status"] for one in may["items"] if not one["explained"]]
+
+
+def test_a_payment_that_was_recorded_weeks_later_is_not_offered(bank):
+    bank.record(("05-20", 900, "INV-7"))
+    bank.lines += [("03-28", 900, "INV-7"), ("03-31", -4, "Fee")]
+    bank.report(MARCH, DIFFERS)
+    assert ["Fee"] == bank.offered()
+    bank.report(f"{MARCH} {bank.decide({'INV-7': 'accept', 'Fee': 'explain disputed'})}")
+    april = bank.report(f"{APRIL} --previous last.json")
+    assert ("in_transit_at_end", 33) == open_items(april)["INV-7"]
+    assert ["Fee"] == list(open_items(bank.report(f"{MAY} --previous last.json")))
+
+
+def test_a_note_ends_when_an_entry_leaves_its_item(bank):
+    (paid,) = bank.record(("03-09", 8000, "INV-1"))
+    bank.lines.append(("03-10", 7998, "INV-1"))
+    bank.report(MARCH, DIFFERS)
+    bank.report(f"{MARCH} {bank.decide({'INV-1': 'explain a fee of 2.00'})}")
+    bank.ledger.reverse(paid.id, date="2026-04-20")
+    april = bank.report(f"{APRIL} --previous last.json", DIFFERS)
+    assert {"INV-1": ("bank_only", 51)} == open_items(april)
+    bank.report(f"{MAY} --previous last.json", DIFFERS)
+
+
+def test_a_previous_report_can_be_reformatted_but_not_edited(bank):
+    bank.record(("03-09", 80, "INV-1"))
+    report = bank.report(MARCH, DIFFERS, has_balance=False)
+    options, item = f"{APRIL} --previous last.json", report["items"][0]
+    for items in ([], [item | {"status": "matched"}]):
+        Path("last.json").write_text(json.dumps(report | {"items": items}))
+        assert "was edited" in bank.run(options, ExitCode.USAGE, has_balance=False).error
+    Path("last.json").write_text(json.dumps(report, indent=8, sort_keys=True))
+    bank.run(options, DIFFERS, has_balance=False)
+
+
+def test_an_unexplained_difference_does_not_end_with_a_file_without_a_balance(bank):
+    bank.lines.append(("01-05", 7, "Forgotten"))
+    bank.report(MARCH, DIFFERS)
+    result = bank.run(f"{APRIL} --previous last.json", ExitCode.USAGE, has_balance=False)
+    assert "unexplained difference of 7.00" in result.error
+
+
+def test_an_overlap_without_a_balance_must_repeat_the_lines(bank):
+    bank.lines.append(("03-31", -900, "Unknown Ltd"))
+    bank.report(MARCH, DIFFERS, has_balance=False)
+    options = "--from 2026-03-31 --to 2026-04-30 --previous last.json"
+    bank.run(options, DIFFERS, has_balance=False)
+    bank.lines.clear()
+    assert "-900.00 on 2026-03-31" in bank.run(options, ExitCode.USAGE, has_balance=False).error
+
+
+def test_reports_without_a_balance_do_not_confirm_entries_before_the_first(bank):
+    bank.record(("01-10", 7777, "INV-1"), ("03-02", 49, "INV-2"))
+    bank.lines += [("03-03", 49, "INV-2"), ("05-15", 7777, "INV-1"), ("05-16", 49, "Again INV-2")]
+    bank.report(MARCH, has_balance=False)
+    bank.report(f"{APRIL} --previous last.json", has_balance=False)
+    Path("last.json").rename("april.json")
+    may = f"{MAY} --previous april.json"
+    bank.report(may, DIFFERS, has_balance=False)
+    assert ["Again INV-2"] == bank.offered()
+    marks = bank.decide({"INV-1": "accept", "Again INV-2": "explain to be refunded"})
+    report = bank.report(f"{may} {marks}", has_balance=False)
+    assert report == bank.report(f"{may} --decisions {bank.runs}.csv", has_balance=False)
+
+
+def test_an_entry_that_has_cleared_cannot_be_paired_again(bank):
+    bank.record(("03-20", 49, "INV-1"))
+    bank.lines += [("03-21", 49, "INV-1"), ("04-10", 49, "Again")]
+    (entry,) = bank.report(MARCH, has_balance=False)["items"][0]["ledger"]
+    options = f"{APRIL} --previous last.json"
+    (line,) = bank.run(f"{options} --json", DIFFERS).document["items"][0]["bank"]
+    Path("bad.csv").write_text(f"key,decision\n{line['key']},pair\n{entry['key']},pair\n")
+    result = bank.run(f"{options} --decisions bad.csv", ExitCode.INPUT, has_balance=False)
+    assert "row 3: this entry cleared before the period" in result.error
 
 
 @pytest.fixture
