@@ -79,7 +79,7 @@ export class BatchError extends LedgerClientError {
   }
 }
 
-/** The server is not a ledger node. Check the URLs. */
+/** The server is not a ledger node, or the URL has a wrong path. Check the URLs. */
 export class ProtocolError extends LedgerClientError {}
 
 /** The chain lacks the block at which an event stream resumes, for example after a restore. */

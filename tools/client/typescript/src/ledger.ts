@@ -272,8 +272,8 @@ function listRequest<T>(
   body: { operations: Operation[]; atomic?: true; dry_run: boolean }, uuids: string[], convert: (results: api.OperationResult[]) => T,
 ): Request<T> {
   const read = ({ results, dry_run }: { results?: api.OperationResult[]; dry_run?: boolean }) => {
-    expectMatch(dry_run === body.dry_run && results?.length === uuids.length);
-    expectMatch(results.every(({ id, status, problem }, position) => id === uuids[position] && (status !== "failed" || kindOf(problem))));
+    expectMatch(dry_run === body.dry_run && Array.isArray(results) && results.length === uuids.length);
+    expectMatch(results.every((result, position) => result?.id === uuids[position] && (result.status !== "failed" || kindOf(result.problem))));
     return convert(results);
   };
   return { method: "POST", path: `${BASE}operations`, body: JSON.stringify(body), uuids, read };

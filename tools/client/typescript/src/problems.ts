@@ -47,6 +47,10 @@ export function errorOf(problem: Problem): errors.LedgerClientError | Failure {
   if (kind === "declined") return new errors.DeclinedError(problem);
   if (kind === "position-lost") return new errors.PositionError(problem.detail);
   if (problem.status === 421) return new Failure(new errors.ClusterMismatchError(problem), { mayBeRecorded: false, isPermanent: true });
+  // An unknown route has the same type as an unknown account or transfer, but proves nothing about the ledger.
+  if (kind === "not-found" && problem.detail.startsWith("no endpoint at ")) {
+    return new Failure(new errors.ProtocolError(problem.detail), { mayBeRecorded: false, isPermanent: true });
+  }
   if (problem.status < 500 && !RETRIED.has(problem.status)) return new (REJECTIONS.get(kind) ?? errors.RejectedError)(problem);
   const error = new (kind === "no-space" ? errors.LedgerFullError : errors.UnavailableError)(problem.detail);
   const retryAfterMs = (problem.retry_after_s ?? 0) * 1000;

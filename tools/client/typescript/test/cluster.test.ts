@@ -31,6 +31,12 @@ async function open(name: string): Promise<[string, string]> {
   return [`ada-${name}`, `shop-${name}`];
 }
 
+test("a URL with a wrong path does not report an existing account as missing", async () => {
+  const [ada] = await open("path");
+  const wrong = new client.Ledger({ urls: [`${setup.url}/api/v1`], token: setup.tokens.admin });
+  await assert.rejects(wrong.account(ada), { name: "ProtocolError", message: /no endpoint at/ });
+});
+
 test("a hold is increased, captured, voided and refunded", async () => {
   const [ada, shop] = await open("hold");
   const hold = await ledger.transfer({ id: "hold/1 é", ...pay(ada, shop, "30.00"), hold_s: 600, reference: "A B+" });

@@ -100,6 +100,13 @@ test("invalid options are refused, and secrets are never shown", () => {
   assert.doesNotMatch(inspect(new client.Ledger({ urls, token: "secret" }), { depth: null, showHidden: true }), /secret/);
 });
 
+test("a malformed list of results leaves the outcome unknown", async (t) => {
+  for (const results of [[null], "x"]) {
+    const ledger = ledgerOf([await node(t, json(200, { dry_run: false, results }), problem(403, "forbidden"))]);
+    await assert.rejects(ledger.atomic([{ transfer: ORDER }]), { name: "UnknownOutcomeError", id: ORDER.id });
+  }
+});
+
 test("a write without an id has the same generated id at every node", async (t) => {
   const nodes = [await node(t, lost), await node(t, problem(503, "unknown")), await node(t, posted)];
   const ledger = ledgerOf(nodes);
