@@ -56,6 +56,9 @@ _CONCLUSIONS: Final = {
 }
 _REVERSED: Final = "The proof is valid: this reversal returned the money of an earlier transfer."
 _GROUPED: Final = " It is one operation of a group. The proof does not show the other operations."
+_UNLISTED: Final = (
+    " The proof does not show when earlier transfers were recorded, so the {} may be backdated."
+)
 _AMOUNT_LABELS: Final = {"posted": "posting", "held": "reserved", "declined": "requested"}
 _TABLE_ROWS: Final = 1_000
 _ENTRY_COLUMNS: Final = ("RECORDED", "OUTCOME", "AMOUNT", "BALANCE", "HELD", "REFERENCE", "MEMO")
@@ -254,8 +257,10 @@ def _basis_text(proved: ProvedStatement) -> str:
     count = f"{len(proved.attesters)} of {counted(proved.member_count or 0, 'member')}"
     attested = f"Attested by {count} ({names}): the balances, the held amounts, the lock in force"
     if proved.balance_only:
-        return f"{attested}. No entry in the proof confirms these figures."
-    return f"Proved: each entry is in the chain. {attested}, and that no entry is missing."
+        caveat = _UNLISTED.format("balance")
+        return f"{attested}. No entry in the proof confirms these figures.{caveat}"
+    caveat = _UNLISTED.format("opening balance") if proved.from_date else ""
+    return f"Proved: each entry is in the chain. {attested}, and that no entry is missing.{caveat}"
 
 
 def _lock_text(proved: ProvedStatement) -> str:

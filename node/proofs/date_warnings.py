@@ -71,6 +71,13 @@ def transfer_warning(date: str | None, last_us: int) -> dict[str, str]:
     }
 
 
+def decision_warnings(date: str | None, timestamp_us: int) -> dict[str, str]:
+    """Warn if one transfer's booking date is after its block, or long before its block."""
+    late = LateEntries(None, None, balance_only=False)
+    late.add(date, timestamp_us)
+    return transfer_warning(date, timestamp_us) | late.warning()
+
+
 class LateEntries:
     """Counts the entries that were recorded long after the dates on which they affect a period.
 

@@ -51,7 +51,7 @@ from bitnexus.node.proofs.anchor import (
     from_hex,
     signers_of,
 )
-from bitnexus.node.proofs.date_warnings import transfer_warning
+from bitnexus.node.proofs.date_warnings import decision_warnings
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.parts import describe_operation, read_operation, read_result
 from bitnexus.node.proofs.shapes import DecisionProof
@@ -259,7 +259,7 @@ class ProvedDecision:
     requested_up_to: str | None = None
     """The bound of a transfer "up to" an amount, or "all". It is not the amount that moved."""
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
-    """Has the key `future_transfer`, with a message, if the booking date is after the block."""
+    """Messages by code: `future_transfer` and `recorded_late`."""
 
 
 def verify_decision(
@@ -320,7 +320,7 @@ def verify_decision(
         held_amounts=amounts if outcome in {"held", "voided", "expired"} else (),
         remaining=net_amounts_of(disclosed.remaining),
         requested_up_to=_bound_of(disclosed),
-        warnings=transfer_warning((terms or {}).get("date"), block.timestamp_us),
+        warnings=decision_warnings((terms or {}).get("date"), block.timestamp_us),
     )
 
 

@@ -10,9 +10,10 @@ import { isIncluded, isSigned, leafOf, sha256 } from "./proof_crypto.js";
 import { checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, verifyAnchor, verifySigner } from "./proof.js";
 import { LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when } from "./decision_parts.js";
 import { BookingOrder, bookingDate, isDay } from "./booking_dates.js";
-import { LateEntries, balanceWarning, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
+import { LateEntries, balanceWarning, decisionWarnings, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
 import { SUMMARY, ShortPeriod } from "./short_period.js";
 
+const UNLISTED = "The proof does not show when earlier transfers were recorded, so the";
 const DECISION_FORMAT = "bitnexus-decision/1";
 const STATEMENT_FORMAT = "bitnexus-statement/1";
 const DATED_FORMAT = "bitnexus-statement/2";
@@ -77,7 +78,7 @@ export async function checkDecision(given, clusterId, { allow = [], policy } = {
     return {
       ok: [...FINAL_OUTCOMES, ...allow].includes(decision.outcome),
       summary: summary + (decision.operation?.group ? GROUPED : ""),
-      warnings: transferWarning(decision.operation?.date, block.timestamp),
+      warnings: decisionWarnings(decision.operation?.date, block.timestamp),
       decision,
       block: describeBlock(block, proof.decision.position),
       head: { ...describeHead(head), signer },
@@ -306,7 +307,9 @@ class Statement {
       by: "date", short: true, balance_only: isBalance, starts_after_head: false, closing: null, through: isoOf(time),
       attested_by: attesters[0],
       member_count: count,
-      attestation: isBalance ? `${attested}. No entry in the proof confirms these figures.` : `Proved: each entry is in the chain. ${attested}, and that no entry is missing.`,
+      attestation: isBalance
+        ? `${attested}. No entry in the proof confirms these figures. ${UNLISTED} balance may be backdated.`
+        : `Proved: each entry is in the chain. ${attested}, and that no entry is missing.${from === null ? "" : ` ${UNLISTED} opening balance may be backdated.`}`,
       lock: describeLock(lock),
       locked: lock !== null && to !== null && to <= lock.through,
       warnings: {

@@ -56,4 +56,11 @@ class LateEntries {
   }
 }
 
-export { LateEntries, balanceWarning, dayOf, heldWarning, larger, periodWarning, rangeOf, transferWarning };
+/** Warn if one transfer's booking date is after its block, or long before its block. */
+function decisionWarnings(date, timestamp) {
+  const late = new LateEntries({}, false);
+  late.add(date ?? null, timestamp);
+  return { ...transferWarning(date, timestamp), ...late.warning() };
+}
+
+export { LateEntries, balanceWarning, dayOf, decisionWarnings, heldWarning, larger, periodWarning, rangeOf, transferWarning };

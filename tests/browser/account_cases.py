@@ -92,6 +92,8 @@ def account_cases():
 
 
 def late_cases():
+    for day in ("2025-11-01", "2025-11-02"):
+        yield f"late transfer {day}", json.dumps(BACKDATED.decision(day))
     for first, last in LATE_COUNTS:
         yield f"late {first} {last}", lines(by_date(BACKDATED, first, last))
         yield f"late short {first} {last}", lines(short(BACKDATED, first, last))

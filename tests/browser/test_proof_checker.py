@@ -291,3 +291,4 @@ def test_month_that_was_recorded_later_is_not_green(checker, prove):
     expect(checker.get_by_role("row", name="2025-03-28 2025-12-17")).to_contain_text("Salary")
     give(checker, lines(prove(BACKDATED, "2025-11-02", "2025-11-30")), BACKDATED.cluster_id.hex())
     expect(checker.locator(".verdict.good")).to_be_visible()
+    assert (prove is short) == ("may be backdated" in checker.locator(".verdict").inner_text())

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from bitnexus import ProofError, verify_statement
+from bitnexus import ProofError, verify_decision, verify_statement
 from bitnexus.node.process.errors import ExitCode
 from tests.browser.proof_cases import VECTORS
 from tests.node.cli_stage import run
@@ -92,3 +92,15 @@ def test_command_shows_that_a_month_was_recorded_later(tmp_path, prove):
     assert re.search(r"2025-03-28 +2025-12-17T\S+ +posted .* Salary", result.stdout)
     assert "authentic, but read the warnings" in result.stdout
     assert re.search("WARNING: 2 entries were recorded .* as late as 2025-12-17", result.stdout)
+
+
+@pytest.mark.parametrize(("day", "codes"), [("2025-11-01", ["recorded_late"]), ("2025-11-02", [])])
+def test_proof_of_one_transfer_warns_if_it_was_recorded_late(day, codes):
+    assert codes == list(verify_decision(json.dumps(BACKDATED.decision(day))).warnings)
+
+
+@pytest.mark.parametrize(("first", "balance_only"), [("2025-04-01", False), (None, True)])
+def test_short_proof_without_the_late_entries_states_its_limit(tmp_path, first, balance_only):
+    file = tmp_path / "april.jsonl"
+    file.write_text(lines(short(BACKDATED, first, "2025-04-30", balance_only=balance_only)))
+    assert "balance may be backdated" in " ".join(run("proof", "verify", file).stdout.split())
