@@ -1,4 +1,4 @@
-"""Operations of the largest size cause no election on simulated machines with a slow processor."""
+"""Operations of the largest size do not stall simulated machines with a slow processor."""
 
 import pytest
 
@@ -7,6 +7,7 @@ from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.world import World
 from bitnexus.consensus.accounts import checks, follow_ups
+from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.node.member.books import WORK_PER_PUMP_US
 from bitnexus.node.member.mempool import QueueLimits
 
@@ -17,8 +18,9 @@ WIDE = [("bank", "-499", "EUR"), *((NAMES[number % 49], "1", "EUR") for number i
 
 
 @pytest.fixture(autouse=True)
-def slow_processors(monkeypatch):
-    spent_us, iterate = [0], Machine._iterate
+def stalls_us(monkeypatch):
+    """Slow the processors down, and return the duration of each iteration that decides postings."""
+    stalls_us, spent_us, iterate = [], [0], Machine._iterate
 
     def counted(net):
         def slow_net(postings, *books):
@@ -31,11 +33,13 @@ def slow_processors(monkeypatch):
         iterate(self, action)
         if spent_us[0] and self._output is None:
             self.pause(spent_us[0])
+            stalls_us.append(spent_us[0])
             spent_us[0] = 0
 
     monkeypatch.setattr(checks, "net", counted(checks.net))
     monkeypatch.setattr(follow_ups, "_netted", counted(follow_ups._netted))
     monkeypatch.setattr(Machine, "_iterate", iterate_and_pause)
+    return stalls_us
 
 
 @pytest.fixture(autouse=True)
@@ -63,12 +67,14 @@ def run(cached, work_us=WORK_PER_PUMP_US):
 
 
 @pytest.mark.parametrize("cached", [1_000, 0], ids=["warm", "cold"])
-def test_a_burst_of_wide_holds_and_their_expiries_causes_no_election(cached):
+def test_a_burst_of_wide_holds_and_their_expiries_causes_no_election(cached, stalls_us):
     world = run(cached)
+    assert max(stalls_us) < RaftConfig().stall_us
     assert world.trace.coverage["leaders elected"] == 1
     assert world.watch.replay.bank.accounts["bank"].version > 120
     assert world.watch.replay.bank.accounts["bank"].held == 0
 
 
-def test_the_burst_causes_an_election_without_a_budget():
-    assert run(1_000, work_us=10**9).trace.coverage["leaders elected"] > 1
+def test_the_burst_stalls_for_an_election_timeout_without_a_budget(stalls_us):
+    run(1_000, work_us=10**9)
+    assert max(stalls_us) > RaftConfig().election_max_us
