@@ -31,7 +31,8 @@ from tools.check import ROOT
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-SEEDS: Final = 1_000
+SEEDS: Final = {"chaos": 1_000, "stalls": 300}
+"""The number of simulations for each fault profile."""
 DISASTER_SEEDS: Final = 60
 CLIENT_SEEDS: Final = 20
 PRODUCT: Final = (
@@ -71,7 +72,10 @@ def plan() -> list[list[Step]]:
     """Return the stages in order. The steps of a stage run concurrently."""
     # New code gets fresh seeds, but running the command again cannot avoid a failing seed.
     seed = int(digest(PRODUCT)[:7], 16)
-    simulate = f"bitnexus simulate --seeds {seed}:{seed + SEEDS} --minutes 0.15 --nodes 3"
+    simulate = " && ".join(
+        f"bitnexus simulate --profile {name} --seeds {seed}:{seed + count} --minutes 0.15 --nodes 3"
+        for name, count in SEEDS.items()
+    )
     clients = "python -m tests.cluster.client_faults"
     disasters = "python -m tests.cluster.disasters.generator"
     return [
@@ -86,7 +90,7 @@ def plan() -> list[list[Step]]:
         [Step("tests", "python -m tools.check tests --thorough")],
         [
             Step("chaos", f"bitnexus chaos run --nodes 5 --seconds 1200 --seed {seed}", PRODUCT),
-            Step("seeds", f"nice -n 19 {simulate}", PRODUCT),
+            Step("seeds", f"nice -n 19 sh -c {shlex.quote(simulate)}", PRODUCT),
         ],
         # The soak runs alone, because it compares latencies over time.
         [Step("soak", "python -m tools.bench.soak", PRODUCT)],
