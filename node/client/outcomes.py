@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
@@ -57,6 +58,8 @@ _NOT_ALLOWED: Final = frozenset(
     {TYPE_PREFIX + ProblemKind.UNAUTHENTICATED, TYPE_PREFIX + ProblemKind.FORBIDDEN}
 )
 _NOT_FOUND: Final = 404
+_WRONG_PATH: Final = re.compile("no endpoint at /.*/api/v1/")
+"""A node's 404 if its URL has a wrong path. The requested account or transfer may exist."""
 _CONFLICT: Final = 409
 _CHAIN_FORMAT: Final = TYPE_PREFIX + ProblemKind.CHAIN_FORMAT
 FINAL_KINDS: Final = frozenset(
@@ -111,7 +114,7 @@ def refusal(problem: Problem) -> RejectedError | DeclinedError:
         return AccessError(problem)
     if problem.type == TYPE_PREFIX + ProblemKind.CLUSTER_MISMATCH:
         return ClusterMismatchError(problem)
-    if problem.status == _NOT_FOUND:
+    if problem.status == _NOT_FOUND and not _WRONG_PATH.match(problem.detail):
         return NotFoundError(problem)
     if problem.reason is not None:
         return ChangeRefusedError(problem, problem.reason)

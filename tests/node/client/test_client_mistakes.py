@@ -2,8 +2,10 @@
 
 import pytest
 
-from bitnexus import AccessError, ConflictError, DeclinedError, UsageError
+from bitnexus import AccessError, ConflictError, DeclinedError, Ledger, RejectedError, UsageError
 from bitnexus.testing import MemoryLedger
+from tests.node.cli_stage import serving
+from tests.node.fake_ledger import FakeNode
 
 
 @pytest.fixture(scope="module")
@@ -40,3 +42,14 @@ def test_results_cannot_be_read_before_the_operations_are_submitted(ledger):
     group.transfer("bank", "ada", "1", "EUR")
     with pytest.raises(UsageError, match="submitted only when their `with` block ends"):
         _ = group.results
+
+
+@pytest.mark.parametrize("path", ["/api/v1", "/ledger"])
+def test_a_url_with_a_wrong_path_does_not_report_a_missing_account(path):
+    with (
+        serving(FakeNode()) as (url,),
+        Ledger(url + path) as ledger,
+        pytest.raises(RejectedError, match=f"no endpoint at {path}/api/v1/") as caught,
+    ):
+        ledger.account("ada")
+    assert RejectedError is caught.type
