@@ -79,7 +79,7 @@ def updated_list() -> str:
         # `Node` also serves the HTTP handlers, so only its documented members are public.
         member = re.match(r"python Node\.(\w+)", entry)
         is_internal = member is not None and not re.search(rf"[`.]{member[1]}[`(]", manual)
-        is_tool = bool(released) and entry.startswith(NOT_PUBLIC)
+        is_tool = entry.startswith(NOT_PUBLIC)
         if _key(entry) in entries or not (is_internal or is_tool):
             entries[_key(entry)] = entry
     return "".join(f"{entry}\n" for entry in sorted(entries.values()))

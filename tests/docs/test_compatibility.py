@@ -2,6 +2,7 @@
 
 import pytest
 
+from tools import public_api
 from tools.public_api import LIST, broken_entries, current_entries
 
 RELEASED = LIST.read_text("utf-8").splitlines()
@@ -41,3 +42,9 @@ def test_a_signature_may_only_accept_more_calls(new, is_compatible):
 
 def test_a_missing_option_is_reported():
     assert ["command up --demo"] == broken_entries(["command up --demo"], {"command up"})
+
+
+def test_a_release_adds_no_benchmark_to_the_list(monkeypatch):
+    new = {"command up --new", "command bench --only=new", "command bench accounts --only=new"}
+    monkeypatch.setattr(public_api, "current_entries", lambda: {*RELEASED, *new})
+    assert {*RELEASED, "command up --new"} == set(public_api.updated_list().splitlines())
