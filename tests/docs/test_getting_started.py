@@ -74,7 +74,7 @@ def test_the_readmes_and_the_accounts_page(terminal):
     assert verified.splitlines()[-1].startswith(conclusion.removeprefix("# "))
     assert payment == terminal.run(lines[-6])
 
-    for _, program in blocks("tools/client/README.md", "python"):
+    for _, program in blocks("README.md", "python") + blocks("tools/client/README.md", "python"):
         terminal.run_program(program)
 
     terminal.run("rm payment.json")
