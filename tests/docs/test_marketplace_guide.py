@@ -63,7 +63,7 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
     """The requests have the printed outcomes twice, and the relay delivers an expiry."""
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)
     setup, requests, tokens, reconcile = blocks("sh")
-    _, secret, upgrade, accounts, service, relay = setup.splitlines()
+    _, secret, accounts, service, relay = setup.splitlines()
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "BITNEXUS_NODES": served.url,
@@ -78,7 +78,7 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
 
     environment["BITNEXUS_WEBHOOK_SECRET"] = shell(f"{secret}; echo -n $BITNEXUS_WEBHOOK_SECRET")
     shell(tokens)
-    shell(upgrade, "admin")
+    shell("bitnexus cluster upgrade", "admin")  # unlike `bitnexus up`, the fixture has format 1
     shell(accounts)
     with background(service.replace("8080", "0"), **options("market-pay")) as web:
         port = web.stdout.readline().strip().rpartition(":")[2]
