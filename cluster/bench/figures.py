@@ -101,6 +101,8 @@ class Measure(StrEnum):
     PER_S = "per s"
     MB_PER_S = "MB/s"
     CPU_MS_PER_1000 = "CPU of all servers, ms per 1,000"
+    LOOP_MS_PER_1000 = "CPU of the busiest event loop, ms per 1,000"
+    CAPACITY_PER_S = "calculated capacity with a machine per node, per s"
     CORE_PERCENT = "CPU of all servers, % of a core"
     COMMAND_CPU_S = "CPU of the command, s"
     SERVER_CPU_S = "CPU of all servers, s"
@@ -109,7 +111,7 @@ class Measure(StrEnum):
 
     @property
     def is_better_higher(self) -> bool:
-        return self in {Measure.PER_S, Measure.MB_PER_S}
+        return self in {Measure.PER_S, Measure.MB_PER_S, Measure.CAPACITY_PER_S}
 
 
 class Figure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -25,13 +25,11 @@ from uuid import uuid4
 import msgspec
 import uvloop
 
+from bitnexus import Ledger, LedgerClient, NewTransfer
 from bitnexus.cluster.bench import bank
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import output_of
 from bitnexus.cluster.bench.timings import Timings, keep_calling, repeat
-from bitnexus.node.client.blocking import Ledger
-from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.protocol.input.account_requests import NewTransfer
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence

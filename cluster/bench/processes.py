@@ -47,6 +47,13 @@ def cpu_s(pids: Iterable[int]) -> float:
     return ticks / _TICKS_PER_S
 
 
+def main_thread_cpu_s(pid: int) -> float:
+    """Return the CPU seconds of a process's main thread, which runs a node's event loop."""
+    stat = (_PROC / str(pid) / "task" / str(pid) / "stat").read_text(encoding="utf-8")
+    user, system, *_ = stat.rpartition(")")[2].split()[_TIMES]  # the children belong to no thread
+    return (int(user) + int(system)) / _TICKS_PER_S
+
+
 async def idle_percent(pids: Sequence[int], load_s: float) -> float:
     """Return the CPU use of idle processes as a percentage of one core."""
     seconds = IDLE_LOADS * load_s

@@ -6,13 +6,14 @@ import asyncio
 import json
 import os
 from contextlib import asynccontextmanager
+from operator import sub
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from bitnexus.cluster.bench import payments
-from bitnexus.cluster.bench.figures import Workload
+from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.payments import Application
 from bitnexus.cluster.bench.plan import LEDGER
 from bitnexus.cluster.bench.processes import cpu_s
@@ -56,14 +57,24 @@ async def measure_secure_loads(stage: Stage, plan: Plan, recorder: Recorder) -> 
         for workload in recorder.wanted(plan, SECURE_LOADS):
             application, trials = SECURE_LOADS[workload], []
             for _ in range(plan.rounds):
-                used_s = cpu_s(stage.all_processes())
+                used_s, loops_s = cpu_s(stage.all_processes()), stage.loops_cpu_s()
                 timings = await application.run(python, payments.__file__, plan.seconds, *settings)
                 used_s = cpu_s(stage.all_processes()) - used_s
+                busiest_s = max(map(sub, stage.loops_cpu_s(), loops_s))
                 deferred_s = await stage.drain_date_indexes()
                 if workload in MIXES:  # a sustainable rate includes the deferred work
                     timings = timings.prolonged(deferred_s / cores)
-                trials.append(timings.measures(batch=application.batch, used_s=used_s + deferred_s))
+                trial = timings.measures(batch=application.batch, used_s=used_s + deferred_s)
+                trials.append(trial | loop_measures(busiest_s, application.batch * timings.count))
             recorder.add_median(LEDGER, workload, trials, application.note)
+
+
+def loop_measures(busiest_s: float, payments_made: int) -> dict[Measure, float]:
+    """Return the cost of the busiest event loop, and the rate at which it would fill one core."""
+    return {
+        Measure.LOOP_MS_PER_1000: 1_000_000 * busiest_s / payments_made,
+        Measure.CAPACITY_PER_S: payments_made / busiest_s,
+    }
 
 
 def write_certificates(directory: Path, host: str) -> tuple[Path, Path]:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bench.connection import Connection, make_get, make_post
 from bitnexus.cluster.bench.figures import BenchError
-from bitnexus.cluster.bench.processes import cpu_s, with_children
+from bitnexus.cluster.bench.processes import cpu_s, main_thread_cpu_s, with_children
 from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.process import Backoff
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster, node_command
@@ -82,6 +82,10 @@ class Stage:
 
     def all_processes(self) -> list[int]:
         return [pid for name in self.urls for pid in self.processes(name)]
+
+    def loops_cpu_s(self) -> list[float]:
+        """Return the CPU seconds that each node's event loop has used."""
+        return [main_thread_cpu_s(self.processes(name)[0]) for name in self.urls]
 
     async def metrics(self, name: str) -> dict[str, float]:
         text = await asyncio.to_thread(get, f"{self.urls[name]}/metrics")

@@ -22,3 +22,8 @@ async def test_tasks_workers_and_batches_are_measured_and_plain_http_returns(tmp
     rates = {one.workload: one.value for one in recorder.figures if one.measure is Measure.PER_S}
     assert workloads == rates.keys()
     assert min(rates.values()) > 0
+    for workload in workloads:
+        values = {one.measure: one.value for one in recorder.figures if one.workload is workload}
+        assert 0 < values[Measure.LOOP_MS_PER_1000] <= values[Measure.CPU_MS_PER_1000]
+        capacity = 1_000_000 / values[Measure.LOOP_MS_PER_1000]
+        assert pytest.approx(capacity) == values[Measure.CAPACITY_PER_S]
