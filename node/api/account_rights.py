@@ -29,7 +29,7 @@ from bitnexus.consensus.accounts.operations import (
     required_format,
 )
 from bitnexus.consensus.accounts.parties import owners_of, parties_of
-from bitnexus.consensus.accounts.results import Decision
+from bitnexus.consensus.accounts.results import Decision, decode_decision
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.authorization import derived_id_error, is_in_scope
 from bitnexus.node.api.problems import ProblemError, ProblemKind, error_problem, fault_error
@@ -52,6 +52,8 @@ _REJECTION_BYTES: Final = 2048
 """The share of a step of `WriteBudget` that a rejection takes."""
 _WIDE_ACCOUNTS: Final = 16
 """An original with more postings and results is checked in a step of its own."""
+SMALL_ORIGINAL_BYTES: Final = 2 << 10
+"""The largest original that is read for a single follow-up without a step of its own."""
 _PAY: Final = frozenset({Right.PAY})
 _MANAGE: Final = frozenset({Right.MANAGE})
 _TRANSFER: Final = frozenset({Right.TRANSFER})
@@ -114,7 +116,7 @@ class Authorizer:
         if self._is_list:
             self._budget.charge(operation, parties, len(member.raw))
         return (
-            is_transfer
+            (is_transfer or (not self._is_list and self._owns_at_hand(terms)))
             and (self._format >= PAYMENTS_FORMAT or self._format >= required_format(operation))
             and (client.users is None or not _is_unproven(member, operation))
             and (client.booking_days is None or self._date_fault(terms) is None)
@@ -211,8 +213,21 @@ class Authorizer:
             original, scope
         ):
             return False
-        owners = owners_of(terms, original)
-        return bool(owners) and all(account in scope for account in owners)
+        return _covers(scope, terms, original)
+
+    def _owns_at_hand(self, terms: Terms) -> bool:
+        """Return True for a follow-up that `_owns` would allow, if that needs no waiting."""
+        if not isinstance(terms, FollowUp):
+            return False
+        if (scope := self._client.users) is None:
+            return True
+        if (raw := self._node.hold_at_hand(terms.original)) is None:
+            (status,) = self._node.receipts_at_hand([terms.original])
+            raw = None if status is None else status.decision
+        if raw is None or len(raw) > SMALL_ORIGINAL_BYTES:
+            return False
+        original = decode_decision(raw)
+        return original.reason is None and _covers(scope, terms, original)
 
     def _date_fault(self, terms: Terms) -> str | None:
         """Return why the client may not use a booking date, or None."""
@@ -261,6 +276,11 @@ def _require_rights(client: ApiClient, operation: Operation, path: str) -> None:
             names = (" with ".join(f"`{one}`" for one in Right if one in each) for each in choices)
             detail = f"{action} needs the right {', or '.join(names)}, which {client.name} lacks"
             raise fault_error(ProblemKind.FORBIDDEN, path + field, detail)
+
+
+def _covers(scope: Users, terms: FollowUp, original: Decision) -> bool:
+    owners = owners_of(terms, original)
+    return bool(owners) and all(account in scope for account in owners)
 
 
 def _is_unproven(member: Requested, operation: Operation) -> bool:

@@ -12,18 +12,15 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import transaction_id
-from bitnexus.node.api.account_rights import Authorizer
-from bitnexus.node.api.fast_decoder import decode_fast
 from bitnexus.node.api.fast_responses import posted_bodies
 from bitnexus.node.api.idempotency_key import check_reuse, read_key
 from bitnexus.node.api.operation_decoder import read_batch, read_operation, read_operations
-from bitnexus.node.api.problems import error_reply, problem_reply, refusal_problem
+from bitnexus.node.api.problems import error_reply, refusal_problem
 from bitnexus.node.api.reads import read_id, slot
 from bitnexus.node.api.reply import Reply
 from bitnexus.node.api.submit import refuse_slowly_while_full, refused_batch
 from bitnexus.node.api.write_path import WriteCall, read_after
 from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
-from bitnexus.node.books.conflicts import ConflictExplainer
 from bitnexus.node.protocol.account_shapes import FailedTransfer
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.uuid7 import uuid_text
@@ -38,9 +35,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.operation_decoder import RequestedList
     from bitnexus.node.api.write_path import Results
     from bitnexus.node.books.account_views import Scope
-    from bitnexus.node.keys.access import ApiClient, Users
-    from bitnexus.node.protocol.input.operations import FollowUpKind
-    from bitnexus.node.protocol.outcomes import Outcome
+    from bitnexus.node.keys.access import Users
     from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
@@ -66,23 +61,12 @@ async def lock_period(api: ApiContext, request: ApiRequest) -> Reply:
     return Reply(_CREATED, encode_exact(lock_view(recorded)))
 
 
-async def record_transfer(api: ApiContext, request: ApiRequest) -> Reply:
-    """Record one transfer or hold."""
-    outcome = await _decide(api, request, "transfer")
-    return transfer_replies(api.node, [outcome], request.client.users)[0]
-
-
-async def record_follow_up(action: FollowUpKind, api: ApiContext, request: ApiRequest) -> Reply:
-    """Capture, void, increase or reverse the transfer with the id in the path."""
-    node, scope, original = api.node, request.client.users, read_id(request.path)
-    request = replace(request, body=request.body or b"{}")
-    outcome = await _decide(api, request, action, original=original)
-    if (hold := node.hold_at_hand(original)) and (
-        body := posted_bodies([outcome], scope, [hold])[0]
-    ):
-        return Reply(_CREATED, body)
-    recorded = await read_after(outcome, node.books.decisions.with_original(Recorded.of(outcome)))
-    return _decided_reply(node, recorded, scope)
+async def record_payment(kind: str, api: ApiContext, request: ApiRequest) -> Reply:
+    """Record one transfer or hold, or a follow-up of the transfer with the id in the path."""
+    in_path = {} if kind == "transfer" else {"original": read_id(request.path)}
+    request = replace(request, body=request.body or b"{}") if in_path else request
+    outcome = await _decide(api, request, kind, **in_path)
+    return await decided_reply(api.node, request.client.users, in_path.get("original"), outcome)
 
 
 async def record_transfers(api: ApiContext, request: ApiRequest) -> Reply:
@@ -112,46 +96,22 @@ async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
     return _list_reply(members, results, b',"dry_run":' + encode_exact(read.is_dry_run))
 
 
-def admit_transfers(
-    node: Node, bodies: Sequence[bytes], clients: Sequence[ApiClient]
-) -> list[Requested] | None:
-    """Decode and authorize single transfers. Return None if any needs `record_transfer`."""
-    by_client: dict[ApiClient, list[Requested]] = {}
-    try:
-        decoded = zip(decode_fast(bodies, "transfer"), bodies, strict=True)
-        admitted = [fast or read_operation(body, "transfer") for fast, body in decoded]
-        for client, one in zip(clients, admitted, strict=True):
-            if one.signatures:
-                return None  # verifying signatures needs a task, as does reading the chain
-            one.raw = one.content
-            by_client.setdefault(client, []).append(one)
-        for client, members in by_client.items():
-            authorizer = Authorizer(node, client)
-            if not all(map(authorizer.check, authorizer.representatives(members))):
-                return None
-    except ProblemError:
-        return None
-    return admitted
+async def decided_reply(
+    node: Node, scope: Users | None, original: bytes | None, outcome: Decided
+) -> Reply:
+    """Respond to a single transfer or follow-up. This can read the original from disk."""
+    hold = (original and node.hold_at_hand(original)) or b""
+    if (body := posted_bodies([outcome], scope, [hold])[0]) is not None:
+        return Reply(_CREATED, body)
+    recorded = await read_after(outcome, node.books.decisions.with_original(Recorded.of(outcome)))
+    return recorded_reply(node, recorded, scope)
 
 
-async def conflict_reply(node: Node, client: ApiClient, sent: Requested, refusal: Refusal) -> Reply:
-    """Respond to a conflict of a transfer from `admit_transfers`."""
-    explained = await ConflictExplainer(node.books, client).explain(refusal, [sent])
-    return problem_reply(refusal_problem(explained))
-
-
-def transfer_replies(node: Node, outcomes: Sequence[Outcome], scope: Users | None) -> list[Reply]:
-    """Build the response to each single transfer: the transfer, its decline or its refusal."""
-    replies: list[Reply] = []
-    for outcome, body in zip(outcomes, posted_bodies(outcomes, scope), strict=True):
-        if body is not None:
-            replies.append(Reply(_CREATED, body))
-        elif isinstance(outcome, Refusal):
-            replies.append(problem_reply(refusal_problem(outcome)))
-        else:
-            assert isinstance(outcome, Decided), "a committed operation has a decision"
-            replies.append(_decided_reply(node, Recorded.of(outcome), scope))
-    return replies
+def recorded_reply(node: Node, recorded: Recorded, scope: Scope) -> Reply:
+    """Build the response to a single transfer or follow-up, or to its decline."""
+    if recorded.decision.reason is not None:
+        return error_reply(decline_error(recorded.decision, scope, node.account_at_hand))
+    return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))
 
 
 async def _decide(api: ApiContext, request: ApiRequest, kind: str, **in_path: object) -> Decided:
@@ -196,12 +156,6 @@ def _list_reply(members: Sequence[Requested], results: Results, more: bytes = b"
 
 async def _batch_result(_node: Node, recorded: Recorded, scope: Scope) -> object:
     return transfer_view(recorded, scope)
-
-
-def _decided_reply(node: Node, recorded: Recorded, scope: Scope) -> Reply:
-    if recorded.decision.reason is not None:
-        return error_reply(decline_error(recorded.decision, scope, node.account_at_hand))
-    return Reply(_CREATED, encode_exact(transfer_view(recorded, scope)))
 
 
 async def _account_reply(api: ApiContext, outcome: Decided, changed_status: int) -> Reply:

@@ -123,6 +123,8 @@ class Route:
     """True if tokens that are scoped to specific users may call this route."""
     records: bool = False
     """True if the route records transactions."""
+    payment: str | None = None
+    """The kind of operation, if the route records a single transfer or follow-up."""
 
 
 def error_response(status: int, description: str, *more_shapes: type) -> ResponseSpec:
@@ -308,6 +310,13 @@ def _write_route(
     )
 
 
+def _payment_route(path: str, operation_id: str, summary: str, kind: str, body: type) -> Route:
+    """Build a route that records a single transfer or follow-up."""
+    handler = partial(account_writes.record_payment, kind)
+    route = _write_route(path, operation_id, summary, handler, body, _TRANSFER_MADE)
+    return replace(route, payment=kind)
+
+
 def _read_route(
     path: str,
     operation_id: str,
@@ -333,13 +342,12 @@ def _read_route(
     )
 
 
-TRANSFER_ROUTE: Final = _write_route(
+TRANSFER_ROUTE: Final = _payment_route(
     "transfers",
     "transfer",
     "Move money between accounts, or reserve it with `hold_s`",
-    account_writes.record_transfer,
+    "transfer",
     NewTransfer,
-    _TRANSFER_MADE,
 )
 
 _ACCOUNT_ROUTES: Final = (
@@ -445,6 +453,7 @@ _ACCOUNT_ROUTES: Final = (
         operation_id="transferBatch",
         summary="Record transfers in order. Each is decided separately",
         handler=account_writes.record_transfers,
+        payment=None,
         header_parameters=(),
         body=(NewTransferBatch,),
         responses=_submit_responses(
@@ -457,6 +466,7 @@ _ACCOUNT_ROUTES: Final = (
         operation_id="recordOperations",
         summary="Record operations of any kind in order, or all or nothing, or in a dry run",
         handler=account_writes.record_operations,
+        payment=None,
         header_parameters=(),
         body=(NewOperations,),
         needs=TO_PAY | TO_MANAGE,
@@ -497,37 +507,33 @@ _ACCOUNT_ROUTES: Final = (
         parameters=READ_PARAMETERS,
         shape=account_types.Group,
     ),
-    _write_route(
+    _payment_route(
         "transfers/{id}/capture",
         "captureHold",
         "Post all or part of a hold",
-        partial(account_writes.record_follow_up, "capture"),
+        "capture",
         NewCapture,
-        _TRANSFER_MADE,
     ),
-    _write_route(
+    _payment_route(
         "transfers/{id}/void",
         "voidHold",
         "Release all or part of a hold",
-        partial(account_writes.record_follow_up, "void"),
+        "void",
         Booking,
-        _TRANSFER_MADE,
     ),
-    _write_route(
+    _payment_route(
         "transfers/{id}/increase",
         "increaseHold",
         "Reserve more for an open hold, or move its deadline later",
-        partial(account_writes.record_follow_up, "increase"),
+        "increase",
         NewIncrease,
-        _TRANSFER_MADE,
     ),
-    _write_route(
+    _payment_route(
         "transfers/{id}/reverse",
         "reverseTransfer",
         "Return all or part of a posted transfer or a capture",
-        partial(account_writes.record_follow_up, "reverse"),
+        "reverse",
         Booking,
-        _TRANSFER_MADE,
     ),
     _read_route(
         "period-locks",

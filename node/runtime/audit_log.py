@@ -113,14 +113,20 @@ def audited(
     writes: Sequence[Write] = (),
 ) -> Awaitable[list[Outcome]]:
     """Add logging to the `submit` of `raws`. `writes` describes them, unless they are records."""
+    if not (places := audited_places(node, len(raws), writes)):
+        return submit
+    return AuditedSubmit(node, dict.fromkeys(places, sender), raws, writes).follow(submit)
+
+
+def audited_places(node: Node, count: int, writes: Sequence[Write]) -> Sequence[int]:
+    """Return the positions to log among `count` transactions. `writes` is empty for records."""
     places: Sequence[int] = (
-        range(len(raws))
+        range(count)
         if node.config.audit_all_writes
         else [place for place, one in enumerate(writes) if one.kind in _ALWAYS_LOGGED]
     )
-    if not places or not (current_queue() or _embedded_log.isEnabledFor(logging.INFO)):
-        return submit
-    return AuditedSubmit(node, dict.fromkeys(places, sender), raws, writes).follow(submit)
+    is_logged = places and (current_queue() or _embedded_log.isEnabledFor(logging.INFO))
+    return places if is_logged else ()
 
 
 def _outcome_line(outcome: Outcome, subject: str, applied_index: int) -> str:

@@ -23,12 +23,6 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 import msgspec
 
 from bitnexus.node.api.account_reads import account_reply, cached_account_reply
-from bitnexus.node.api.account_writes import (
-    admit_transfers,
-    conflict_reply,
-    record_transfer,
-    transfer_replies,
-)
 from bitnexus.node.api.context import ApiRequest
 from bitnexus.node.api.problems import (
     HANDLED_ERRORS,
@@ -50,8 +44,7 @@ from bitnexus.node.api.submit import (
 )
 from bitnexus.node.api.transaction_decoder import read_plain_singles
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
-from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, Wait
-from bitnexus.node.runtime.audit_log import AuditedSubmit, Sender
+from bitnexus.node.runtime.audit_log import AuditedSubmit, Sender, audited_places
 from bitnexus.node.system.aio.failure_guard import Guard
 
 if TYPE_CHECKING:
@@ -63,7 +56,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.tracing import RequestTrace
     from bitnexus.node.keys.access import ApiClient
     from bitnexus.node.member.pending_submissions import Submission
-    from bitnexus.node.protocol.outcomes import Outcome
+    from bitnexus.node.protocol.outcomes import Outcome, Wait
     from bitnexus.node.protocol.shapes import Problem
 
     ReplyFactory = Callable[[], Awaitable[Reply | StreamReply]]
@@ -194,8 +187,8 @@ class BatchJob(Job):
         del self._connections[slot], self._clients[slot], self._items[slot]
 
 
-class SubmitBatch(BatchJob):
-    """Single-transaction submits that are passed to the node in one call."""
+class SubmitJob(BatchJob):
+    """Requests of one transaction each that are passed to the node in one call, in no order."""
 
     stopping = STOPPING_SUBMIT
     _applied_index = 0
@@ -205,77 +198,46 @@ class SubmitBatch(BatchJob):
     def __init__(self, service: JobOwner, query: Query) -> None:
         super().__init__(service, query)
         self._call: Submission | None = None
-        self._admitted: list[Requested] = []
         self._callers: list[Requester | None] = []
-        """The connection for each transaction, or None after it is answered or closed."""
-
-    def begin(self) -> None:
-        """Submit the fast-path transactions in one call, and run the others individually."""
-        if not self._items:
-            return
-        node = self._service.api.node
-        wait, timeout_s = self._options()
-        with Guard(partial(self.fail, self._connections)):
-            try:
-                refuse_while_full(node)
-                transactions = self._encode(self._items, self._clients)
-                if transactions is None:
-                    transactions = self._split_off_slow_path()
-                self._items.clear()  # Free the bodies, because the wait may be long.
-                if not transactions:
-                    return
-                self._callers += self._connections
-                self._applied_index = node.applied_index
-                for connection, transaction in zip(self._connections, transactions, strict=True):
-                    connection.trace.submit(transaction)
-                if node.config.audit_all_writes:
-                    senders = {
-                        slot: Sender(client.name, self._connections[slot].trace.ids)
-                        for slot, client in enumerate(self._clients)
-                    }
-                    self._audit = AuditedSubmit(node, senders, transactions, self._admitted)
-                self._call = node.begin_submit(
-                    transactions,
-                    wait=wait,
-                    timeout_s=timeout_s,
-                    on_settled=self._on_settled,
-                )
-                self._connections.clear()
-            except HANDLED_ERRORS as error:
-                self.respond_all(error_reply(error))
+        """The connection for each transaction, or None after it is settled or closed."""
 
     def leave(self, connection: Requester) -> None:
         """Withdraw a connection's transaction, so that the node stops retrying it."""
         if self._call is None:
             super().leave(connection)
-            return
-        slot = self._callers.index(connection)
-        self._callers[slot] = None
-        if self._audit is not None:
-            self._audit.abandon([slot])
-        self._service.api.node.abandon(self._call, slot)
+        elif connection in self._callers:  # Otherwise only its response is still queued.
+            slot = self._callers.index(connection)
+            self._callers[slot] = None
+            if self._audit is not None:
+                self._audit.abandon([slot])
+            self._service.api.node.abandon(self._call, slot)
 
-    def _split_off_slow_path(self) -> list[bytes]:
-        """Start separate jobs for batches and invalid bodies. Return the other transactions."""
-        stay: dict[Requester, ApiClient] = {}
-        transactions: list[bytes] = []
-        for connection, client, body in zip(
-            self._connections, self._clients, self._items, strict=True
-        ):
-            plain = self._encode([body], [client])
-            if plain is None:
-                single = SingleJob(
-                    self._service, connection, connection.source, stopping=self.stopping
-                )
-                request = ApiRequest(
-                    {}, self._query, body, client, connection.source, trace=connection.trace
-                )
-                single.begin(self._handler(), request)
-            else:
-                stay[connection] = client
-                transactions += plain
-        self._connections, self._clients = list(stay), list(stay.values())
-        return transactions
+    def _submit(
+        self,
+        transactions: Sequence[bytes],
+        wait: Wait,
+        timeout_s: float,
+        writes: Sequence[Requested] = (),
+    ) -> None:
+        """Submit one transaction for each connection. `writes` is empty for records."""
+        node = self._service.api.node
+        self._items.clear()  # Free the bodies, because the wait may be long.
+        if not transactions:
+            return
+        self._callers += self._connections
+        self._applied_index = node.applied_index
+        for connection, transaction in zip(self._connections, transactions, strict=True):
+            connection.trace.submit(transaction)
+        if slots := audited_places(node, len(transactions), writes):
+            senders = {
+                slot: Sender(self._clients[slot].name, self._connections[slot].trace.ids)
+                for slot in slots
+            }
+            self._audit = AuditedSubmit(node, senders, transactions, writes)
+        self._call = node.begin_submit(
+            transactions, wait=wait, timeout_s=timeout_s, on_settled=self._on_settled
+        )
+        self._connections.clear()
 
     def _on_settled(self, slot: int, outcomes: Sequence[Outcome]) -> None:
         """Respond to the requests that have an outcome. Exceptions must not reach the node."""
@@ -285,60 +247,71 @@ class SubmitBatch(BatchJob):
         with Guard(partial(self.fail, connections)):
             if self._audit is not None:
                 self._audit.settle(slot, outcomes)
-            replies = self._replies(outcomes)
-            if is_replay(outcomes[0], self._applied_index):  # the outcomes share one block
-                replies = list(map(mark_replayed, replies))
-            self.respond(connections, replies)
+            is_replayed = is_replay(outcomes[0], self._applied_index)  # they share one block
+            self._report(slot, connections, outcomes, is_replayed=is_replayed)
 
-    def _options(self) -> tuple[Wait, float]:
-        return options_of(self._query)
-
-    def _encode(
-        self, bodies: Sequence[bytes], _clients: Sequence[ApiClient], /
-    ) -> list[bytes] | None:
-        """Return the transaction of each body, or None if any body needs the slow path."""
-        return read_plain_singles(bodies, new_transaction_ids)
-
-    def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
-        return single_replies(outcomes)
-
-    def _handler(self) -> Handler:
-        return record_transactions
+    @abstractmethod
+    def _report(
+        self,
+        slot: int,
+        connections: Sequence[Requester | None],
+        outcomes: Sequence[Outcome],
+        *,
+        is_replayed: bool,
+    ) -> None:
+        """Respond to consecutive requests, of which the first has the position `slot`."""
 
 
-class TransferBatch(SubmitBatch):
-    """Single transfers that are passed to the node in one call. They have no order."""
+class SubmitBatch(SubmitJob):
+    """Submits of single plain records."""
 
-    def _on_settled(self, slot: int, outcomes: Sequence[Outcome]) -> None:
-        """Respond to a conflict in a job of its own, because its explanation reads the chain."""
-        first, connection = outcomes[0], self._callers[slot]  # a conflict is settled alone
-        if (
-            type(first) is Refusal
-            and first.reason is RefusalReason.CONFLICT
-            and connection is not None
-            and connection.job is self
+    def begin(self) -> None:
+        """Submit the fast-path transactions in one call, and run the others individually."""
+        if not self._items:
+            return
+        with Guard(partial(self.fail, self._connections)):
+            try:
+                refuse_while_full(self._service.api.node)
+                transactions = read_plain_singles(self._items, new_transaction_ids)
+                if transactions is None:
+                    transactions = self._split_off_slow_path()
+                self._submit(transactions, *options_of(self._query))
+            except HANDLED_ERRORS as error:
+                self.respond_all(error_reply(error))
+
+    def _split_off_slow_path(self) -> list[bytes]:
+        """Start separate jobs for batches and invalid bodies. Return the other transactions."""
+        stay: dict[Requester, ApiClient] = {}
+        transactions: list[bytes] = []
+        for connection, client, body in zip(
+            self._connections, self._clients, self._items, strict=True
         ):
-            sent = self._clients[slot], self._admitted[slot]
-            job = SingleJob(self._service, connection, connection.source)
-            job.start(partial(conflict_reply, self._service.api.node, *sent, first))
-        super()._on_settled(slot, outcomes)
+            plain = read_plain_singles([body], new_transaction_ids)
+            if plain is None:
+                single = SingleJob(
+                    self._service, connection, connection.source, stopping=self.stopping
+                )
+                request = ApiRequest(
+                    {}, self._query, body, client, connection.source, trace=connection.trace
+                )
+                single.begin(record_transactions, request)
+            else:
+                stay[connection] = client
+                transactions += plain
+        self._connections[:], self._clients = stay, list(stay.values())
+        return transactions
 
-    def _options(self) -> tuple[Wait, float]:
-        return Wait.COMMITTED, self._query.integer("timeout_ms") / 1000
-
-    def _encode(
-        self, bodies: Sequence[bytes], clients: Sequence[ApiClient], /
-    ) -> list[bytes] | None:
-        if (admitted := admit_transfers(self._service.api.node, bodies, clients)) is None:
-            return None
-        self._admitted += admitted
-        return [one.raw for one in admitted]
-
-    def _replies(self, outcomes: Sequence[Outcome]) -> list[Reply]:
-        return transfer_replies(self._service.api.node, outcomes, None)
-
-    def _handler(self) -> Handler:
-        return record_transfer
+    def _report(
+        self,
+        slot: int,
+        connections: Sequence[Requester | None],
+        outcomes: Sequence[Outcome],
+        *,
+        is_replayed: bool,
+    ) -> None:
+        del slot
+        replies = single_replies(outcomes)
+        self.respond(connections, list(map(mark_replayed, replies)) if is_replayed else replies)
 
 
 class ReadBatch(BatchJob):
@@ -474,6 +447,11 @@ class SingleJob(Job):
         timeout_ms = query.integer("timeout_ms") if "timeout_ms" in query else None
         read = partial(run_read, self._service.api.fair, self._source, make_reply)
         self.start(partial(read, timeout_ms=timeout_ms, began_s=began_s))
+
+    def finish_write(self, make_reply: ReplyFactory, *, is_replayed: bool) -> None:
+        """Like `start`, but for a write that has its outcome. Schedule every step fairly."""
+        self._replays.append(is_replayed)
+        self.start(partial(self._service.api.fair.pace, self._source, make_reply))
 
     def leave(self, connection: Requester) -> None:
         """Cancel the request, unless it is a cluster change, which may be partly done."""

@@ -30,7 +30,6 @@ from bitnexus.node.api.http.jobs import (
     Requester,
     SingleJob,
     SubmitBatch,
-    TransferBatch,
 )
 from bitnexus.node.api.http.parser import (
     HEAD_END,
@@ -44,6 +43,7 @@ from bitnexus.node.api.http.read_limiter import ReadLimiter
 from bitnexus.node.api.http.responses import ResponseEncoder
 from bitnexus.node.api.http.routing import RouteMatch, Router
 from bitnexus.node.api.http.sources import SourceResolver
+from bitnexus.node.api.http.write_batches import WriteBatcher
 from bitnexus.node.api.idempotency_key import IDEMPOTENCY_KEY
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.problems import (
@@ -56,7 +56,7 @@ from bitnexus.node.api.problems import (
 )
 from bitnexus.node.api.reads import read_id, read_receipt
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, TRANSFER_ROUTE, is_submit
+from bitnexus.node.api.routes import ROUTES, SUBMIT_ROUTE, is_submit
 from bitnexus.node.api.tracing import SlowRequestLog, split_trace_fields
 from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
 from bitnexus.node.keys.access import ANYBODY, ApiClient
@@ -200,6 +200,7 @@ class Service:
         self._scheme = scheme
         self._on_fault = on_fault
         self._batches = Batcher(self)
+        self._writes = WriteBatcher(self)
         self._tasks: set[asyncio.Task[None]] = set()
         router = Router(ROUTES)
         remember = lru_cache(maxsize=_REMEMBERED)
@@ -242,12 +243,13 @@ class Service:
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
         assert route is not None
-        # Scoped tokens and idempotency keys need extra checks, so they are not batched.
-        is_batchable = client.users is None and not sender.has_key
-        is_single = route is SUBMIT_ROUTE or route is TRANSFER_ROUTE
-        if is_batchable and is_single and len(body) <= MAX_AT_ONCE_BYTES:
-            kind = SubmitBatch if route is SUBMIT_ROUTE else TransferBatch
-            self._batches.join(kind, connection, client, call.query, body)
+        is_batchable = not sender.has_key and len(body) <= MAX_AT_ONCE_BYTES
+        if is_batchable and route.payment is not None:
+            source = self._source(connection, sender)
+            self._writes.join(connection, client, source, call, body)
+            return
+        if is_batchable and route is SUBMIT_ROUTE and client.users is None:  # a scope needs reads
+            self._batches.join(SubmitBatch, connection, client, call.query, body)
             return
         if client.users is None and route.handler is read_receipt:
             try:

@@ -89,5 +89,6 @@ async def test_a_queued_write_has_the_remaining_time_and_can_no_longer_be_refuse
         "asyncio",
         SimpleNamespace(timeout=lambda delay: deadlines.append(timeout(delay)) or deadlines[-1]),
     )
-    assert 201 == (await post(books, "transfers?timeout_ms=60000", PAYMENT)).status_code
+    response = await post(books, "transfers/batch?timeout_ms=60000", {"transfers": [PAYMENT]})
+    assert 200 == response.status_code
     assert [(None, True)] == seen

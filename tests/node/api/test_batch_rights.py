@@ -7,8 +7,8 @@ import pytest
 
 from bitnexus.consensus.accounts.fast_path import count_simple
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
-from bitnexus.node.api.account_writes import admit_transfers
 from bitnexus.node.api.operation_decoder import read_operation
+from bitnexus.node.api.single_payments import admit
 from bitnexus.node.keys.access import ApiClient, Users
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
@@ -18,9 +18,9 @@ PAYMENT = {"from": "a", "to": "b", "amount": "1", "currency": "EUR"}
 PAYER = ApiClient("payer", frozenset({Right.PAY}))
 
 
-def admit(clients, last):
+def admitted(client, last):
     bodies = [json.dumps(one).encode() for one in (PAYMENT, PAYMENT, PAYMENT | last)]
-    return admit_transfers(NODE, bodies, clients)
+    return [one is not None for one in admit(NODE, client, "transfer", bodies, [{}] * 3)]
 
 
 @pytest.mark.parametrize(
@@ -33,12 +33,12 @@ def admit(clients, last):
     ids=["scope", "date", "chain format"],
 )
 def test_a_later_transfer_is_checked(client, last):
-    assert 3 == len(admit([client] * 3, {}))
-    assert admit([client] * 3, last) is None
+    assert [True, True, True] == admitted(client, {})
+    assert [True, True, False] == admitted(client, last)
 
 
-def test_each_client_needs_its_own_right():
-    assert admit([PAYER, PAYER, ApiClient("manager", frozenset({Right.MANAGE}))], {}) is None
+def test_a_client_without_the_right_is_not_admitted():
+    assert [False] * 3 == admitted(ApiClient("manager", frozenset({Right.MANAGE})), {})
 
 
 def test_a_transfer_that_could_exhaust_the_budget_of_a_batch_is_not_simple():

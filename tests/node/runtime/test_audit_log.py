@@ -7,19 +7,15 @@ import os
 import re
 import subprocess
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from bitnexus.node.api.http.jobs import TransferBatch
-from bitnexus.node.api.tracing import RequestTrace
-from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
-from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.runtime import audit_log
 from bitnexus.node.system.log import LogQueue
+from tests.node.api.http.test_write_batches import Writes
 from tests.node.books_stage import pay, served_books
 from tests.node.system.test_log import fill
 from tests.programs import require_program
@@ -138,7 +134,8 @@ async def test_refund_that_commits_without_a_response(books, logged, monkeypatch
         return [Refusal(outcome.id, RefusalReason.UNKNOWN, "timed out")]
 
     monkeypatch.setattr(books.node, "submit", lose)
-    request = asyncio.create_task(books.post(f"transfers/{paid}/reverse", {}, token="shop"))
+    options = {"token": "shop", "headers": {"Idempotency-Key": "needs-a-task"}}
+    request = asyncio.create_task(books.post(f"transfers/{paid}/reverse", {}, **options))
     handler = await committed
     before = logged("event client original")
     (timed_out.set if ending == "timeout" else handler.cancel)()  # as after a connection reset
@@ -201,18 +198,17 @@ async def test_every_write_is_logged_only_with_the_option(books, request, caplog
 @pytest.mark.usefixtures("all_writes")
 async def test_transfers_that_share_a_submit_keep_their_senders(books, logged):
     _, ada, shop = await books.open()
-    service = Mock(api=books.api, start=asyncio.create_task)
-    batch, done = TransferBatch(service, Mock(integer=lambda _: 60_000)), asyncio.Event()
-    senders = {n: Mock(source=n, trace=RequestTrace()) for n in ("invalid", "gone", "stays")}
-    senders["stays"].respond = lambda _: done.set()
-    for name, sender in senders.items():
-        body = pay(ada, shop, "x" if name == "invalid" else "1", id=name)
-        batch.join(sender, ApiClient(name, ALL_RIGHTS), json.dumps(body).encode())
-    batch.begin()
-    batch.leave(senders["gone"])
-    await asyncio.wait_for(done.wait(), 60)
-    lines = logged("event client text_id")
-    assert ["write_unknown gone gone", "write_made stays stays"] == lines[2:]
+    writes = Writes(books)
+    senders = {
+        name: writes.send(pay(ada, shop, "x" if name == "invalid" else "1", id=name))
+        for name in ("invalid", "gone", "stays")
+    }
+    await asyncio.sleep(0)
+    senders["gone"].close()
+    await senders["stays"].reply
+    lines = logged("event text_id request_id")
+    gone, stays = (senders[name].trace.ids["request_id"] for name in ("gone", "stays"))
+    assert [f"write_unknown gone {gone}", f"write_made stays {stays}"] == lines[2:]
 
 
 @pytest.mark.parametrize("token", ["pay", "ada"])

@@ -1,0 +1,154 @@
+"""Single payments of every token need no task, and keep their rights, marks and fair share."""
+
+import asyncio
+import itertools
+import json
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+import pytest_asyncio
+
+from bitnexus.node.api.http import jobs, write_batches
+from bitnexus.node.api.http.parser import parse_line
+from bitnexus.node.api.http.routing import Router
+from bitnexus.node.api.routes import ROUTES
+from bitnexus.node.api.tracing import begin_trace
+from bitnexus.node.keys.access import ApiClient
+from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
+from bitnexus.node.system.limits.fair_scheduling import FairScheduler
+from tests.node.books_stage import pay, served_books
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+ADMIN = ApiClient("admin", ALL_RIGHTS)
+REPLAYED = "idempotent-replayed"
+
+
+class Sender:
+    """A connection whose response is the result of the future `reply`."""
+
+    def __init__(self):
+        self.job, self.trace = None, begin_trace()
+        self.reply = asyncio.get_running_loop().create_future()
+
+    def respond(self, reply):
+        self.job = None
+        self.reply.set_result(reply)
+
+    respond_error = respond
+
+    def close(self):
+        job, self.job = self.job, None
+        job.leave(self)
+
+
+class Writes:
+    """Passes transfers to a batcher. Each scheduled step uses up a whole time slice."""
+
+    def __init__(self, books):
+        self.fair = FairScheduler(clock=itertools.count().__next__)
+        service = Mock(api=replace(books.api, fair=self.fair), start=asyncio.create_task)
+        self._batcher, self._router = write_batches.WriteBatcher(service), Router(ROUTES)
+
+    def send(self, body, client=ADMIN, source="admin"):
+        line = parse_line(b"POST /api/v1/ledger/transfers?timeout_ms=60000 HTTP/1.1")
+        sender = Sender()
+        call = self._router.find(line)
+        self._batcher.join(sender, client, source, call, json.dumps(body).encode())
+        return sender
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def books(tmp_path_factory):
+    async with served_books(tmp_path_factory.mktemp("books")) as served:
+        await served.node.require_format(3, may_switch=True, timeout_s=60)
+        yield served
+
+
+@pytest.fixture
+def submits(books, monkeypatch):
+    """The number of transactions and the timeout of each call to the node."""
+    calls, begin = [], books.node.begin_submit
+
+    def noted(transactions, **options):
+        calls.append((len(transactions), options["timeout_s"]))
+        return begin(transactions, **options)
+
+    monkeypatch.setattr(books.node, "begin_submit", noted)
+    return calls
+
+
+@pytest.mark.parametrize(("payer", "payee"), [("admin", "admin"), ("ada", "shop")])
+async def test_only_the_first_response_lacks_the_replay_mark(books, monkeypatch, payer, payee):
+    _, ada, shop = await books.open()
+    handlers, begin = [], jobs.SingleJob.begin
+    monkeypatch.setattr(jobs.SingleJob, "begin", lambda *all_: handlers.append(1) or begin(*all_))
+    for path, body, token, status in [
+        ("transfers", pay(ada, shop, "1", id=f"{ada}:paid"), payer, 201),
+        ("transfers", pay(ada, shop, "999", id=f"{ada}:declined"), payer, 409),
+        ("transfers", pay(ada, shop, "5", id=f"{ada}:1", hold_s=600), payer, 201),
+        ("transfers", pay(ada, shop, "5", id=f"{ada}:2", hold_s=600), payer, 201),
+        (f"transfers/{ada}:1/increase", {"id": f"{ada}:more", "amount": "1"}, payer, 201),
+        (f"transfers/{ada}:1/capture", {"id": f"{shop}:capture"}, payee, 201),
+        (f"transfers/{ada}:2/void", {"id": f"{shop}:void"}, payee, 201),
+        (f"transfers/{ada}:paid/reverse", {"id": f"{shop}:refund"}, payee, 201),
+    ]:
+        first, again = [await books.post(path, body, token=token) for _ in range(2)]
+        assert (status, first.json()) == (first.status_code, again.json())
+        assert [None, "true"] == [one.headers.get(REPLAYED) for one in (first, again)]
+    assert not handlers
+
+
+@pytest.mark.parametrize(
+    ("action", "token"), [("capture", "ada"), ("void", "eve"), ("increase", "shop")]
+)
+async def test_a_hold_in_memory_is_checked_against_the_scope(books, action, token):
+    _, ada, shop = await books.open()
+    hold = (await books.post("transfers", pay(ada, shop, "5", hold_s=600))).json()["id"]
+    response = await books.post(f"transfers/{hold}/{action}", {"amount": "1"}, token=token)
+    assert 403 == response.status_code
+
+
+async def test_clients_of_one_source_do_not_share_rights(books, submits):
+    _, ada, shop = await books.open()
+    submits.clear()
+    writes, manager = Writes(books), ApiClient("manager", frozenset({Right.MANAGE}))
+    senders = [writes.send(pay(ada, shop, "1"), one) for one in (ADMIN, manager, ADMIN)]
+    assert [201, 403, 201] == [(await one.reply).status for one in senders]
+    assert [2] == [count for count, _ in submits]
+
+
+async def test_a_flood_delays_another_client_by_few_batches(books, submits):
+    bank, ada, _ = await books.open()
+    submits.clear()
+    writes, full = Writes(books), write_batches.MAX_WRITES
+    senders = [writes.send(pay(bank, ada, "1")) for _ in range(6 * full)]
+    senders.append(writes.send(pay(bank, ada, "1"), source="other"))
+    assert {201} == {(await one.reply).status for one in senders}
+    assert [full, full, 1, full, full, full, full] == [count for count, _ in submits]
+
+
+async def test_the_wait_for_the_scheduler_counts_toward_the_timeout(books, submits, monkeypatch):
+    _, ada, shop = await books.open()
+    clock = Mock()
+    clock.monotonic.side_effect = [0, 45]
+    monkeypatch.setattr(write_batches, "time", clock)
+    assert 201 == (await Writes(books).send(pay(ada, shop, "1")).reply).status
+    assert (1, 15) == submits[-1]
+
+
+async def test_a_client_can_leave_before_either_step(books):
+    _, ada, shop = await books.open()
+    writes, steps = Writes(books), []
+    writes.fair.run = lambda _source, step: steps.append(step)
+    early, late, stays = (writes.send(pay(ada, shop, amount)) for amount in ("1", "2", "4"))
+    await asyncio.sleep(0)
+    early.close()
+    index = books.node.applied_index
+    steps.pop()()
+    await books.node.wait_applied(index + 1, timeout_s=60)
+    late.close()
+    steps.pop()()
+    assert [False, False, True] == [one.reply.done() for one in (early, late, stays)]
+    assert 6 == (await books.node.account(shop)).balance
