@@ -50,6 +50,7 @@ class Workload(StrEnum):
     PAYMENTS_SEQUENTIAL = "payment mix, sequential"
     PAYMENTS_8 = "payment mix, 8 workers"
     PAYMENTS_32 = "payment mix, 32 workers"
+    PAYMENTS_SPREAD = "payment mix, 32 workers, an address per node"
     PAYMENTS_BATCHED = "batched transfers, text ids and a scoped token"
     MIXED = "batches, half submits and half transfers"
     TRANSFER_STALL = "stall of the event loop under batched transfers"

@@ -22,7 +22,7 @@ from bitnexus.cluster.bench.machine import describe_commit, describe_machine, de
 from bitnexus.cluster.bench.overload import measure_overload
 from bitnexus.cluster.bench.plan import LEDGER, Recorder
 from bitnexus.cluster.bench.processes import idle_percent
-from bitnexus.cluster.bench.secure_loads import SECURE_LOADS
+from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, SPREAD_HOSTS, measure_secure_loads
 from bitnexus.cluster.bench.stage import options_for, running
 from bitnexus.cluster.bench.wrk import find_wrk
 from bitnexus.cluster.errors import ClusterError
@@ -51,6 +51,7 @@ _LIMITS: Final = (
 _ON_CLUSTERS_OF_THEIR_OWN: Final = (
     {Workload.NODES_1},
     {Workload.NODES_5},
+    {Workload.PAYMENTS_SPREAD},
     {Workload.FAILOVER},
     {Workload.FAILOVER_TUNED},
     {Workload.CATCH_UP},
@@ -63,7 +64,7 @@ _ON_THREE_NODES: Final = (
     {Workload.MEMORY},
     *({load, STALLS.get(load, load)} for load in LOADS if load not in _OTHER_SIZES),
     {Workload.OVERLOAD},
-    set(SECURE_LOADS),
+    set(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD},
 )
 """Workloads that run in this order on one cluster. The first two need an empty chain."""
 _EXPECTED: Final = (BenchError, ClusterError, LedgerClientError, OSError, TimeoutError)
@@ -156,6 +157,10 @@ async def _measure_alone(directory: Path, plan: Plan, recorder: Recorder, wrk: W
             continue
         async with running(options_for(directory / f"nodes-{nodes}", nodes=nodes)) as stage:
             await measure_loads(stage, _only(plan, {workload}), recorder, wrk)
+    if plan.wants(Workload.PAYMENTS_SPREAD):
+        options = options_for(directory / "spread", nodes=3, python=plan.python, hosts=SPREAD_HOSTS)
+        async with running(options) as stage:
+            await measure_secure_loads(stage, plan, recorder)
     await measure_failovers(directory, plan, recorder)
     await measure_catch_up(directory / "catch-up", plan, recorder)
     await measure_archive(directory / "archive", plan, recorder)

@@ -37,7 +37,12 @@ MIXES: Final = {
     Workload.PAYMENTS_8: Application(processes=8),
     Workload.PAYMENTS_32: Application(processes=32),
 }
-SECURE_LOADS: Final = MIXES | {Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH)}
+SECURE_LOADS: Final = MIXES | {
+    Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
+    Workload.PAYMENTS_SPREAD: MIXES[Workload.PAYMENTS_32],
+}
+SPREAD_HOSTS: Final = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
+"""Workers spread only over nodes with different addresses, as on separate machines."""
 _START_TIMEOUT_S: Final = 60.0
 _RECORDS: Final = MIN_CHAIN_BYTES // 80
 """Makes the chain so large that the date indexes start before the first round."""
@@ -62,7 +67,7 @@ async def measure_secure_loads(stage: Stage, plan: Plan, recorder: Recorder) -> 
                 used_s = cpu_s(stage.all_processes()) - used_s
                 busiest_s = max(map(sub, stage.loops_cpu_s(), loops_s))
                 deferred_s = await stage.drain_date_indexes()
-                if workload in MIXES:  # a sustainable rate includes the deferred work
+                if application.batch == 1:  # a sustainable rate includes the deferred work
                     timings = timings.prolonged(deferred_s / cores)
                 trial = timings.measures(batch=application.batch, used_s=used_s + deferred_s)
                 trials.append(trial | loop_measures(busiest_s, application.batch * timings.count))
@@ -77,13 +82,13 @@ def loop_measures(busiest_s: float, payments_made: int) -> dict[Measure, float]:
     }
 
 
-def write_certificates(directory: Path, host: str) -> tuple[Path, Path]:
-    """Write a new CA's certificate, and a key pair for `host`. Return the paths of both files."""
+def write_certificates(directory: Path, *hosts: str) -> tuple[Path, Path]:
+    """Write a new CA's certificate, and a key pair for `hosts`. Return the paths of both files."""
     authority = Authority.create("benchmark")
     ca_file, key_pair = directory / "ca.pem", directory / "server.pem"
     ca_file.write_text(authority.certificate_pem)
     key_pair.touch(0o600)
-    key_pair.write_text(authority.certify("server", host))
+    key_pair.write_text(authority.certify("server", *hosts))
     return ca_file, key_pair
 
 
@@ -94,7 +99,8 @@ async def secured(stage: Stage) -> AsyncIterator[tuple[str, str, str]]:
     files = [directory / NODE_FILE for directory in stage.cluster.data_dirs.values()]
     plain = {file: file.read_text() for file in files}
     with TemporaryDirectory() as name:
-        ca_file, key_pair = write_certificates(Path(name), str(urlsplit(urls[0]).hostname))
+        hosts = {str(urlsplit(url).hostname) for url in urls}
+        ca_file, key_pair = write_certificates(Path(name), *hosts)
         access = Path(name) / "access.toml"
         rights = frozenset({Right.PAY, Right.READ})
         token = add_client(access, "service", rights, [f"{payments.SCOPE}*"])

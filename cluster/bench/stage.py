@@ -178,11 +178,12 @@ def options_for(
     heartbeat_ms: int | None = None,
     election_timeout_ms: tuple[int, int] | None = None,
     python: str = sys.executable,
+    hosts: tuple[str, ...] = (),
 ) -> ClusterOptions:
     """Return options for a cluster on free ports, with quick restarts and no PostgreSQL."""
     return ClusterOptions(
         data_dir=data_dir,
-        shape=Shape(nodes=nodes, http_port=FREE_PORT),
+        shape=Shape(nodes=nodes, http_port=FREE_PORT, hosts=hosts),
         client_port=FREE_PORT,
         heartbeat_ms=heartbeat_ms,
         election_timeout_ms=election_timeout_ms,

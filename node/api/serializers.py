@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         ClusterStatus,
         HealthSummary,
         HistoryRow,
+        MemberHealth,
         NodeReceipt,
         ReceiptStatus,
     )
@@ -179,7 +180,7 @@ def recorded_transaction(raw: bytes, signers: Sequence[str] = ()) -> shapes.Reco
 
 def cluster_shape(status: ClusterStatus, *, with_settings: bool = False) -> shapes.Cluster:
     """Convert the cluster status to its JSON struct, optionally with the members' settings."""
-    fields = {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
+    fields = _fields(status)
     fields |= {
         "cluster_id": status.cluster_id.hex(),
         "incarnation": status.incarnation.hex(),
@@ -193,8 +194,14 @@ def cluster_shape(status: ClusterStatus, *, with_settings: bool = False) -> shap
         "audit": _copy(status.audit, shapes.JobProgress),
         "verdict": _verdict(status.verdict),
         "transactions_per_second": list(status.transactions_per_second),
+        "write_nodes": list(status.write_nodes),
     }
     return shapes.Cluster(**fields, version=VERSION)
+
+
+def _fields(status: ClusterStatus | MemberHealth) -> dict[str, Any]:
+    """Unlike `asdict`, copy nothing, because every client that writes polls the status."""
+    return {field.name: getattr(status, field.name) for field in dataclasses.fields(status)}
 
 
 def _verdict(verdict: HealthSummary | None) -> shapes.Verdict | None:
@@ -257,7 +264,7 @@ def _header_members(block: Block) -> dict[str, Any]:
 
 
 def _member(status: MemberStatus, *, with_settings: bool = False) -> shapes.MemberState:
-    health = {} if status.health is None else dataclasses.asdict(status.health)
+    health = {} if status.health is None else _fields(status.health)
     if not with_settings:
         health.pop("settings", None)
     if status.role != "learner":

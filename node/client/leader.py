@@ -1,11 +1,17 @@
 """Finds the leader among a client's URLs, because a write through a follower costs an extra hop.
 
+A busy leader lists `write_nodes`. Each client ranks the members at random, once, and uses the first
+that is listed. Independent clients therefore spread evenly, and move only if the list changes.
+
 Every node accepts every write, so the search runs in the background and never delays or fails a
 call. It uses only `GET /api/v1/cluster`, which nodes of every version serve.
 """
 
 from __future__ import annotations
 
+import os
+from collections import defaultdict
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -23,6 +29,8 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S: Final = 2.0
 """The minimum time between two searches. A client that does not write never searches."""
+AVOID_S: Final = 60.0
+"""How long a client avoids a listed follower after it had to fail over from that follower."""
 
 
 class _Nodes(Protocol):
@@ -37,16 +45,23 @@ class _Nodes(Protocol):
 class _Status(msgspec.Struct):
     node: str
     leader: str | None
+    write_nodes: tuple[str, ...] = ()
 
 
 class LeaderFinder:
-    """Makes the leader the current node of a `NodePicker`."""
+    """Makes the leader, or a follower that it lists, the current node of a `NodePicker`."""
 
     def __init__(self, nodes: _Nodes, read_status: Callable[[int], Awaitable[Response]]) -> None:
         self._nodes = nodes
         self._read_status = read_status
         self._search: asyncio.Task[None] | None = None
         self._due = 0.0
+        self._names: dict[int, str] = {}
+        """The member that last responded at each URL."""
+        self._ranks: defaultdict[str, bytes] = defaultdict(partial(os.urandom, 8))
+        self._follower: int | None = None
+        """The follower that the last search has chosen."""
+        self._avoided_until: dict[str, float] = {}
 
     def is_due(self) -> bool:
         """Return True if a write should start a search."""
@@ -66,20 +81,44 @@ class LeaderFinder:
 
     async def _find(self) -> None:
         """Switch only if two nodes agree, because a deposed leader may still claim to lead."""
-        current = self._nodes.current
+        current, now = self._nodes.current, monotonic()
+        if self._follower is not None and self._follower != current:
+            self._avoided_until[self._names[self._follower]] = now + AVOID_S
+        self._follower = None
         own = await self._status(current)
-        if own is None or own.leader in {None, own.node}:
+        if own is None or own.leader is None:
             return
-        for node in self._nodes.order(current)[1:]:
-            other = await self._status(node)
-            if other is not None and other.node == other.leader == own.leader:
-                if self._nodes.current == current:  # a failover meanwhile is more recent
-                    self._nodes.current = node
-                return
+        seen: dict[int, _Status | None] = {current: own}
+        if (found := await self._locate(own.leader, own.leader, seen)) is None:
+            return
+        leader, status = found
+        listed = [one for one in status.write_nodes if self._avoided_until.get(one, now) <= now]
+        for name in sorted(listed, key=self._ranks.__getitem__):
+            if (other := await self._locate(name, own.leader, seen)) is not None:
+                found = other
+                break
+        chosen, _ = found
+        if self._nodes.current == current:  # a failover meanwhile is more recent
+            self._nodes.current = chosen
+            self._follower = None if chosen == leader else chosen
+
+    async def _locate(
+        self, name: str, leader: str, seen: dict[int, _Status | None]
+    ) -> tuple[int, _Status] | None:
+        """Find the member `name`, if it reports `leader`. `seen` has this search's responses."""
+        order = self._nodes.order(self._nodes.current)
+        for node in sorted(order, key=lambda one: self._names.get(one) != name):
+            if node not in seen:
+                seen[node] = await self._status(node)
+            if (status := seen[node]) and (status.node, status.leader) == (name, leader):
+                return node, status
+        return None
 
     async def _status(self, node: int) -> _Status | None:
         try:
             response = await self._read_status(node)
-            return msgspec.json.decode(response.content, type=_Status)
+            status = msgspec.json.decode(response.content, type=_Status)
         except (RequestError, ClusterMismatchError, *DECODE_ERRORS):
             return None
+        self._names[node] = status.node
+        return status

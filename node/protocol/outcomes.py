@@ -277,6 +277,8 @@ class ClusterStatus:
     """The progress of a new member's copy of the chain, while that copy runs."""
     audit: JobProgress | None = None
     """The progress of the deferred audit, while any block waits for it."""
+    write_nodes: tuple[str, ...] = ()
+    """The members over which clients should spread. Empty unless this node is a busy leader."""
 
 
 class NoLeaderError(LedgerError):

@@ -483,6 +483,10 @@ class Cluster(Shape, frozen=True, kw_only=True):
             description="The apply rate over the last 10 minutes, in 10-second averages",
         ),
     ] = msgspec.field(default_factory=list)
+    write_nodes: Annotated[
+        list[str],
+        Meta(description="The members over which clients should spread; only on a busy leader"),
+    ] = msgspec.field(default_factory=list)
 
 
 def read_outcome(document: object) -> Receipt | Pending | Problem:

@@ -76,6 +76,7 @@ def cluster_status(
         recovery_key=raft.log.roster.recovery_key,
         transactions_per_second=watch.transactions_per_second,
         backup=backup,
+        write_nodes=watch.write_nodes,
     )
 
 

@@ -9,6 +9,7 @@ does not depend on this module.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from dataclasses import dataclass, field
@@ -18,10 +19,12 @@ import msgspec
 import structlog
 
 from bitnexus.consensus.quorum import majority_of
+from bitnexus.node.config import split_address
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.report import decode_report, encode_report
 from bitnexus.node.protocol.outcomes import HealthSummary, MemberHealth, MemberState, VerdictState
 from bitnexus.node.runtime.histogram import Histogram
+from bitnexus.node.runtime.monitors.write_spread import WriteSpread, runnable_s
 from bitnexus.node.system.files.saved_alarms import HALTING_CODES
 
 if TYPE_CHECKING:
@@ -45,6 +48,10 @@ RATE_S: Final = 10.0
 RATES: Final = 60
 STALL_MEMORY_S: Final = 30.0
 """How long a reported stall counts against a member when a new leader is chosen."""
+NEAR_S: Final = 0.005
+"""The longest round trip to a follower that takes over clients from a busy leader."""
+TROUBLE_MEMORY_S: Final = 30.0
+"""How long a follower takes over no clients after it has lagged or reported a problem."""
 _NOT_JOINED: Final = (
     "node has not joined the cluster yet. It needs `bitnexus member add` or `bitnexus member "
     "replace`, and a connection to the leader"
@@ -73,6 +80,10 @@ class _PeerState:
     """The member's `sent_us` minus the local arrival time. None after the report is echoed."""
     access_differs_s: float = 0.0
     """How long the member's access file has differed from the local file."""
+    least_round_trip_s: float = math.inf
+    """The minimum on this connection, because all other round trips include queueing."""
+    troubled_s: float = -math.inf
+    """The time at which the member last lagged or reported a problem."""
 
 
 class MemberMonitor:
@@ -104,6 +115,8 @@ class MemberMonitor:
         self._rates: deque[float] = deque(maxlen=RATES)
         self._counted = 0
         self._counted_s: float | None = None
+        self._version = ""
+        self._spread = WriteSpread()
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -135,7 +148,9 @@ class MemberMonitor:
         self._committed_before = self._committed
         self._committed = max(self._committed, self._raft.log.commit_index)
         self._count(now_s)
+        self._spread.check(now_s, runnable_s(), self._replica.transactions_applied)
         report = self._own_report()
+        self._version = report.version
         self._compare_access(report.access_digest, passed_s)
         for key, peer in self._peers.items():
             now_us = self._clock_us()
@@ -157,11 +172,14 @@ class MemberMonitor:
             peer.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
             peer.stalled_s |= dict.fromkeys(report.stalls, self._checked_s or 0.0)
+            if peer.behind_blocks or report.shortage or report.stalls:
+                peer.troubled_s = self._checked_s or 0.0
             now_us = self._clock_us()
             peer.clock_offset_us = report.sent_us - now_us if report.sent_us else None
             if 0 < report.echo_us <= now_us:
-                round_trips = self._round_trips.setdefault(source, Histogram())
-                round_trips.observe((now_us - report.echo_us) / 1_000_000)
+                round_trip_s = (now_us - report.echo_us) / 1_000_000
+                self._round_trips.setdefault(source, Histogram()).observe(round_trip_s)
+                peer.least_round_trip_s = min(peer.least_round_trip_s, round_trip_s)
         return True
 
     def successors(self, stalls: Iterable[str]) -> list[Member]:
@@ -179,6 +197,15 @@ class MemberMonitor:
             and not (peer.report is not None and peer.report.shortage)
             and {name for name, at_s in peer.stalled_s.items() if at_s >= since_s} < set(stalls)
         ]
+
+    @property
+    def write_nodes(self) -> tuple[str, ...]:
+        """The members over which clients should spread. Empty unless this leader is busy."""
+        own = next((one for one in self._members if one.public_key == self._raft.member), None)
+        if own is None or self._raft.leader != own.public_key or not self._spread.is_on:
+            return ()
+        followers = [one.name for one in self._members if self._can_relieve(one, own)]
+        return (own.name, *followers) if followers else ()
 
     @property
     def round_trips(self) -> dict[str, Histogram]:
@@ -395,6 +422,21 @@ class MemberMonitor:
         if member not in self._connected():
             return peer.silent_s >= GONE_S
         return peer.report is not None and peer.silent_s >= SILENT_S
+
+    def _can_relieve(self, member: Member, leader: Member) -> bool:
+        """Return True for a near, healthy voter that serves requests exactly as the leader does."""
+        key = member.public_key
+        if (peer := self._peers.get(key)) is None or peer.report is None:
+            return False
+        return (
+            key in self._raft.log.roster.latest.voters
+            and peer.least_round_trip_s <= NEAR_S
+            and (self._checked_s or 0.0) - peer.troubled_s >= TROUBLE_MEMORY_S
+            and not (self._is_silent(key, peer) or peer.access_differs_s)
+            and peer.report.version == self._version
+            # On the leader's host, forwarding would take processor time from the leader.
+            and split_address(member.peer)[0] != split_address(leader.peer)[0]
+        )
 
     def _own_health(self) -> MemberHealth:
         report = self._own_report()

@@ -296,6 +296,7 @@ async def test_the_cluster_is_shown(stage):
         "version": VERSION,
         "verdict": {"state": "degraded", "text": "node1 has 1 alarm"},
         "transactions_per_second": [12.5, 0.0],
+        "write_nodes": [],
         "backup": None,
         "chain_format": 1,
         "recovery_key": None,

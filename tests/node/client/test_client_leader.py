@@ -11,6 +11,7 @@ from bitnexus.node.client import leader
 from bitnexus.node.client.http import ConnectError, Response
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.retrying import NodePicker
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from tests.node.real_nodes import cluster_folders, start_all
 
 pytestmark = pytest.mark.asyncio
@@ -47,7 +48,7 @@ async def test_one_search_chooses_a_leader_that_two_nodes_report(statuses, chose
     assert (chosen, asked) == (nodes.current, seen)
 
 
-async def test_writes_follow_a_change_of_leader(tmp_path, monkeypatch):
+async def test_writes_follow_a_change_of_leader_and_its_list_of_nodes(tmp_path, monkeypatch):
     monkeypatch.setattr(leader, "CHECK_INTERVAL_S", 0)
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
@@ -65,7 +66,13 @@ async def test_writes_follow_a_change_of_leader(tmp_path, monkeypatch):
             return await ledger.cluster()
 
         assert "follower" == (await ledger.cluster()).role
-        assert "leader" == (before := await status_after_a_write()).role
+        before = await status_after_a_write()
+        assert "leader" == before.role
         await ledger.transfer_leadership()
-        assert "leader" == (after := await status_after_a_write()).role
+        after = await status_after_a_write()
+        assert "leader" == after.role
         assert before.node != after.node
+        monkeypatch.setattr(MemberMonitor, "write_nodes", ("unknown", before.node))
+        assert before.node == (await status_after_a_write()).node
+        monkeypatch.setattr(MemberMonitor, "write_nodes", ())
+        assert after.node == (await status_after_a_write()).node
