@@ -24,7 +24,7 @@ from bitnexus.cluster.cli.node_options import (
     ReplaceProductionOption,
 )
 from bitnexus.cluster.cli.output import print_line, progress_bar, warn, write_json
-from bitnexus.cluster.cli.recover_copies import compare_copies, span_text
+from bitnexus.cluster.cli.recover_copies import compare_copies, span_text, take_latest
 from bitnexus.cluster.cli.repository import LOCATION, UntilOption
 from bitnexus.cluster.cli.restore import (
     BackupSource,
@@ -37,6 +37,7 @@ from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import (
     RecoveryRefusedError,
+    SoleVoterError,
     plan_recovery,
     recover,
     responding_members,
@@ -325,8 +326,11 @@ def _verify(
     defers = request.defers_audit
     audit = partial(_trust, chain) if defers else partial(_audit, chain, genesis)
     tail, cut_short = Tail(chain, spool, audit), None
-    if request.until is not None and isinstance(source, RepositorySource):
-        cut_short = source.repository
+    if isinstance(source, RepositorySource):
+        if request.until is not None:
+            cut_short = source.repository
+        elif not request.ignores_responding:  # in a drill, production keeps the newer blocks
+            take_latest(source.repository, tail)
     copies = compare_copies(
         tail, config, ignores_postgres=request.ignores_postgres, cut_short=cut_short
     )
@@ -378,14 +382,24 @@ def _plan(
     for block in newer:
         roster.append(block)
     known = KnownMembership(roster, chain.hard_state.commit_index, roster.incarnations)
-    recovery = plan_recovery(
-        chain,
-        recovery_key or bootstrap.identity,
-        is_own=is_own and copies.refusal is None,  # even a sole voter has then lost blocks
-        newer=newer,
-        newcomer=None if recovery_key is None else bootstrap.member(known),
-        is_read_replica=config.read_replica,
-    )
+    try:
+        recovery = plan_recovery(
+            chain,
+            recovery_key or bootstrap.identity,
+            is_own=is_own and copies.refusal is None,  # even a sole voter has then lost blocks
+            newer=newer,
+            newcomer=None if recovery_key is None else bootstrap.member(known),
+            is_read_replica=config.read_replica,
+        )
+    except SoleVoterError as error:
+        if config.backup_repository is None or copies.repository is not None:
+            raise
+        raise CommandError(
+            f"this node is the only voter, but {config.backup_repository} was not compared. If "
+            "the node comes from a snapshot, do not start it, because its history could fork. Make "
+            "the repository readable, and run the command again",
+            ExitCode.REPOSITORY_UNAVAILABLE,
+        ) from error
     asked = {member.public_key: member for member in recovery.before.members} | bootstrap.seeds
     if is_own:
         asked.pop(own, None)

@@ -70,10 +70,9 @@ def compare_copies(
     if copies.refusal is not None:
         return copies
     if cut_short is not None:
+        if (loss := _loss_after_until(tail, cut_short, repository)) is not None:
+            copies.discarded["--until"] = loss
         repository = None
-        with suppress(RepositoryError):
-            later = RepositoryTail(cut_short, tail).span_from(tail.last_index + 1)
-            copies.discarded["--until"] = later
     if dsn is not None:
         _compare_postgres(dsn, tail)  # before the first new block starts a long audit
         if repository is not None:
@@ -93,19 +92,46 @@ def compare_copies(
     return copies
 
 
+def take_latest(source: Repository, tail: Tail) -> None:
+    """Add the blocks that a repository has received during its restore. Raises CommandError."""
+    with _repository_refusals(source.location):
+        _extend(RepositoryTail(source, tail))
+
+
 def span_text(span: Span, block: str = "block") -> str:
     """Return a text such as "2 blocks with 1 transaction"."""
     return f"{counted(span.blocks, block)} with {counted(span.transactions, 'transaction')}"
 
 
+def _loss_after_until(
+    tail: Tail, source: Repository, configured: RepositoryTail | None
+) -> Span | None:
+    """Return the larger loss of the restored and the configured repository, if either is known."""
+    losses, first = [], tail.last_index + 1
+    with suppress(RepositoryError):
+        losses.append(RepositoryTail(source, tail).span_from(first))
+    if configured is not None:
+        with suppress(RepositoryError):
+            losses.append(configured.span_from(first))
+    return max(losses, key=lambda loss: (loss.transactions, loss.blocks), default=None)
+
+
 def _compare_repository(location: str, tail: Tail, copies: Copies) -> RepositoryTail | None:
-    """Return the repository, or None after a warning if it cannot be read."""
+    """Return the repository, or None after a warning if it cannot be listed."""
     try:
         repository = RepositoryTail(open_repository(location), tail)
-        fork = repository.find_fork()
     except RepositoryError as error:
         warn(f"the backup repository was not compared, and may have newer blocks: {error}")
         return None
+    try:
+        fork = repository.find_fork()
+    except RepositoryUnavailableError as error:  # the other segments may have newer blocks
+        raise CommandError(
+            f"{location} can be listed, but not compared: {error}. Nothing was changed. Make its "
+            "segments readable, and run the command again. To discard any newer blocks instead, "
+            "keep the repository, and remove backup_repository from node.toml",
+            ExitCode.REPOSITORY_UNAVAILABLE,
+        ) from error
     copies.is_repository_empty = repository.is_empty
     if fork is not None:
         copies.refusal = _repository_fork_text(location, fork)
@@ -120,12 +146,17 @@ def _take_rest(
     with _repository_refusals(location):
         if from_postgres.blocks and (fork := repository.find_fork()) is not None:
             copies.refusal = _repository_fork_text(str(location), fork)
-        elif (damage := repository.extend()) is not None:
-            warn(f"the newest segment is unreadable, and may have newer blocks: {damage}")
+        else:
+            _extend(repository)
     added = tail.span_from(tail.first_index)
     copies.repository = Span(
         added.blocks - from_postgres.blocks, added.transactions - from_postgres.transactions
     )
+
+
+def _extend(repository: RepositoryTail) -> None:
+    if (damage := repository.extend()) is not None:
+        warn(f"the newest segment is unreadable, and may have newer blocks: {damage}")
 
 
 def _repository_fork_text(location: str, fork: Fork) -> str:

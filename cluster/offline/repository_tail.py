@@ -13,10 +13,10 @@ from bitnexus.cluster.offline.tail import Fork, Span
 from bitnexus.node.recovery.repository.divergence import first_difference
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
-    MissingManifestError,
+    NotARepositoryError,
     OtherChainError,
 )
-from bitnexus.node.recovery.repository.repository import Listing
+from bitnexus.node.recovery.repository.repository import SEGMENTS, Listing
 
 if TYPE_CHECKING:
     from bitnexus.cluster.offline.tail import Tail
@@ -27,11 +27,14 @@ class RepositoryTail:
     """The segments that a repository has now. Every method may raise RepositoryError."""
 
     def __init__(self, repository: Repository, tail: Tail) -> None:
-        with suppress(MissingManifestError):  # the segments may still be readable
+        try:
             manifest = repository.manifest()
-            if manifest is not None and manifest.cluster_id != tail.cluster_id.hex():
-                detail = f"belongs to cluster {manifest.cluster_id}"
-                raise OtherChainError(f"{repository.location} {detail}")
+        except NotARepositoryError:
+            if next(repository.objects.names(SEGMENTS), None) is None:
+                raise
+            manifest = None  # it is missing or damaged, but the segments may still be readable
+        if manifest is not None and manifest.cluster_id != tail.cluster_id.hex():
+            raise OtherChainError(f"{repository.location} belongs to cluster {manifest.cluster_id}")
         self._repository = repository
         self._tail = tail
         self._listing = Listing(repository.objects)

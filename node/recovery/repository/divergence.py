@@ -113,6 +113,7 @@ def first_difference(
 ) -> int:
     """Return the first readable block that contradicts `hash_at`, or else `last_index + 1`.
 
+    The search starts at the end, because old segments may be archived and therefore unavailable.
     Raises RepositoryUnavailableError.
     """
 
@@ -120,7 +121,13 @@ def first_difference(
         block = repository.block_near(index, listing)  # a lost segment must not hide a difference
         return block is not None and block.hash != hash_at(block.index)
 
-    return bisect_left(range(last_index), 1, key=differs) if differs(last_index) else last_index + 1
+    newest = repository.block_near(last_index, listing)
+    if newest is None or newest.hash == hash_at(newest.index):
+        return last_index + 1
+    first, step = newest.index, 1
+    while step <= first and differs(first - step):
+        first, step = first - step, 2 * step
+    return bisect_left(range(first), 1, lo=max(0, first - step + 1), key=differs)
 
 
 def _is_harmless(repository: Repository, listing: Listing, branch: EmptyBranch, at: range) -> bool:

@@ -1,12 +1,15 @@
 """`node recover` appends its repository's newer blocks, and never discards them silently."""
 
 import shutil
+from contextlib import closing
 from functools import reduce
 
 import pytest
 
+from bitnexus.cluster.offline.repository_source import RepositorySource
 from bitnexus.consensus.block import assemble_block, tip_after
 from bitnexus.consensus.membership.changes import ChangeKind
+from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.objects import DirectoryObjects
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
@@ -227,3 +230,75 @@ def test_a_restore_resumes_after_a_passing_error_unless_the_backup_is_another_br
     assert ("t" in kinds) == ("resuming" in survivor.recover(*options).stderr)
     assert bytes_of(member_chain.blocks) == chain_of(survivor.folder)[:-1]
     assert not (survivor.folder / "chain.partial").exists()
+
+
+def make_unavailable(repository, starts):
+    """Make segments fail to open, like objects that a lifecycle rule has archived."""
+    for start in starts:
+        (file := repository / segment_name(start)).unlink()
+        file.symlink_to(file)
+
+
+def test_archived_segments_do_not_hide_a_recent_branch(tmp_path, member_chain):
+    survivor = Survivor(tmp_path, branch(member_chain, "eee"))
+    repository = open_repository(str(survivor.repository))
+    for block in branch(member_chain, "ettt"):
+        repository.add([block])
+    make_unavailable(survivor.repository, range(10))
+    code, error = survivor.refusal()
+    assert (9, True) == (code, "the copy has 4 blocks with 3 transactions" in error)
+    with closing(ChainStore.open(survivor.folder / "chain", readonly=True)) as chain:
+        assert OWN + 1 == repository_divergence(repository, chain).index
+
+
+def test_one_unavailable_segment_does_not_discard_the_readable_blocks(survivor, member_chain):
+    starts = survivor.back_up(member_chain.blocks)
+    make_unavailable(survivor.repository, [max(start for start in starts if start <= OWN)])
+    code, error = survivor.refusal()
+    assert (30, True) == (code, "remove backup_repository" in error)
+
+
+def test_a_damaged_manifest_does_not_discard_the_readable_blocks(survivor, member_chain):
+    survivor.back_up(member_chain.blocks)
+    (survivor.repository / "manifest.json").write_bytes(b"")
+    assert 0 == survivor.recover("--yes").code
+    assert bytes_of(member_chain.blocks) == chain_of(survivor.folder)[:-1]
+
+
+def test_until_counts_its_loss_in_the_configured_repository_too(survivor, member_chain, tmp_path):
+    survivor.back_up(member_chain.blocks[:21])
+    old = shutil.copytree(survivor.repository, tmp_path / "old")
+    survivor.back_up(member_chain.blocks)
+    shutil.rmtree(survivor.folder / "chain")
+    plan = survivor.recover("--from-backup", old, "--until", 20, "--json").document
+    assert [{"option": "--until", "blocks": 10, "transactions": 10}] == plan["discarded"]
+
+
+@pytest.mark.parametrize(("options", "last"), [((), 30), (("--although-they-answer",), 20)])
+def test_blocks_that_are_backed_up_during_a_restore_are_kept_except_in_a_drill(
+    survivor, member_chain, monkeypatch, options, last
+):
+    survivor.back_up(member_chain.blocks[:21])
+    old, copy_to = survivor.repository.rename(survivor.base / "old"), RepositorySource.copy_to
+
+    def copy_and_back_up(*arguments):
+        copy_to(*arguments)
+        open_repository(str(old)).add(member_chain.blocks[21:])
+
+    monkeypatch.setattr(RepositorySource, "copy_to", copy_and_back_up)
+    shutil.rmtree(survivor.folder / "chain")
+    assert 0 == survivor.recover("--from-backup", old, "--yes", *options).code
+    assert bytes_of(member_chain.blocks[: last + 1]) == chain_of(survivor.folder)[:-1]
+
+
+def test_a_sole_voter_is_not_advised_to_start_without_a_comparison(tmp_path, member_chain):
+    for member in (1, 3):
+        member_chain.change(ChangeKind.REMOVE, member, by=2)
+    survivor = Survivor(tmp_path, member_chain.blocks)
+    survivor.back_up(member_chain.blocks)
+    code, error = survivor.refusal()
+    assert (16, True) == (code, "start it normally" in error)
+    file = survivor.folder / "node.toml"
+    file.write_text(file.read_text().replace("backups", "unmounted/backups"))
+    code, error = survivor.refusal()
+    assert (30, False) == (code, "start it normally" in error)
