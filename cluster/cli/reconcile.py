@@ -130,7 +130,7 @@ def reconcile_command(
         with reading(request.decisions):
             report = marks.apply(report, partial(sides.compare, report.bank_balance))
     writer = ReportWriter(report, sides.books.page, sides.cluster_id)
-    writer.save(request.output, request.bank_only)
+    writer.save(file, request.output, request.bank_only)
     if nodes.as_json:
         writer.print_json()
     else:

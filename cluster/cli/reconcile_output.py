@@ -25,6 +25,7 @@ from bitnexus.cluster.cli.output import (
 from bitnexus.cluster.cli.statement import new_output, writing_workbook
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.amounts import EXACT
+from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -135,13 +136,13 @@ class ReportWriter:
         }
         write_json(document | {"checksum": checksum(json.loads(encode_json(document)))})
 
-    def save(self, output: Path | None, bank_only: Path | None) -> None:
+    def save(self, statement: Path, output: Path | None, bank_only: Path | None) -> None:
         """Write the requested files, or neither if one fails. Raises CommandError."""
         with ExitStack() as stack:
             if output is not None:
                 stream = stack.enter_context(new_output(output))
                 if output.suffix.lower() == ".xlsx":
-                    self._write_workbook(stream)
+                    self._write_workbook(stream, statement)
                 else:
                     _write_csv(stream, _COLUMNS, self._csv_rows())
             if bank_only is not None:
@@ -255,6 +256,7 @@ class ReportWriter:
                     yield {
                         "item": Decimal(number),
                         "date": date_of(line.day),
+                        "amount": self._amount(line.amount),
                         "memo": line.memo,
                         "reference": entry.reference,
                         "transfer": entry.transfer,
@@ -275,7 +277,7 @@ class ReportWriter:
             yield cells(status="statement", memo=label, statement=amount)
         yield cells(status="result", memo=self._verdict())
 
-    def _write_workbook(self, stream: BinaryIO) -> None:
+    def _write_workbook(self, stream: BinaryIO, statement: Path) -> None:
         from bitnexus.cluster.bookkeeping.reconcile import workbook
 
         def rows(*, is_open: bool) -> Iterator[dict[str, Cell]]:
@@ -283,7 +285,8 @@ class ReportWriter:
                 if finding.is_open == is_open:
                     yield from self._rows(number, finding)
 
-        heading = [*self._heading(), f"cluster {self._cluster_id}"]
+        source = f"bank statement {printable(statement.name)}"
+        heading = [*self._heading(), source, f"cluster {self._cluster_id}"]
         with writing_workbook(stream) as (book, sheets):
             added = (
                 workbook.add_summary(book, heading, self._summary()),

@@ -67,7 +67,8 @@ class DecisionFile:
         if not any(tables):
             raise TableError(
                 "no header row has the columns `key` and `decision`. Fill in a file that "
-                "`reconcile --output` wrote"
+                "`reconcile --output` wrote. To save a workbook as CSV, first select its sheet "
+                "`Open items`"
             )
         self._sides = {(key[0], mark.verb) for key, mark in self.marks.items()}
 
@@ -80,7 +81,8 @@ class DecisionFile:
             if key not in draft.items:
                 raise TableError(
                     f"{place}: no line or entry of this reconciliation has the key {key!r}. "
-                    "Check that the file is for this statement, or clear the decision"
+                    "If the file is for an earlier statement, omit it, because `--previous` "
+                    "carries its decisions. Otherwise clear the decision"
                 )
         earlier, marks = draft.decisions, self.marks.keys()
         changed = {key for key, mark in self.marks.items() if mark.verb != "accept"}

@@ -24,7 +24,7 @@ from bitnexus.cluster.bookkeeping.reconcile.items import (
     units,
 )
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.system.files.text import utf8_chunks
+from bitnexus.node.system.files.text import TextFileError, utf8_chunks
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.reconcile.items import Books, Window
@@ -149,10 +149,17 @@ def checksum(document: object) -> str:
 
 
 def read_report(stream: BinaryIO) -> SavedReport:
-    """Decode a saved report. Raises TableError or TextFileError."""
+    """Decode a saved report. Raises TableError."""
     try:
-        document = msgspec.json.decode(b"".join(utf8_chunks(stream)))
+        if not (text := b"".join(utf8_chunks(stream))):
+            raise TableError(
+                "the file is empty, because the command that wrote it failed or because this "
+                "command's output is redirected to it. Reconcile that period again with `--json`"
+            )
+        document = msgspec.json.decode(text)
         report = msgspec.convert(document, SavedReport)
+    except TextFileError as error:
+        raise TableError(f"{error}. `--previous` needs the output of `--json`") from error
     except msgspec.DecodeError as error:
         raise TableError(
             f"not a report of `bitnexus reconcile --json`, version 0.6 or later ({error}). "

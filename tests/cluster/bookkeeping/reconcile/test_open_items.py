@@ -232,6 +232,35 @@ def test_a_previous_report_must_fit(bank, change, options, code, text):
     assert not Path("new.csv").exists()
 
 
+def test_the_wrong_file_of_the_last_month_names_the_right_one(bank):
+    bank.lines.append(("03-31", -4, "Fee"))
+    bank.report(MARCH, DIFFERS)
+    decisions = bank.decide({"Fee": "explain disputed"})
+    bank.run(f"{MARCH} -o march.xlsx", DIFFERS)
+    Path("empty.json").touch()
+    for options, text in {
+        "--previous march.xlsx": "`--previous` needs the output of `--json`",
+        "--previous empty.json": "empty.json: the file is empty",
+        decisions: "`--previous` carries its decisions",
+        "--decisions bank.csv": "select its sheet `Open items`",
+    }.items():
+        assert text in bank.run(f"{APRIL} {options}", ExitCode.INPUT).error
+
+
+def test_a_workbook_prints_the_statements_name_the_payer_and_the_rejected_amount(bank):
+    bank.record(("03-02", 49, "INV-1"))
+    Path("may & june.csv").write_text("Date,Payer,Text,Amount\n2026-03-03,Rossi,Thanks,+49.00")
+    line = f"reconcile 'may & june.csv' --account {bank.name} --mirrored --confirm-amounts {MARCH}"
+    bank.command(f"{line} -o 0.csv", DIFFERS)
+    bank.command(f"{line} {bank.decide({'Thanks': 'reject'})} -o march.xlsx", DIFFERS)
+    convert("march.xlsx", "pdf")
+    words = [require_program("pdftotext"), "-layout", "saved/march.pdf", "-"]
+    summary, items, _, rejections, _ = subprocess.check_output(words, text=True).split("\f")
+    assert re.search(r"(?s)bank statement may & june.csv.*Page 1 of 4", summary)
+    assert re.search("Thanks +Rossi", items)
+    assert re.search("49.00 +INV-1 +Thanks", rejections)
+
+
 @pytest.mark.parametrize("options", ["", "-o all.csv"])
 def test_a_match_by_amount_is_always_printed(bank, options):
     bank.record(("03-17", -250, "PO-49530"))
