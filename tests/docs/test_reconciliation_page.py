@@ -19,11 +19,8 @@ PAGE = (Path(__file__).resolve().parents[2] / "docs/reconciliation.md").read_tex
 @pytest.mark.cluster
 def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monkeypatch):
     def run(line):
-        words, _, saved = line.removeprefix("bitnexus ").partition(" > ")
-        output = command(words, int(line.partition("# exit code")[2] or 0)).stdout
-        if saved:
-            Path(saved).write_text(output)
-        return output
+        code = int(line.partition("# exit code")[2] or 0)
+        return command(line.removeprefix("bitnexus "), code).stdout
 
     monkeypatch.chdir(tmp_path)
     environment = {
@@ -34,8 +31,11 @@ def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monke
     for name, text in re.findall(r"(?s)`(\w+\.csv)`:\n\n```csv\n(.*?)```", PAGE):
         Path(name).write_text(text)
     for language, text in re.findall(r"(?s)```(sh|console)\n(.*?)```", PAGE):
-        if "$?" in text:
+        if " > " in text:
             subprocess.run(["sh", "-c", text], env=environment, check=True, timeout=120)
+            if "march.xlsx" in text:  # A second run fails, and must keep the report for April.
+                again = subprocess.run(["sh", "-c", text], env=environment, check=False, timeout=60)
+                assert 21 == again.returncode
         elif language == "sh":
             for line in text.splitlines():
                 run(line)
