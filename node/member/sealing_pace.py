@@ -5,7 +5,7 @@ clients should share a block. With few clients, a transaction is sealed immediat
 earlier block is uncommitted. With many clients, only one block is in flight. After it commits, the
 leader waits for the clients that just received responses, because most submit again immediately.
 
-The wait lasts as long as that block took to commit, and each arrival restarts it, so that a fixed
+The wait lasts as long as that block took to commit, and each arrival restarts it, so that a small
 set of workers ends up in one block. If clients nevertheless keep arriving while blocks are in
 flight, they are not a fixed set, and arrivals mostly stop restarting the wait. The leader waits
 less often, with exponential backoff, if the clients do not submit again in time. A large batch also
