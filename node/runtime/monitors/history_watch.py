@@ -165,7 +165,8 @@ class HistoryMonitor:
     @property
     def _has_caught_up(self) -> bool:
         """False while a new member's chain may lack a recovery, or still trust a retired key."""
-        has_joined = self._raft_log.last_index >= self._joined_index
+        # Evidence is compared with the chain on disk, which lags behind the roster.
+        has_joined = self._raft_log.saved_index >= self._joined_index
         return has_joined and self._roster.incarnation == self._incarnation
 
     def _read_files(self) -> dict[str, bytes]:
