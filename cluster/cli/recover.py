@@ -266,7 +266,11 @@ def _own_chain(config: NodeConfig, genesis: Genesis, *, is_confirmed: bool) -> I
             may_create=False,
         )
     except StoreMissingError as error:
-        detail = f"{config.data_dir} contains no chain to recover from"
+        detail = (
+            f"{config.data_dir} contains no chain to recover from. Pass the data directory in "
+            "which the node ran, not its copy in the cluster directory. If the chain is lost, "
+            "pass --from-backup"
+        )
         raise CommandError(detail, ExitCode.CONFIG) from error
     with closing(chain):
         yield chain

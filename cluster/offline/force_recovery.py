@@ -148,7 +148,11 @@ def plan_recovery(
 def _survivor(membership: Membership, identity: Identity, *, is_read_replica: bool) -> Member:
     member = next((m for m in membership.members if m.public_key == identity.public_key), None)
     if member is None:
-        raise RecoveryRefusedError("this node is not a member of the cluster at the last block")
+        raise RecoveryRefusedError(
+            "this node is not a member of the cluster at the last block of its chain and its "
+            "copies. Recover a current member instead, or restore a backup with the recovery key "
+            "(docs/site-loss.md#a-backup)"
+        )
     if member.public_key in membership.learners and not is_read_replica:
         raise RecoveryRefusedError(f"{member.name} is a learner and may lack committed blocks")
     return member

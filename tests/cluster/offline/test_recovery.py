@@ -254,6 +254,7 @@ def test_recovery_of_a_non_member_is_refused(tmp_path):
     result = settle(tmp_path, member_chain, 2, committed=0).recover("--unsafe", "--yes")
     assert ExitCode.REFUSED == result.code
     assert "is not a member of the cluster" in result.error
+    assert "Recover a current member instead" in result.error
 
 
 def test_a_learner_is_refused(tmp_path):
@@ -269,4 +270,5 @@ def test_a_node_without_a_chain_is_refused(survivor):
     shutil.rmtree(survivor.folder / "chain")
     result = survivor.recover("--unsafe", "--yes")
     assert (ExitCode.CONFIG, True) == (result.code, "contains no chain" in result.error)
+    assert "Pass the data directory in which the node ran" in result.error
     assert not (survivor.folder / "chain").exists()
