@@ -163,7 +163,8 @@ class Operator:
     def restore_tokens(self, *, creates):
         """Distribute the access file. Return the shop's token."""
         self.site.follow(SITE_LOSS, "Restore the tokens", blocks=slice(0 if creates else 1, None))
-        return re.search(r"bnx_\S+", (self.site.desk / "shop.token").read_text())[0]
+        text = (self.site.desk / "shop.token").read_text()
+        return text.strip() if creates else re.search(r"bnx_\S+", text)[0]
 
     def add_members(self):
         self.site.follow(SITE_LOSS, "Add members")
