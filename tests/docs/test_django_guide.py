@@ -62,6 +62,7 @@ class Shop:
             for name in ("bank", "ada"):
                 ledger.open_account(name, currency="EUR", floor=None)
             ledger.transfer("bank", "ada", "100.00", "EUR", id="top-up-1")
+        self.shell("bitnexus cluster upgrade")  # to the format with which `bitnexus up` starts
         self.shell("\n".join(setup))
         self.environment["BITNEXUS_TOKEN"] = served.tokens["pay"]
         with (directory / "shop/settings.py").open("a") as settings:
