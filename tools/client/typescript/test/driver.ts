@@ -22,6 +22,7 @@ const OUTCOMES = [
   [client.NotFoundError, "not_found"],
   [client.RejectedError, "rejected"],
   [client.UnavailableError, "unavailable"],
+  [client.ProtocolError, "unavailable"], // for a write, it promises that nothing was recorded
   [client.UnknownOutcomeError, "unknown"],
 ] as const;
 
