@@ -116,16 +116,16 @@ def test_activity_covers_a_limited_number_of_accounts(ledger):
 
 
 @pytest.mark.parametrize(
-    "more",
+    ("more", "cause"),
     [
-        {"under": ""},
-        {"under": "x" * 300},
-        {"account": "ada"},
-        {"outcome": "declined"},
-        {"after": "x"},
+        ({"under": ""}, "under"),
+        ({"under": "x" * 300}, "under"),
+        ({"account": "ada"}, "account"),
+        ({"outcome": "declined"}, "under: finds no declines"),
+        ({"after": "x"}, "after"),
     ],
 )
-def test_activity_rejects_an_invalid_query(ledger, more):
-    with pytest.raises(RejectedError, match=next(iter(more))) as caught:
+def test_activity_rejects_an_invalid_query(ledger, more, cause):
+    with pytest.raises(RejectedError, match=cause) as caught:
         ledger.activity_page(**{"under": "ada"} | more)
     assert 400 == caught.value.problem.status

@@ -364,9 +364,8 @@ async def test_blocks_are_not_read_for_callers_who_gave_up(node, monkeypatch):
     node._parts.replica.submit(gave_up)
     (asked,) = node._parts.replica.pump().recorded
     node._parts.replica.expire(gave_up)
-    assert (
-        node._parts.loop._reads._read_block(node._parts.loop._loop, receipt.index, [asked]) is None
-    )
+    loop = node._parts.loop
+    assert (None, {}) == loop._reads._read_block(loop._loop, receipt.index, [asked])
     assert [] == read
 
 
