@@ -1,14 +1,16 @@
-"""A cluster of release 0.4.0 with PostgreSQL is upgraded, downgraded and upgraded under load."""
+"""A cluster of 0.4.0 or 0.5.0 with PostgreSQL is upgraded, downgraded and upgraded under load."""
 
 import asyncio
+import re
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import httpx
 import psycopg
 import pytest
 
 from bitnexus import LedgerClient
-from tests.cluster.old_release import RELEASE_0_4, unpack_old_release
+from tests.cluster.old_release import RELEASE_0_4, RELEASE_0_5, unpack_old_release
 from tests.cluster.test_upgrade_from_0_3_real import verify
 from tests.cluster.test_upgrade_real import DEADLINE_S, NEW, Releases, until
 from tests.postgres_fixture import database, postgres
@@ -37,10 +39,31 @@ async def payer(python, shop, urls, balances):
             await process.communicate()
 
 
+async def check_date_indexes(urls, hold):
+    """Every node builds a date index in its own format, and reports the open hold from it."""
+    for url in urls:
+
+        async def is_indexed(url=url):
+            async with httpx.AsyncClient(trust_env=False, timeout=DEADLINE_S) as http:
+                metrics = (await http.get(f"{url}/metrics")).text
+            return (
+                int(re.search(r"(?m)^bitnexus_date_indexed_index (\d+)", metrics)[1]) >= hold.index
+            )
+
+        await until(is_indexed)
+        async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
+            held = [
+                (await ledger.account("guest", at=day, by="date")).held
+                for day in ("2024-05-31", "2024-06-01")
+            ]
+        assert [0, 7] == held
+
+
 @pytest.mark.timeout(600)
-async def test_upgrade_from_0_4_under_load(tmp_path, tmp_path_factory, database):
-    old = unpack_old_release(tmp_path_factory.mktemp("release"), RELEASE_0_4)
-    releases, balances = Releases(tmp_path, database, old=old, version="0.4.0"), {}
+@pytest.mark.parametrize(("version", "commit"), [("0.4.0", RELEASE_0_4), ("0.5.0", RELEASE_0_5)])
+async def test_no_request_fails(tmp_path, tmp_path_factory, database, version, commit):
+    old = unpack_old_release(tmp_path_factory.mktemp("release"), commit)
+    releases, balances = Releases(tmp_path, database, old=old, version=version), {}
 
     async def is_copied():
         with psycopg.connect(database) as connection:
@@ -52,14 +75,28 @@ async def test_upgrade_from_0_4_under_load(tmp_path, tmp_path_factory, database)
             payer(old, "old-client", cluster.urls, balances),
             payer(NEW, "new-client", cluster.urls, balances),
         ):
+            async with LedgerClient(cluster.urls, timeout_s=DEADLINE_S) as ledger:
+                await ledger.open_account("guest", currency="EUR", floor=None)
+                hold = await ledger.transfer(
+                    "guest", "bank", "7", "EUR", hold_s=3600, id="deposit", date="2024-06-01"
+                )
             for release in (NEW, old, NEW):
                 await releases.restart(release)
+                if release == NEW or version != "0.4.0":  # 0.4.0 has no date index
+                    await check_date_indexes(cluster.urls, hold)
         assert min(balances.values()) > 0
         for url in cluster.urls:
             async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
                 report = await ledger.trial_balance(at="2024-12-31", by="date")
                 assert balances.items() <= {(one.account, one.balance) for one in report.accounts}
+                found = ledger.activity(min_amount="7", since="2024-06-01")
+                assert [hold.id] == [one.id async for one in found]
         await until(is_copied)
+        with psycopg.connect(database) as connection:
+            query = (
+                "SELECT account, amount FROM bitnexus.open_holds WHERE id = bitnexus.id_to_uuid(%s)"
+            )
+            assert {("guest", -7), ("bank", 7)} == set(connection.execute(query, ["deposit"]))
         assert [] == releases.reports
     for release in (old, NEW):
         await verify(release, cluster.data_dirs["node1"], "--postgres", database)
