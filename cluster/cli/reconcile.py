@@ -129,6 +129,8 @@ def reconcile_command(
         sides = sides._replace(is_mirrored=report.is_mirrored)
         with reading(request.decisions):
             report = marks.apply(report, partial(sides.compare, report.bank_balance))
+        for warning in marks.outdated:
+            warn(f"{request.decisions}: {warning}")
     writer = ReportWriter(report, sides.books.page, sides.cluster_id)
     writer.save(file, request.output, request.bank_only)
     if nodes.as_json:

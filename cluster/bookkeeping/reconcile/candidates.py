@@ -6,15 +6,15 @@ open entry is therefore ambiguous until a person decides.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.reconcile.items import total
+from bitnexus.cluster.bookkeeping.reconcile.items import payments, total
 from bitnexus.cluster.bookkeeping.reconcile.matcher import Match, grouped, match
 
 if TYPE_CHECKING:
-    from collections import defaultdict
     from collections.abc import Iterable
 
     from bitnexus.cluster.bookkeeping.reconcile.items import Item
@@ -134,7 +134,9 @@ def _by_open_amount(matches: list[Match], entries: list[Item]) -> defaultdict[in
     """List the open entries under their own amount, their batch's sum and their remainder."""
     groups = [one for one in matches if one.outcome != "matched"]
     listed = [*entries, *(one for group in groups for one in group.entries)]
-    fitting = grouped(listed, _AMOUNT)
+    fitting: defaultdict[int, list[Item]] = defaultdict(list)
+    for some in payments(listed):
+        fitting[total(some)] += some
     # Another line may have taken a part of a batch by its amount.
     guesses = (one for one in matches if one.outcome == "matched" and is_guess(one))
     taken = grouped((one for found in guesses for one in found.entries), _REFERENCE)
@@ -149,20 +151,24 @@ def _by_open_amount(matches: list[Match], entries: list[Item]) -> defaultdict[in
 def older_candidates(
     lines: list[Item], older: list[Item], references: References, decisions: Decisions
 ) -> list[Match]:
-    """List unmatched lines with the likeliest of the distant entries that have their amount.
+    """List unmatched lines with the likeliest of the distant entries or batches of their amount.
 
     One rejection releases a line, because a fee or a price can have any number of such entries.
     """
-    by_amount, matches = grouped(older, _AMOUNT), []
+    by_amount, withheld = defaultdict(list), []
+    likeliest: list[Item] = []
+    for some in payments(older):
+        by_amount[total(some)].append(some)
     for amount, equal in grouped(lines, _AMOUNT).items():
-        keys = {one.key for one in by_amount[amount]}
+        entries = [one for some in by_amount[amount] for one in some]
+        keys = {one.key for one in entries}
         near = [one for one in equal if keys.isdisjoint(decisions.rejected.get(one.key, ()))]
         if keys and near:
-            named = set(references.named(near, by_amount[amount]))
+            named = set(references.named(near, entries))
             ranked = sorted(
-                (one in named, -abs(one.day - near[0].day), one.key, one)
-                for one in by_amount[amount]
+                (some[0] in named, -abs(some[0].day - near[0].day), some[0].key, len(some), some)
+                for some in by_amount[amount]
             )
-            likeliest = sorted((one[-1] for one in ranked[-len(near) :]), key=_DAY)
-            matches.append(Match("ambiguous", "amount", sorted(near, key=_DAY), likeliest))
-    return matches
+            likeliest += (one for *_, some in ranked[-len(near) :] for one in some)
+            withheld += near
+    return with_open_entries([], withheld, list(dict.fromkeys(likeliest)), decisions)

@@ -1,14 +1,14 @@
 """Reads a person's decisions from a saved CSV file or workbook, and applies them to a report.
 
-Only the columns `key` and `decision` are read, because a spreadsheet rewrites dates and numbers.
-A decision applies only to lines and entries that the person could see, so a file that is passed
-again does not affect an entry that was recorded in the meantime.
+Only the columns `key`, `decision` and `item` are read, because a spreadsheet rewrites dates and
+amounts. A key determines its row's amount, so an item with the same keys has the same amount. A
+decision applies only to the rows that the file shows together, however often the file is passed.
 """
 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from bitnexus.cluster.bookkeeping.imports.csv_rows import csv_rows
@@ -50,6 +50,10 @@ class DecisionFile:
 
     def __init__(self, stream: BinaryIO) -> None:
         self.marks: dict[str, Mark] = {}
+        self.outdated: list[str] = []
+        """A warning for each note that `apply` ignored."""
+        self._items: dict[str, str] = {}
+        """The cell `item` of each key. Only compared with other cells, so any format works."""
         self._undecided: set[str] = set()
         self._rejections: list[list[str]] = []
         """The key of the line and the key of the entry in each `reject KEY`."""
@@ -117,7 +121,10 @@ class DecisionFile:
                 if used_width(cells) > len(header):
                     raise TableError(f"{place} has more cells than the header. Quote the note")
                 row = dict(zip(header, map(str.strip, cells), strict=False))
-                self._add(row.get("key", "").upper(), row.get("decision", ""), place)
+                key, text = row.get("key", "").upper(), row.get("decision", "")
+                self._add(key, text, place)
+                if key in self.marks or key in self._undecided:
+                    self._items.setdefault(key, row.get("item", ""))
         return bool(header)
 
     def _add(self, key: str, text: str, place: str) -> None:
@@ -157,8 +164,8 @@ class DecisionFile:
 
     def _reject(self, report: Report, decisions: Decisions) -> None:
         groups = [
-            [self._marked(side, "reject") or self._seen(side, "reject") for side in sides]
-            for found, _ in self._findings(report, "reject")
+            [self._marked(side, "reject") or self._seen(side, marked) for side in sides]
+            for found, marked in self._findings(report, "reject")
             if not is_imported(*(sides := (found.lines, found.entries)))
         ]
         # A rejection can reveal another candidate. Marking that row too rejects it as well.
@@ -185,17 +192,43 @@ class DecisionFile:
                     f"{place}: the bank's amounts of this item do not equal the ledger's. Accept "
                     "only the rows that belong together, or write `explain NOTE`"
                 )
-            elif len(self._seen(members, "accept")) < len(members):
+            elif len(self._seen(members, marked)) < len(members):
                 keys = ", ".join(one.key for one in members[:10])
-                raise TableError(f"{place}: the file lacks a row of this match, which has {keys}")
+                raise TableError(
+                    f"{place}: the file lacks a row of this match, or has it in another item. The "
+                    f"match now has the rows {keys}. Decide it again in a new `--output` file"
+                )
             decisions.pairs.append({one.key for one in members})
 
     def _explain(self, report: Report) -> None:
+        unchanged = self._unchanged(report)
         for found, marked in self._findings(report, "explain"):
-            for one in self._seen(found.members, "explain"):
-                source = one if one in marked else marked[0]
-                report.decisions.notes[one.key] = self.marks[source.key].text
-                report.decisions.scopes.pop(one.key, None)
+            first = self.marks[marked[0].key]
+            if marked[0].key in unchanged:
+                for one in found.members:
+                    report.decisions.notes[one.key] = self.marks.get(one.key, first).text
+                    report.decisions.scopes.pop(one.key, None)
+            elif found.is_open:
+                keys = ", ".join(one.key for one in found.members[:10])
+                self.outdated.append(
+                    f"{first.place}: the note does not apply, because the file has other rows for "
+                    f"this item, which now has {keys}. Explain it again in a new `--output` file"
+                )
+
+    def _unchanged(self, report: Report) -> set[str]:
+        """Return the keys of the file's items whose rows are all open, with no row added.
+
+        Rows with another decision leave their item, which can split it. Without the column `item`,
+        the rows with one note form an item.
+        """
+        items = {key: self._items[key] for key in self._undecided - self.marks.keys()}
+        notes = ((key, mark.text) for key, mark in self.marks.items() if mark.verb == "explain")
+        items |= {key: self._items[key] or note for key, note in notes}
+        missing: Counter[str | None] = Counter(items.values())
+        for found in report.findings:
+            if found.is_open and len(own := {items.get(one.key) for one in found.members}) == 1:
+                missing[own.pop()] -= len(found.members)
+        return {key for key, item in items.items() if not missing[item]}
 
     def _findings(self, report: Report, verb: str) -> Iterator[tuple[Finding, list[Item]]]:
         for found in report.findings:
@@ -206,13 +239,13 @@ class DecisionFile:
         marks = ((one, self.marks.get(one.key)) for one in items)
         return [one for one, mark in marks if mark and mark.verb == verb]
 
-    def _seen(self, items: list[Item], verb: str) -> list[Item]:
-        """Return the items that the file lists. A handwritten file may list only one side."""
+    def _seen(self, items: list[Item], marked: list[Item]) -> list[Item]:
+        """Return the rows that the file lists with `marked`. A handwritten file may omit a side."""
+        shown, verb = {self._items[one.key] for one in marked}, self.marks[marked[0].key].verb
         return [
             one
             for one in items
-            if one.key in self.marks
-            or one.key in self._undecided
+            if self._items.get(one.key) in shown
             or not (self._undecided or (one.key[0], verb) in self._sides)
         ]
 

@@ -6,7 +6,7 @@ A day is a `date.toordinal()`, and an amount is an integer in the account's smal
 from __future__ import annotations
 
 from base64 import b32encode
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, replace
 from datetime import date
 from enum import IntEnum
@@ -122,19 +122,41 @@ async def read_books(
 async def read_distant(
     ledger: LedgerClient, books: Books, window: Window, lines: list[Item], before: int | None
 ) -> Books:
-    """Add the entries that have the amount of a line, with either sign.
+    """Add the entries and the batches that have the amount of a line, with either sign.
 
     Reads all entries after the window, and all entries before the day `before` unless it is None.
     """
-    page, amounts, found = books.page, {abs(one.amount) for one in lines}, []
+    page, amounts = books.page, {abs(one.amount) for one in lines}
+    found: list[Item] = []
+    same_day: list[Item] = []
+
+    def select() -> None:
+        found.extend(
+            one for some in payments(same_day) if abs(total(some)) in amounts for one in some
+        )
+        same_day.clear()
+
     earlier = [] if before is None else [(None, date_of(before - 1))]
     for since, until in (*earlier, (date_of(window.last + window.days + 1), None)):
         async for part in ledger.statement(
             page.account, since=since, until=until, at_index=page.read_index, page_size=PAGE_SIZE
         ):
-            entries = (entry_of(row, page.decimals) for row in part.rows)
-            found += [one for one in entries if abs(one.amount) in amounts]
+            for entry in (entry_of(row, page.decimals) for row in part.rows if row.amount):
+                if same_day and same_day[0].day != entry.day:
+                    select()
+                same_day.append(entry)
+    select()
     return books.with_older(one for one in found if not one.memo.startswith(OPENING_MEMO))
+
+
+def payments(entries: Iterable[Item]) -> list[list[Item]]:
+    """Return what one line could pay: each entry, and each batch of one reference and day."""
+    single, batches = [], defaultdict(list)
+    for one in entries:
+        single.append([one])
+        if one.reference:
+            batches[one.day, one.reference].append(one)
+    return single + [some for some in batches.values() if len(some) > 1]
 
 
 def entry_of(row: Entry, decimals: int, partner: str | None = None) -> Item:

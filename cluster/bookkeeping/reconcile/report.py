@@ -85,10 +85,10 @@ class Report:
         return finding.is_open and len(self.notes(finding)) == len(finding.members)
 
     def notes(self, finding: Finding) -> dict[str, str]:
-        """Return a finding's notes by key. A note ends if a line or entry leaves the finding."""
+        """Return a finding's notes by key. A note ends if its finding shrinks or merges."""
         notes, scopes = self.decisions.notes, self.decisions.scopes
         keys = {one.key for one in finding.members if one.key in notes}
-        is_whole = all(scope <= keys for scope in {scopes[key] for key in keys if key in scopes})
+        is_whole = all(scope == keys for scope in {scopes[key] for key in keys if key in scopes})
         return {key: notes[key] for key in keys} if finding.is_open and is_whole else {}
 
     def difference(self, finding: Finding) -> int:
@@ -194,7 +194,7 @@ class _Comparison:
         _add_unmatched_entries(report, unmatched((one for one in entries if one in due), matches))
         lines = unmatched(lines, matches)
         report.adjustments["bank_only"] += total(lines)
-        older = unmatched(self._unconfirmed(report, reading.books, due, lines), matches)
+        older = unmatched(self._unconfirmed(report, reading.books, due), matches)
         report.doubtful.update(older)
         if self._carried:
             reconciled = range(report.unconfirmed_before or 0, first)
@@ -232,9 +232,7 @@ class _Comparison:
             matches = self._match(reading.books, entries)
         return due, matches
 
-    def _unconfirmed(
-        self, report: Report, books: Books, due: set[Item], lines: list[Item]
-    ) -> list[Item]:
+    def _unconfirmed(self, report: Report, books: Books, due: set[Item]) -> list[Item]:
         """Return the earlier entries that neither a balance nor a report shows to have cleared."""
         first = self._window.first
         older = [one for one in books.older if one.day < first]
@@ -243,12 +241,10 @@ class _Comparison:
         ]
         if report.unexplained:
             return preceding + older
-        unconfirmed = [one for one in older if one.day < (report.unconfirmed_before or 0)]
-        named = self.references.named(lines, unconfirmed)
         if self._carried:
-            keys = {one.key for one in (*self._carried.candidates, *named)}
-            return [one for one in older if one.key in keys]
-        return preceding + named if report.bank_balance is None else []
+            keys, start = {one.key for one in self._carried.candidates}, report.unconfirmed_before
+            return [one for one in older if one.key in keys or one.day < (start or 0)]
+        return preceding + older if report.bank_balance is None else []
 
 
 def _equal_pairs(found: Match) -> int:

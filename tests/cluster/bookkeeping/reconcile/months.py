@@ -2,7 +2,8 @@
 
 The controller runs the real commands. It knows the truth as a person does after asking the bank,
 but it acts only on the items that a report shows. Each report is checked against the rule: no
-difference is hidden, and no payment that the ledger has is offered for import.
+difference is hidden, no payment that the ledger has is offered for import, and no note explains
+an amount that the controller did not see.
 """
 
 import csv
@@ -149,6 +150,7 @@ class Controller:
         self._options += ["--confirm-amounts"] * self._confirms
         report, rows = self._reconcile()
         self._check_named(report)
+        self._check_reused_notes(first, rows)
         for _ in range(8):
             if not (self._decide(rows) or self._resolve(report, rows, gives_up=gives_up)):
                 break
@@ -180,9 +182,10 @@ class Controller:
             reference=reference,
         )
 
-    def _write_statement(self, first):
+    def _write_statement(self, first, withdrawn=()):
         self._by_text = {one.line[2]: one for one in self._payments if one.line}
         lines = sorted(one.line for one in self._by_text.values() if one.line[0] <= self._last)
+        lines = [one for one in lines if one[0] < first or one[2] not in withdrawn]
         rows = [f"{day},{amount:+.2f},{text}" for day, amount, text in lines if day >= first]
         Path("statement.csv").write_text("\n".join(["Date,Amount,Text", *rows, ""]))
         self._balance = sum(amount for _, amount, _ in lines)
@@ -192,11 +195,7 @@ class Controller:
         name, options = self._runs, [*self._options]
         options += ["--closing-balance", self._balance] * self._has_balance
         if decided:
-            with Path(f"{name}-decisions.csv").open("w", newline="") as stream:
-                writer = csv.DictWriter(stream, list(decided[0]))
-                writer.writeheader()
-                writer.writerows(self._generator.random.sample(decided, len(decided)))
-            options += ["--decisions", stream.name]
+            options += ["--decisions", self._save(f"{name}-decisions.csv", decided)]
         options += ["--json", "--output", f"{name}.csv", "--bank-only", f"{name}-missing.csv"]
         result = self._run("reconcile", "statement.csv", "--account", self._bank, *options)
         Path(f"{name}.json").write_text(result.stdout)
@@ -208,6 +207,13 @@ class Controller:
             is_recorded = payment.transfers or payment.is_resolved
             assert not is_recorded, f"offered for import: {payment}"
         return report, _read(f"{name}.csv")
+
+    def _save(self, name, rows):
+        with Path(name).open("w", newline="") as stream:
+            writer = csv.DictWriter(stream, list(rows[0]))
+            writer.writeheader()
+            writer.writerows(self._generator.random.sample(rows, len(rows)))
+        return name
 
     def _payment_of(self, member):
         """Return the payment of a line or an entry in JSON or CSV. Imports keep the line's text."""
@@ -231,6 +237,24 @@ class Controller:
             is_overdue = one.transfers and one.day <= self._last - DAYS and not one.is_resolved
             if one.difference if has_arrived else is_overdue:
                 assert one in named, f"hidden difference: {one}"
+
+    def _check_reused_notes(self, first, rows):
+        """Explain all open entries, and pass that file after the bank withdraws short payments."""
+        short = {row["memo"] for row in rows if row["status"] == "amount_differs" and row["bank"]}
+        listed = [row for row in rows if row["status"] in DIFFERENCES]
+        if not short:
+            return
+        differences = {row["item"]: row["difference"] for row in listed if row["difference"]}
+        seen = {row["key"]: differences[row["item"]] for row in listed}
+        notes = [row | {"decision": "explain seen" * bool(row["ledger"])} for row in listed]
+        self._write_statement(first, short)
+        options = [*self._options, "--closing-balance", self._balance, "--json"]
+        options += ["--decisions", self._save(f"{self._runs}-notes.csv", notes)]
+        result = self._run("reconcile", "statement.csv", "--account", self._bank, *options)
+        self._write_statement(first)
+        for item in (one for one in json.loads(result.stdout)["items"] if one["explained"]):
+            amounts = {seen.get(one["key"]) for one in item["bank"] + item["ledger"]}
+            assert {item["difference"]} == amounts, f"explained another amount: {item}"
 
     def _decide(self, rows):
         """Decide the ambiguous items and the wrong matches. Return whether there were any."""

@@ -3,6 +3,7 @@
 import pytest
 
 from bitnexus.cluster.bookkeeping.reconcile import candidates, items, previous
+from bitnexus.cluster.bookkeeping.reconcile.decisions import DecisionFile
 from bitnexus.cluster.bookkeeping.reconcile.references import References
 from bitnexus.cluster.cli import reconcile as command_module
 from tests.cluster.bookkeeping.reconcile.months import Controller
@@ -62,6 +63,12 @@ PLANTS = {
         "_backdated",
         _nothing,
         "offered for import|hidden difference",
+    ),
+    "a note outlives its amount": (
+        DecisionFile,
+        "_unchanged",
+        lambda self, _: set(self.marks),
+        "explained another amount",
     ),
     "the window lacks its last day": (
         command_module,

@@ -380,6 +380,133 @@ def test_an_entry_that_has_cleared_cannot_be_paired_again(bank):
     assert "row 3: this entry cleared before the period" in result.error
 
 
+@pytest.mark.parametrize("marked", [["Paid INV-1"], ["INV-1", "Paid INV-1"]])
+def test_a_reused_note_ends_when_an_entry_leaves_its_item(bank, marked):
+    paid, _ = bank.record(("03-09", 8000, "INV-1"), ("03-09", 60, "INV-2"))
+    bank.lines.append(("03-10", 7998, "Paid INV-1"))
+    bank.report("--from 2026-03-01 --to 2026-04-30", DIFFERS)
+    marks = bank.decide(dict.fromkeys([*marked, "INV-2"], "explain asked the bank"))
+    options = f"--from 2026-03-01 --to 2026-04-30 {marks}"
+    assert "does not apply" not in bank.run(options).stderr
+    bank.ledger.reverse(paid.id, date="2026-04-20")
+    result = bank.run(options, DIFFERS)
+    assert "1 difference and 1 explained item" in result.stdout
+    assert re.search(r"decided.csv: row \d: the note does not apply", result.stderr)
+
+
+def test_a_reused_note_ends_when_a_row_of_another_item_joins(bank):
+    bank.record(("03-02", 49, "INV-1"), ("03-19", 49, "INV-2"))
+    bank.lines.append(("03-20", 49, "Stranger"))
+    options = f"{MARCH} --confirm-amounts"
+    bank.report(options, DIFFERS)
+    options += f" {bank.decide({'INV-1': 'explain cheque'})}"
+    bank.lines.append(("03-21", 49, "Paid INV-2"))
+    assert ["ambiguous", "matched"] == statuses(bank.report(options, DIFFERS))
+
+
+@pytest.mark.parametrize(("decision", "code"), [("accept", ExitCode.INPUT), ("reject", DIFFERS)])
+def test_a_reused_decision_does_not_apply_to_the_next_candidate(bank, decision, code):
+    bank.record(("03-02", 49, "INV-1"), ("03-19", 49, "INV-2"))
+    bank.lines.append(("03-20", 49, "Stranger"))
+    bank.report(f"{MARCH} --confirm-amounts", DIFFERS)
+    marks = bank.decide({"Stranger": decision})
+    bank.lines.append(("03-21", 49, "Paid INV-2"))
+    assert "only at the bank:" not in bank.run(f"{MARCH} --confirm-amounts {marks}", code).stdout
+
+
+def test_a_handwritten_note_covers_exactly_the_rows_that_have_it(bank):
+    (cheque,) = bank.record(("03-09", 700, "INV-1"))
+    (entry,) = bank.report(MARCH, DIFFERS)["items"][0]["ledger"]
+    options, rows = (
+        f"{MARCH} --decisions notes.csv",
+        f"key,decision\n{entry['key']},explain known\n",
+    )
+    Path("notes.csv").write_text(rows)
+    bank.run(options)
+    bank.lines.append(("03-30", 70, "Paid INV-1"))
+    result = bank.run(f"{options} --json", DIFFERS)
+    (line,) = result.document["items"][0]["bank"]
+    assert line["key"] in result.stderr
+    Path("notes.csv").write_text(f"{rows}{line['key']},explain known\n")
+    bank.run(options)
+    bank.ledger.reverse(cheque.id, date="2026-03-31")
+    bank.run(options, DIFFERS)
+
+
+def test_one_file_rejects_a_line_and_explains_its_candidates(bank):
+    bank.record(("03-18", -250, "PO-1"), ("03-19", -250, "PO-2"))
+    bank.lines.append(("03-20", -250, "Stranger"))
+    bank.report(MARCH, DIFFERS)
+    marks = bank.decide({"Stranger": "reject", "PO-1": "explain held", "PO-2": "explain lost"})
+    assert "1 difference and 2 explained items" in bank.run(f"{MARCH} {marks}", DIFFERS).stdout
+
+
+def test_carried_notes_end_when_their_items_merge(bank):
+    *_, mistake = bank.record(*(("03-09", amount, "RUN-1") for amount in (100, 50, 7)))
+    bank.lines.append(("03-10", 150, "Batch"))
+    bank.report(MARCH, DIFFERS)
+    bank.report(f"{MARCH} {bank.decide({'RUN-1': 'explain late', 'Batch': 'explain unknown'})}")
+    bank.ledger.reverse(mistake.id, date="2026-04-20")
+    assert "ambiguous" in statuses(bank.report(f"{APRIL} --previous last.json", DIFFERS))
+
+
+@pytest.mark.parametrize("text", ["Batch RUN-3", "Batch"])
+@pytest.mark.parametrize(
+    ("day", "has_balance"), [("05-20", True), ("01-05", True), ("01-05", False)]
+)
+def test_a_batch_outside_the_window_withholds_its_line(bank, monkeypatch, day, has_balance, text):
+    monkeypatch.setattr("bitnexus.cluster.bookkeeping.reconcile.items.PAGE_SIZE", 2)
+    bank.record((day, -100, "RUN-3"), (day, -9, "RUN-4"), (day, -50, "RUN-3"))
+    bank.record(("06-20", -30, "RUN-3"))
+    bank.lines += [("01-06", -9, "RUN-4")] * (day < "03")
+    bank.lines += [("03-28", -150, text), ("03-31", -4, "Fee")]
+    bank.report(MARCH, DIFFERS, has_balance=has_balance)
+    assert ["Fee"] == bank.offered()
+    marks = bank.decide({text: "accept", "Fee": "explain disputed"})
+    bank.report(f"{MARCH} {marks}", has_balance=has_balance)
+    bank.report(f"{APRIL} --previous last.json", has_balance=has_balance)
+
+
+def test_a_distant_entry_is_in_one_item_if_lines_fit_it_and_its_batch(bank):
+    bank.record(("05-20", -100, "RUN-3"), ("05-20", -50, "RUN-3"))
+    bank.lines += [("03-28", -150, "Batch"), ("03-29", -50, "Stranger")]
+    (item,) = bank.report(MARCH, DIFFERS)["items"]
+    assert (2, 2) == (len(item["bank"]), len(item["ledger"]))
+
+
+def test_an_open_batch_with_a_reused_reference_withholds_its_line(bank):
+    bank.record(("03-02", -100, "WAGES"), ("03-02", -50, "WAGES"), ("03-30", -70, "WAGES"))
+    bank.lines.append(("03-03", -150, "Batch"))
+    bank.report(MARCH, DIFFERS)
+    assert [] == bank.offered()
+
+
+@pytest.mark.parametrize("previous", ["", "--previous april.json"])
+def test_without_a_balance_an_older_entry_withholds_a_garbled_line(bank, previous):
+    bank.record(("01-10", 7777, "INV-1"), ("01-31", -4, "FEE-1"))
+    bank.lines += [("01-31", -4, "FEE-1"), ("05-15", 7777, "IVN-7"), ("05-31", -4, "Fee")]
+    bank.report(MARCH, has_balance=False)
+    bank.report(f"{APRIL} --previous last.json", has_balance=False)
+    Path("last.json").rename("april.json")
+    bank.report(f"{MAY} {previous}", DIFFERS, has_balance=False)
+    assert [] == bank.offered()
+    marks = bank.decide({"IVN-7": "accept", "Fee": "reject"})
+    bank.report(f"{MAY} {previous} {marks}", DIFFERS, has_balance=False)
+    assert ["Fee"] == bank.offered()
+
+
+def test_the_monthly_close_reads_the_decisions_of_a_nightly_run(bank):
+    bank.record(("03-09", 80, "INV-1"), ("03-20", 49, "INV-2"))
+    bank.lines += [("03-21", 49, "Ada"), ("04-01", -4, "Fee")]
+    bank.report("--from 2026-03-01 --to 2026-03-15", DIFFERS)
+    bank.report("--confirm-amounts --from 2026-03-12 --to 2026-04-02 --previous last.json", DIFFERS)
+    decisions = {"INV-1": "explain cheque", "Ada": "accept"}
+    options = f"{MARCH} --confirm-amounts {bank.decide(decisions | {'Fee': 'explain disputed'})}"
+    assert "row 5: no line or entry" in bank.run(options, ExitCode.INPUT).error
+    bank.decide(decisions)
+    bank.run(options)
+
+
 @pytest.fixture
 def undecided(bank):
     """A month with a suggestion, a short payment and a fee. Returns their keys."""
@@ -472,6 +599,27 @@ def test_a_workbook_prints_its_summary_on_one_page_and_returns_from_libreoffice(
     assert "100 by decision" in result.stdout
     convert("signed.xlsx", "xlsx")
     assert result.stdout == bank.run(f"{MARCH} --decisions saved/signed.xlsx -o 3.csv").stdout
+
+
+def test_a_note_keeps_its_item_after_sorting_and_libreoffice(bank):
+    paid, _ = bank.record(("03-09", 8000, "INV-1"), ("03-10", 1060, "INV-2"))
+    bank.lines += [("03-10", 7998, "Paid INV-1"), ("03-11", 1058, "Paid INV-2")]
+    bank.run(f"{MARCH} -o march.xlsx", DIFFERS)
+    header, *rows = (
+        CalamineWorkbook.from_path("march.xlsx").get_sheet_by_name("Open items").to_python()
+    )
+    with xlsxwriter.Workbook("decided.xlsx") as book:
+        sheet, german = book.add_worksheet(), book.add_format({"num_format": "[$-407]#,##0.00"})
+        sheet.write_row(0, 0, header)
+        for number, row in enumerate(sorted(rows, key=lambda row: row[header.index("date")]), 1):
+            row[header.index("decision")] = "explain fee" * bool(row[header.index("bank")])
+            sheet.write_row(number, 0, row, german)
+    convert("decided.xlsx", "csv:Text - txt - csv (StarCalc):59,34,76,1,,0,false,true")  # as shown
+    assert "7.998,00" in Path("saved/decided.csv").read_text()
+    files = [f"{MARCH} --decisions {name}" for name in ("decided.xlsx", "saved/decided.csv")]
+    assert all("with 2 explained items" in bank.run(one).stdout for one in files)
+    bank.ledger.reverse(paid.id, date="2026-03-31")
+    assert all("and 1 explained item" in bank.run(one, DIFFERS).stdout for one in files)
 
 
 def test_work_is_proportional_to_the_lines_over_twelve_chained_months(bank):
