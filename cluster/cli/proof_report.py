@@ -158,7 +158,10 @@ def report_statement(
             print_lines(table.lines(rows))
     if has_entries:
         print_line("")
-    _print_rows(_statement_fields(proved))
+    fields = _statement_fields(proved)
+    if proved.attesters:
+        fields["attested_by"] = ", ".join(member.name for member in proved.attesters)
+    _print_rows(fields)
     conclude(_statement_conclusion(proved), proved, is_known=is_known)
     _print_warnings(proved.warnings)
 

@@ -104,3 +104,13 @@ def test_short_proof_without_the_late_entries_states_its_limit(tmp_path, first, 
     file = tmp_path / "april.jsonl"
     file.write_text(lines(short(BACKDATED, first, "2025-04-30", balance_only=balance_only)))
     assert "balance may be backdated" in " ".join(run("proof", "verify", file).stdout.split())
+
+
+def test_command_lists_every_member_that_attested(tmp_path):
+    (page,), (other,) = (short(DATED, *NOVEMBER, by=name) for name in ("node1", "node2"))
+    page["head"] += other["head"].partition("\n\n")[2]
+    page["summary"]["note"] += other["summary"]["note"].partition("\n\n")[2]
+    (file := tmp_path / "proof.jsonl").write_text(lines([page]), encoding="utf-8")
+    command = "proof", "verify", file, "--majority", "--cluster-id", page["cluster_id"]
+    assert re.search(r"(?m)^attested by +node1, node2$", run(*command).stdout)
+    assert "node1" == run(*command, "--json").document["attested_by"]
