@@ -361,7 +361,7 @@ def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
     if bootstrap.identity.public_key not in {member.public_key for member in members}:
         detail = (
             f"the node in {data_dir} is not a member of this cluster. Create a new node with "
-            f"`bitnexus node init --join {url}` and add it"
+            f"`bitnexus cluster add` or `bitnexus node init --join {url}`, and add it"
         )
         raise CommandError(detail, ExitCode.REFUSED)
     file = data_dir / JOIN_FILE

@@ -377,7 +377,8 @@ def _half_done(old: str, new: str, error: LedgerClientError) -> str:
     elif isinstance(error, ChangeRefusedError) and error.reason == ChangeRefusal.FORMER_MEMBER:
         what = "was not added"
         then = (
-            "create a new node (`bitnexus node init --join`) and run `bitnexus member add --file`"
+            "create a new node (`bitnexus cluster add` or `bitnexus node init --join`) and run "
+            "`bitnexus member add --file`"
         )
     else:
         what, then = "was not added", "fix the cause and run `bitnexus member add --file`"

@@ -550,7 +550,8 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
             f"  removed         {given_up}: their keys and data directories can never rejoin."
         )
         print_line("                  Keep the directories: they may have the only copy of lost")
-        print_line("                  blocks. Add new nodes with `bitnexus node init --join`")
+        print_line("                  blocks. Add new nodes with `bitnexus cluster add`, or,")
+        print_line("                  without a cluster directory, `bitnexus node init --join`")
     print_line(
         f"  new incarnation starts at block {last + 1}; the old members cannot connect to it."
     )

@@ -151,6 +151,7 @@ def test_rejoin_refuses_a_non_member(tmp_path, url):
     result = run("node", "rejoin", "--data-dir", tmp_path / "n1", "--node", url)
     assert ExitCode.REFUSED == result.code
     assert "is not a member of this cluster" in result.stderr
+    assert "`bitnexus cluster add` or `bitnexus node init --join" in result.stderr
     assert before == (tmp_path / "n1" / "join.json").read_bytes()
 
 

@@ -292,7 +292,7 @@ def test_nothing_is_removed_for_one_that_cannot_be_added(stage, old, changes, co
         (
             ChangeError(ChangeRefusal.FORMER_MEMBER, "was n7"),
             ExitCode.CHANGE_REFUSED,
-            "node4 was not added (former-member: was n7); create a new node (`bitnexus node init",
+            "node4 was not added (former-member: was n7); create a new node (`bitnexus cluster add",
         ),
         (
             ChangeError(ChangeRefusal.NO_QUORUM, "too few"),

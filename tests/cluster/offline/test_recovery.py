@@ -69,6 +69,7 @@ def test_without_yes_nothing_is_changed(survivor):
         "force-committed blocks 3 to 4",
         "lost anything that n1, n3 recorded after block 4",
         "removed n1, n3: their keys and data directories can never rejoin",
+        "Add new nodes with `bitnexus cluster add`, or, without a cluster directory, `bitnexus",
         "new incarnation starts at block 5",
         f"bitnexus node recover --unsafe --yes --data-dir {survivor.folder}",
     ):
