@@ -43,7 +43,9 @@ def a_rejection_in_a_batch_is_always_definite():
 
 
 def responses_are_not_checked():
-    retrying._check_subject = lambda *_: True
+    """Only the request id is compared, although an older node returns none."""
+    check, anonymous = retrying._check_response, SimpleNamespace(subjects=())
+    retrying._check_response = lambda url, _, *rest: check(url, anonymous, *rest)
 
 
 if __name__ == "__main__":

@@ -174,10 +174,17 @@ class Proxy:
         return True
 
     def _foreign_response(self, request):
-        """Return the response to a request with other subjects, or None if there is none."""
+        """Return the response to a request with other subjects, or None if there is none.
+
+        Half of them lack the request id, as from an older node, so that only the body differs.
+        """
         own = subjects(request)
         others = [response for about, response in self._responses if own.isdisjoint(about)]
-        return self.random.choice(others) if own and others else None
+        if not (own and others):
+            return None
+        other = self.random.choice(others)
+        without_id = Message(re.sub(rb"(?i)\r\nx-request-id:[^\r]*", b"", other.head), other.body)
+        return self.random.choice([other, without_id])
 
     def _with_failed_items(self, request, response):
         """Report some outcomes of a batch as unknown, which is always true."""
