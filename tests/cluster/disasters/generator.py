@@ -50,6 +50,7 @@ class Scenario:
     """The names of methods of `Run`."""
     has_traffic: bool = False
     adds_members: bool = False
+    checks_books: bool = False
 
 
 def draw(seed):
@@ -109,6 +110,8 @@ class Run:
         self.back_up()
         if scenario.adds_members and "BITNEXUS_INCARNATION" in self.site.env:
             self.operator.add_members()
+        if scenario.checks_books:
+            self.operator.check_books(node)
 
     # The history
 

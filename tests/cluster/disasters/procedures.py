@@ -171,3 +171,10 @@ class Operator:
         members = json.loads(self.site.shell("bitnexus member list --json").stdout)["members"]
         if len([one for one in members if one["role"] != "learner"]) != 3:
             raise ViolationError(f"the cluster does not have three voters: {members}")
+
+    def check_books(self, machine):
+        """Verify the chain and its backup. Both reports must show the recovery."""
+        chain, backup = self.site.follow(SITE_LOSS, "Check the books", on=machine)
+        for done in (chain, backup):
+            if not re.search("(?m)^BREAK AT BLOCK", done.stdout):
+                raise ViolationError(f"`verify` does not report the recovery: {done.stdout}")

@@ -27,7 +27,9 @@ def jq():
     "source", ["standby", *(pytest.param(one, marks=THOROUGH) for one in ("snapshot", "backup"))]
 )
 def test_the_ledger_survives_the_loss_of_a_site(tmp_path, postgres, source):
-    scenario = Scenario(source, has_postgres=True, has_traffic=True, adds_members=True)
+    scenario = Scenario(
+        source, has_postgres=True, has_traffic=True, adds_members=True, checks_books=True
+    )
     run(scenario, tmp_path, server=postgres)
 
 
