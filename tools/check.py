@@ -73,6 +73,8 @@ LATE: Final = ("tests/browser", *BENCHMARKS)
 browser tests keep one cluster running until the process ends."""
 ACCOUNT_PAGES: Final = "tests/browser/test_page_accounts.py"
 """Half of the browser tests' time. One process for all of them would run alone at the end."""
+TYPESCRIPT: Final = "tests/tools/test_typescript_client.py"
+"""These need normal priority, because the fault generator gives each attempt only 0.4 s."""
 
 
 def suite(*paths: str) -> tuple[str, ...]:
@@ -88,7 +90,7 @@ def background_suite(*paths: str) -> tuple[str, ...]:
 
 BACKGROUND_SUITES: Final = (
     background_suite(SIMULATED),
-    background_suite(*STORED, f"--ignore={BENCHMARKS[1]}"),
+    background_suite(*STORED, f"--ignore={BENCHMARKS[1]}", f"--ignore={TYPESCRIPT}"),
     (
         "coverage",
         "run",
@@ -109,6 +111,7 @@ CLIENTS: Final = ("tests/cluster/bookkeeping", "tests/cluster/relay")
 NODES: Final = (
     suite("tests/node", *(f"--ignore={one}" for one in (REPLICAS, BACKUPS))),
     suite(BACKUPS),
+    suite(TYPESCRIPT),
     suite(*CLIENTS),
 )
 REST: Final = suite(
