@@ -47,6 +47,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Ignore the socket that `ssl` leaks if a killed node resets it before the handshake.
+
+    See https://github.com/python/cpython/issues/113280. The pattern does not match a connected
+    socket, whose description ends with `raddr`.
+    """
+    if sys.version_info < (3, 13):
+        unconnected = r"unclosed <ssl\.SSLSocket .*laddr=\([^)]*\)>"
+        config.addinivalue_line("filterwarnings", f"ignore:{unconnected}:ResourceWarning")
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect the tests marked `thorough`, unless they are asked for."""
     if config.getoption("--thorough"):
