@@ -33,13 +33,9 @@ from bitnexus.cluster.new.directories import (
     service_commands,
     start_commands,
 )
-from bitnexus.cluster.new.joining import (
-    INDIRECT_PREFIXES,
-    RequestedNode,
-    inherited_settings,
-    place_node,
-)
+from bitnexus.cluster.new.joining import RequestedNode, place_node
 from bitnexus.cluster.new.machines import check_name, checked_host, plan_machines
+from bitnexus.cluster.new.settings import INDIRECT_PREFIXES, inherited_settings
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
@@ -212,7 +208,7 @@ def new(*, options: NewCluster) -> None:
 def add(directory: DirectoryArgument, *, options: AddedNode) -> None:
     """Create the directory for a node that joins the running cluster, and print the next steps.
 
-    The node gets the backup and witness settings of the running members. With the name or the
+    The node gets the shared settings of the running members. With the name or the
     address of a member that is down, it becomes that member's replacement.
     """
     requested = RequestedNode(
@@ -226,7 +222,8 @@ def add(directory: DirectoryArgument, *, options: AddedNode) -> None:
     source = None if options.from_backup is None else open_source(options.from_backup)
     cluster, machine, lost = place_node(directory, requested, source)
     assert cluster.status is not None, "a running node introduced the cluster"
-    settings, missing = inherited_settings(directory, cluster.status, options.postgres)
+    given = {} if options.postgres is None else {"postgres_dsn": options.postgres}
+    settings, missing = inherited_settings(cluster.status, given, directory)
     settings |= {"read_replica": True} if options.read_replica else {}
     new = NewNode(
         data_dir=directory / machine.name, name=machine.name, peer=machine.peer, http=machine.http
@@ -236,8 +233,8 @@ def add(directory: DirectoryArgument, *, options: AddedNode) -> None:
         cluster = replace(cluster, invitation=replace(cluster.invitation, members=others))
     refuse_taken(new, cluster.invitation)
     add_node(directory, machine, cluster, authority=authority, settings=settings, source=source)
-    for setting in missing:
-        warn(f"{machine.name} lacks the cluster's {setting}. Set it in {new.data_dir / NODE_FILE}")
+    for warning in missing:
+        warn(f"{machine.name} {warning} in {new.data_dir / NODE_FILE}")
     if options.as_json:
         write_json(_node_document(directory, machine))
         return

@@ -22,6 +22,7 @@ from bitnexus.cluster.cli.cluster_new import (
     parse_hosts,
     parse_ports,
 )
+from bitnexus.cluster.cli.init import SETTINGS_NOT_RESTORED
 from bitnexus.cluster.cli.node_options import (
     DeferAuditOption,
     IgnorePostgresOption,
@@ -194,6 +195,7 @@ def _genesis_in(source: BackupSource | RepositorySource) -> Genesis:
 
 def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
     place = options.directory / machine.name
+    print_line(f"{SETTINGS_NOT_RESTORED} {place}/node.toml")
     print_line("next:")
     if is_loopback(machine.host):
         print_line(f"    bitnexus node run --data-dir {place}")

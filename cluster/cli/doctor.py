@@ -49,6 +49,7 @@ from bitnexus.node.recovery.bootstrap import load_bootstrap, lost_chain
 from bitnexus.node.runtime.monitors.certificate_alarm import DAY_S, certificate_alarm, expiry_s
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES
+from bitnexus.node.runtime.shared_settings import COMPARED, COPY_SETTINGS, INHERITED
 from bitnexus.storage.errors import StorageError, StorageFailedError
 from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.lmdb.free_space import free_bytes_at
@@ -65,11 +66,6 @@ PROBES: Final = 11
 SLOW_SYNC_US: Final = 20_000
 ENOUGH_FILES: Final = 4_096
 EXPIRY_WARNING_S: Final = 14 * DAY_S
-_TOPICS: Final = {
-    "backup": ("backup_repository", "backup_interval_s"),
-    "PostgreSQL": ("postgres_dsn",),
-    "witness": ("witnesses", "witness_interval_s", "witness_key_file"),
-}
 _GIB: Final = 1 << 30
 _MICROS_PER_MILLI: Final = 1_000
 
@@ -106,7 +102,7 @@ def doctor_command(
 
     Exits with code 1 if it finds a problem. If the node requires a token and BITNEXUS_TOKEN is not
     set, the cluster check covers only readiness. With the right administer, the command also
-    compares the backup, PostgreSQL and witness settings of all members.
+    compares the shared settings of all members.
     """
     raise typer.Exit(show_findings(examine(data_dir, timeout_s=timeout), as_json=as_json))
 
@@ -377,15 +373,19 @@ def _settings(cluster: Cluster) -> Iterator[CheckResult]:
 def _differences(cluster: Cluster) -> Iterator[tuple[str, str, str]]:
     """Yield each topic whose settings differ, with its first differing key and that key's values.
 
-    Members that report no settings are ignored.
+    A member is ignored if its version does not report the key.
     """
     reported = {one.name: one.settings for one in cluster.members if one.settings is not None}
-    for topic, keys in _TOPICS.items():
+    single = [("shared", (key,)) for key in (*INHERITED, *COMPARED)]
+    for topic, keys in (*COPY_SETTINGS.items(), *single):
         for key in keys:
             names: dict[str, list[str]] = {}
             for name, settings in reported.items():
                 value = json.dumps(settings[key]) if key in settings else "not set"
-                names.setdefault(value, []).append(name)
+                if value in {'"true"', '"false"'}:  # a report has booleans as text
+                    value = settings[key]
+                if key in settings or topic in COPY_SETTINGS:
+                    names.setdefault(value, []).append(name)
             if len(names) > 1:
                 values = (f"{value} on {', '.join(on)}" for value, on in names.items())
                 yield topic, key, " but ".join(values)

@@ -21,6 +21,7 @@ from bitnexus.cluster.cli.calls import call
 from bitnexus.cluster.cli.files import reading, write_new
 from bitnexus.cluster.cli.node_options import NodeOptions
 from bitnexus.cluster.cli.output import print_line, print_result, warn, write_json
+from bitnexus.cluster.new.settings import inherited_settings
 from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.members import (
@@ -93,6 +94,10 @@ _OPTIONAL: Final = (
     *("client_bind", "client_keys", "insecure_clients", "read_replica"),
 )
 """The keys that are written to `node.toml` only if they were specified."""
+SETTINGS_NOT_RESTORED: Final = (
+    "a backup has no settings. If the cluster used audit_all_writes, witnesses or other shared "
+    "settings, set them again in"
+)
 ASK_S: Final = 10.0
 """The timeout for requests to the running cluster."""
 
@@ -119,7 +124,7 @@ class Introduction:
 
 def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
     """Create a node's data directory and return its member. `cluster` is a cluster to join."""
-    settings, copies = _checked_settings(new), _read_copies(new)
+    settings, copies = _checked_settings(new, cluster), _read_copies(new)
     _refuse_content(new.data_dir, may_have_genesis=cluster is None)
     if cluster is not None:
         refuse_taken(new, cluster.invitation)
@@ -127,10 +132,10 @@ def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
 
 
 def init_restored(
-    new: NewNode, fill: Callable[[Path], Introduction]
+    new: NewNode, fill: Callable[[Path], Introduction], running: Introduction | None
 ) -> tuple[Member, Introduction]:
     """Atomically create a node's data directory, with a chain that `fill` writes into it."""
-    settings, copies = _checked_settings(new), _read_copies(new)
+    settings, copies = _checked_settings(new, running), _read_copies(new)
     try:
         if not is_unfinished(new.data_dir, last=NODE_FILE):
             _refuse_content(new.data_dir, may_have_genesis=False)
@@ -187,7 +192,17 @@ def cluster_id(genesis: Genesis) -> str:
     return genesis_block(genesis).hash.hex()
 
 
-def _checked_settings(new: NewNode) -> str:
+def _optional_settings(
+    new: NewNode, cluster: Introduction | None
+) -> tuple[dict[str, Any], list[str]]:
+    """Return the specified and the inherited settings, and warnings about missing settings."""
+    given = {key: value for key in _OPTIONAL if (value := getattr(new, key)) or value == ""}
+    if cluster is None or cluster.status is None:
+        return given, []
+    return inherited_settings(cluster.status, given)
+
+
+def _checked_settings(new: NewNode, cluster: Introduction | None) -> str:
     """Validate the settings and return the text of `node.toml`."""
     try:
         split_address(new.peer)
@@ -196,7 +211,7 @@ def _checked_settings(new: NewNode) -> str:
         raise CommandError(str(error), ExitCode.USAGE) from error
     probe = Member(name=new.name, public_key=bytes(32), peer=new.peer, http=new.http)
     must: dict[str, Any] = {"name": new.name, "http_host": http_host, "http_port": http_port}
-    given = {key: value for key in _OPTIONAL if (value := getattr(new, key)) is not None}
+    given, _ = _optional_settings(new, cluster)
     try:
         NodeConfig(data_dir=new.data_dir, **must, **given)
         Genesis(name=new.name, created_us=0, members=(probe,)).validate()
@@ -211,7 +226,6 @@ def _checked_settings(new: NewNode) -> str:
         elif error.key == "client_bind" and "insecure_clients" in error.detail:
             code = ExitCode.INSECURE_CLIENTS
         raise CommandError(f"{error.key}: {detail}", code) from error
-    given = {key: value for key, value in given.items() if value}
     paths = {key: str(value) for key, value in given.items() if isinstance(value, Path)}
     return dump_toml(must | given | paths | {key: COPIES[key] for key in new.copied})
 
@@ -317,11 +331,9 @@ def print_created(
 ) -> None:
     """Print what was created and the next steps."""
     file = new.data_dir / MEMBER_FILE
-    if cluster is not None and cluster.status is not None and cluster.status.backup is not None:
-        warn(
-            f"{member.name} lacks the cluster's backup_repository, so backups stop while it is the "
-            f"leader. Set it in {new.data_dir / NODE_FILE}"
-        )
+    settings, warnings = _optional_settings(new, cluster)
+    for warning in warnings:
+        warn(f"{member.name} {warning} in {new.data_dir / NODE_FILE}")
     if as_json:
         made: dict[str, object] = {
             "name": member.name,
@@ -339,6 +351,8 @@ def print_created(
     print_line(f"created {new.data_dir} for {member.name}, public key {member.public_key.hex()}")
     for key, source in new.copied.items():
         print_line(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
+    if inherited := [key for key in settings if not getattr(new, key, None)]:
+        print_line(f"inherited from the running members: {', '.join(inherited)}")
     if head is not None:
         print_line(f"restored the chain through block {head.index}, {head.hash.hex()}")
     if cluster is None:
@@ -393,6 +407,7 @@ def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: In
         print_line(
             "      check that this is the expected id. The node is not a member of the cluster"
         )
+        print_line(f"{SETTINGS_NOT_RESTORED} {data_dir / NODE_FILE}")
         print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
         print_line("      to restore the cluster, see docs/restoring.md")
         return

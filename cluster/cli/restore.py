@@ -269,7 +269,7 @@ def make_restored(
         return cluster or _introduction(path, source.head)
 
     with restore_errors(source):
-        return init_restored(new, fill)
+        return init_restored(new, fill, cluster)
 
 
 def restore_chain(source: Source, path: Path) -> None:

@@ -41,7 +41,6 @@ from bitnexus.node.config import (
     is_loopback,
     join_address,
     load_config,
-    read_toml,
     split_address,
 )
 from bitnexus.node.keys.access import add_client
@@ -244,27 +243,6 @@ def known_addresses(directory: Path) -> set[str]:
         with reading(script):
             addresses.update(_CLIENT_ADDRESS.findall(script.read_text(encoding="utf-8")))
     return addresses
-
-
-def postgres_of(directory: Path) -> str | None:
-    """Return the `postgres_dsn` of the cluster's existing nodes, if any node has one.
-
-    Raises:
-        ConfigError: a `node.toml` cannot be read.
-    """
-    for file in sorted(directory.glob(f"*/{NODE_FILE}")):
-        if (dsn := read_toml(file).get("postgres_dsn")) is not None:
-            return str(dsn)
-    return None
-
-
-def backups_of(directory: Path) -> dict[str, object]:
-    """Return the `backup_*` settings of the first existing node that has any."""
-    for file in sorted(directory.glob(f"*/{NODE_FILE}")):
-        settings = read_toml(file).items()
-        if backups := {key: value for key, value in settings if key.startswith("backup_")}:
-            return backups
-    return {}
 
 
 def renew_certificates(

@@ -1,7 +1,7 @@
-"""Queries the running cluster for `cluster add`, and derives the new node's place and settings.
+"""Queries the running cluster for `cluster add`, and derives the new node's place.
 
-The cluster directory may lack the directories of running nodes, and its copies of node.toml may be
-outdated. Names, liveness and settings therefore come from the running members.
+The cluster directory may lack the directories of running nodes. Names and liveness therefore come
+from the running members.
 """
 
 from __future__ import annotations
@@ -17,18 +17,11 @@ from bitnexus.cluster.cli.files import naming, read_genesis
 from bitnexus.cluster.cli.init import cluster_id, introduce, refuse_other_chain
 from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE
 from bitnexus.cluster.cli.restore import refuse_other_cluster
-from bitnexus.cluster.new.directories import (
-    CA_FILE,
-    TOKEN_FILE,
-    backups_of,
-    known_addresses,
-    postgres_of,
-)
+from bitnexus.cluster.new.directories import CA_FILE, TOKEN_FILE, known_addresses
 from bitnexus.cluster.new.machines import default_ports, plan_machines
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.outcomes import MemberState
-from bitnexus.node.runtime.shared_settings import without_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -38,16 +31,12 @@ if TYPE_CHECKING:
     from bitnexus.cluster.cli.restore import Source
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
-    from bitnexus.node.protocol.shapes import Cluster
 
 SILENCE_WAIT_S: Final = 5.0
 """The time within which the cluster reports a member that has just failed as silent."""
-INDIRECT_PREFIXES: Final = ("env:", "file:/")
-"""Prefixes of connection strings that are resolved on the nodes and contain no password."""
 _POLL_S: Final = 0.5
 _REQUEST_TIMEOUT_S: Final = 5.0
 _TRUST_VARIABLE: Final = "SSL_CERT_FILE"
-_COPIED: Final = ("backup_repository", "backup_interval_s", "witnesses", "witness_interval_s")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,43 +81,6 @@ def place_node(
         http_ports=requested.http_ports or [http_port],
     )
     return cluster, machine, lost
-
-
-def inherited_settings(
-    directory: Path, status: Cluster, postgres_dsn: str | None
-) -> tuple[dict[str, object], list[str]]:
-    """Return the new node's backup, PostgreSQL and witness settings, and warnings about the rest.
-
-    Each setting comes from the leader, or from another member if the leader lacks it. Nodes of
-    version 0.3 report no settings, so the local node directories are the fallback.
-    """
-    members = sorted(status.members, key=lambda one: one.name == status.leader)
-    reported = [one.settings for one in members if one.settings is not None]
-    running = {key: value for settings in reported for key, value in settings.items()}
-    settings: dict[str, object] = {key: running[key] for key in _COPIED if key in running}
-    if not reported:
-        settings = backups_of(directory)
-    running_dsn = running.get("postgres_dsn")
-    if postgres_dsn is None:
-        postgres_dsn = _matching_dsn(directory, running_dsn) if reported else postgres_of(directory)
-    if postgres_dsn is not None:
-        settings["postgres_dsn"] = postgres_dsn
-    warnings = []
-    if status.backup is not None and "backup_repository" not in settings:
-        warnings.append("backup_repository, so backups stop while it is the leader")
-    if postgres_dsn is None and (running_dsn is not None or status.checkpoint is not None):
-        warnings.append("postgres_dsn, which may contain a password")
-    if "witness_key_file" in running:
-        warnings.append("witness_key_file, which names a secret key")
-    return settings, warnings
-
-
-def _matching_dsn(directory: Path, running: str | None) -> str | None:
-    """Return the complete form of the connection string that members report without a password."""
-    if running is None or running.startswith(INDIRECT_PREFIXES):
-        return running
-    local = postgres_of(directory)
-    return local if local is not None and without_secrets(local) == running else None
 
 
 def _addressed_member(requested: RequestedNode, members: Sequence[Member]) -> Member | None:

@@ -337,7 +337,7 @@ class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
     settings: (
         Annotated[
             dict[str, Any],
-            Meta(description="Backup, PostgreSQL and witness settings. Only for administrators"),
+            Meta(description="The shared settings of node.toml. Only for administrators"),
         ]
         | None
     ) = None

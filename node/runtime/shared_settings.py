@@ -1,17 +1,48 @@
-"""Selects the settings that should be equal on all members, in a form that contains no secret."""
+"""Classes every setting as shared or local, and reports the shared settings without secrets."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.protocol.outcomes import Settings
 
+COPY_SETTINGS: Final = {
+    "backup": ("backup_repository", "backup_interval_s"),
+    "PostgreSQL": ("postgres_dsn",),
+    "witness": ("witnesses", "witness_interval_s", "witness_key_file"),
+}
+"""The shared settings of each kind of copy. They are reported only while that copy is in use."""
+INHERITED: Final = (
+    *("audit_all_writes", "allowed_hosts", "cors_origins", "clock_grace_s", "queue_wait_ms"),
+    *("heartbeat_ms", "election_timeout_min_ms", "election_timeout_max_ms"),
+)
+"""The other shared settings that a new node inherits."""
+COMPARED: Final = ("trusted_proxies", "ignored_recoveries", "client_keys")
+"""Shared settings that grant trust, so a new node does not take them from another member."""
+LOCAL: Final = (
+    *("data_dir", "name", "genesis_file", "identity_file", "read_replica"),
+    *("http_host", "http_port", "peer_bind", "client_bind"),
+    *("access_file", "tls_certificate", "tls_key", "insecure_http", "insecure_clients"),
+    *("max_chain_format", "initial_chain_format", "initial_recovery_key"),
+    *("queue_transactions", "queue_bytes", "event_streams"),
+    *("map_bytes", "max_map_bytes", "reserve_bytes", "scrub_mb_per_s", "scrub_pause_s"),
+)
+"""Settings that depend on a node's machine or role."""
+
 
 def shared_settings(config: NodeConfig) -> Settings:
-    """Return the backup, PostgreSQL and witness settings that are in use, by node.toml key."""
+    """Return the shared settings by node.toml key.
+
+    `INHERITED` and `COMPARED` include their defaults, so a missing key indicates an older version.
+    """
     settings: Settings = {}
+    for key in (*INHERITED, *COMPARED):
+        value = getattr(config, key)
+        if isinstance(value, bool):  # version 0.6 drops a whole report that has a boolean
+            value = str(value).lower()
+        settings[key] = sorted(value) if isinstance(value, tuple) else value
     if config.backup_repository is not None:
         settings["backup_repository"] = config.backup_repository
         settings["backup_interval_s"] = config.backup_interval_s

@@ -4,19 +4,40 @@ import shutil
 import tomllib
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from bitnexus.cluster.cli.files import read_genesis
 from bitnexus.cluster.cli.init import Introduction
 from bitnexus.cluster.new import joining
-from bitnexus.node.config import NodeConfig
+from bitnexus.node.config import NodeConfig, load_config
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.shapes import MemberState
 from bitnexus.node.recovery.bootstrap import Invitation
-from bitnexus.node.runtime.shared_settings import shared_settings
+from bitnexus.node.runtime.shared_settings import (
+    COMPARED,
+    COPY_SETTINGS,
+    INHERITED,
+    LOCAL,
+    shared_settings,
+)
 from tests.node.cli_stage import run
 
 NODES = "10.0.0.1,10.0.0.2,10.0.0.3"
+SHARED = {
+    "audit_all_writes": True,
+    "allowed_hosts": ("ledger.example",),
+    "cors_origins": ("https://app.example",),
+    "clock_grace_s": 0,
+    "queue_wait_ms": 900,
+    "heartbeat_ms": 200,
+    "election_timeout_min_ms": 1_200,
+    "election_timeout_max_ms": 2_400,
+}
+
+
+def reported(**settings):
+    return shared_settings(NodeConfig(data_dir=".", name="node1", http_port=0, **settings))
 
 
 @pytest.fixture
@@ -115,7 +136,11 @@ def test_running_settings_override_the_local_copies(make, tmp_path):
         "postgres_dsn": "env:DSN",
     }
     follower = {"backup_repository": "s3://acme/other", "witnesses": ["key http://w"]}
-    make("--backup-repository", "s3://acme/old", settings={"node1": leader, "node3": follower})
+    make(
+        "--backup-repository",
+        "s3://acme/old",
+        settings={"node1": reported() | leader, "node3": follower},
+    )
     added = run("cluster", "add", tmp_path, "--node", "10.0.0.4")
     assert "" == added.stderr
     assert (follower | leader).items() <= settings_of(tmp_path / "node4").items()
@@ -124,7 +149,7 @@ def test_running_settings_override_the_local_copies(make, tmp_path):
 def test_local_copies_are_used_if_no_member_reports_settings(make, tmp_path):
     make("--backup-repository", "s3://acme/old", "--postgres", "file:/etc/dsn", backup=object())
     (tmp_path / "node1/node.toml").unlink()
-    assert "" == run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
+    assert "lacks" not in run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
     expected = {"backup_repository": "s3://acme/old", "postgres_dsn": "file:/etc/dsn"}
     assert expected.items() <= settings_of(tmp_path / "node4").items()
 
@@ -147,10 +172,17 @@ def test_outdated_local_settings_are_not_copied(make, tmp_path, running, expecte
 
 def test_each_setting_that_cannot_be_copied_causes_a_warning(make, tmp_path):
     secrets = {"postgres_dsn": "host=db", "witness_key_file": "log.pem"}
-    make(settings={"node2": secrets}, backup=object())
+    trust = reported(trusted_proxies=("10.0.0.7",), ignored_recoveries=("a" * 64,))
+    make(settings={"node2": trust | secrets}, backup=object())
     added = run("cluster", "add", tmp_path, "--node", "10.0.0.4", "--json")
     warned = [line.split()[5].rstrip(",") for line in added.stderr.splitlines()]
-    assert ["backup_repository", "postgres_dsn", "witness_key_file"] == warned
+    assert [
+        "backup_repository",
+        "postgres_dsn",
+        "witness_key_file",
+        "trusted_proxies",
+        "ignored_recoveries",
+    ] == warned
     assert set(warned).isdisjoint(settings_of(tmp_path / "node4"))
 
 
@@ -158,3 +190,38 @@ def test_each_setting_that_cannot_be_copied_causes_a_warning(make, tmp_path):
 def test_reported_settings_contain_no_password(tmp_path, dsn):
     config = NodeConfig(data_dir=tmp_path, name="node1", http_port=0, postgres_dsn=dsn)
     assert "hunter2" not in shared_settings(config)["postgres_dsn"]
+
+
+def test_every_setting_is_classed_as_shared_or_local():
+    of_copies = [key for keys in COPY_SETTINGS.values() for key in keys]
+    assert sorted(NodeConfig.__struct_fields__) == sorted(
+        [*of_copies, *INHERITED, *COMPARED, *LOCAL]
+    )
+
+
+def test_version_0_6_can_decode_the_reported_settings():
+    sent = reported(**SHARED)
+    assert sent == msgspec.convert(sent, dict[str, str | int | list[str]])
+
+
+def test_shared_settings_are_inherited_and_local_settings_are_not(make, tmp_path):
+    local = {"read_replica": "true", "insecure_http": "true", "max_chain_format": 1}
+    make(settings={"node1": reported(**SHARED) | local, "node3": reported(heartbeat_ms=10)})
+    assert "" == run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
+    config = load_config(tmp_path / "node4")
+    assert {key: getattr(config, key) for key in INHERITED} == SHARED
+    assert {*local, "initial_recovery_key"}.isdisjoint(settings_of(tmp_path / "node4"))
+
+
+def test_audit_log_is_inherited_even_if_the_leader_lacks_it(make, tmp_path):
+    make(settings={"node1": reported(), "node2": reported(audit_all_writes=True)})
+    run("cluster", "add", tmp_path, "--node", "10.0.0.4")
+    assert {"audit_all_writes"} == settings_of(tmp_path / "node4").keys() & INHERITED
+
+
+def test_settings_that_version_0_6_omits_come_from_the_local_copies(make, tmp_path):
+    make(settings={"node1": {}})
+    with (tmp_path / "node2/node.toml").open("a") as file:
+        file.write("audit_all_writes = true\n")
+    assert "may lack shared" in run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
+    assert load_config(tmp_path / "node4").audit_all_writes

@@ -282,6 +282,13 @@ def with_settings(node, *settings):
     ("settings", "code", "check", "words"),
     [
         ((BACKUPS, BACKUPS), ExitCode.OK, None, ""),
+        ((BACKUPS, BACKUPS | {"audit_all_writes": "true"}), ExitCode.OK, None, ""),  # version 0.6
+        (
+            (BACKUPS | {"audit_all_writes": "true"}, BACKUPS | {"audit_all_writes": "false"}),
+            ExitCode.OK,
+            "shared settings",
+            "audit_all_writes is true on node1 but false on node2",
+        ),
         (({}, {}), ExitCode.OK, "backups", "no member has a backup_repository"),
         ((BACKUPS, None), ExitCode.OK, "settings", "the settings of node2 were not compared"),
         (

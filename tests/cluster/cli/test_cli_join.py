@@ -12,8 +12,9 @@ from bitnexus.consensus.membership.members import (
 )
 from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import ExitCode
-from bitnexus.node.protocol.outcomes import BackupStatus
+from bitnexus.node.protocol.outcomes import BackupStatus, MemberHealth, MemberState, MemberStatus
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, load_invitation
+from tests.cluster.test_cluster_add import SHARED, reported
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.builders import make_genesis
@@ -42,7 +43,7 @@ def test_the_folder_of_a_node_that_joins_is_complete(tmp_path, node, url):
     """The directory has the genesis, the members to contact and the incarnation."""
     node.incarnation = bytes(range(32))
     result = join(tmp_path / "n4", url)
-    assert (0, "") == (result.code, result.stderr)
+    assert 0 == result.code
     bootstrap = load_bootstrap(load_config(tmp_path / "n4"))
     assert genesis_of(node.blocks[0]) == bootstrap.genesis
     assert Invitation(node.incarnation, node.commit_index, (node.member,)) == bootstrap.invitation
@@ -54,6 +55,15 @@ def test_joining_a_cluster_with_backups_warns_of_the_missing_setting(tmp_path, n
     status = replace(node.status(), backup=backup)
     node.status = lambda: status
     assert "n4 lacks the cluster's backup_repository" in join(tmp_path / "n4", url).stderr
+
+
+def test_joining_node_inherits_the_shared_settings_or_warns(tmp_path, node, url):
+    assert "n4 may lack shared settings" in join(tmp_path / "unreported", url).stderr
+    health = MemberHealth(MemberState.IN_STEP, settings=reported(**SHARED, postgres_dsn="env:A"))
+    node._member_status = lambda member: MemberStatus(member, "leader", None, health)
+    assert "" == join(tmp_path / "n4", url, "--postgres", "env:B").stderr
+    config = load_config(tmp_path / "n4")
+    assert (SHARED, "env:B") == ({key: getattr(config, key) for key in SHARED}, config.postgres_dsn)
 
 
 def test_join_prints_the_cluster_id_and_the_next_commands(tmp_path, node, url):
