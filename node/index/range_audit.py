@@ -22,6 +22,7 @@ from bitnexus.storage.errors import (
     IndexMismatchError,
     StorageError,
 )
+from bitnexus.storage.index.inherited import load_inheritance
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import ACCOUNT, LOCKS, TRANSFER
@@ -62,8 +63,13 @@ def audit_range(chain_dir: Path, index_dir: Path, secret: bytes, wanted: range) 
         ):
             index.expect(wanted[-1])
             blocks = chain.blocks(wanted.start, max_blocks=len(wanted), max_bytes=_RANGE_BYTES)
-            # `index.check` would mistake some wrong results for damage that a rebuild repairs.
+            # `index.check` mistakes some wrong results for damage that a rebuild repairs. A rebuilt
+            # index is no longer inherited, so the repeated audit then reports the violation.
+            if is_inherited := load_inheritance(index_dir, secret) is not None:
+                index.check(blocks)
             violation = find_doubled(chain, index, blocks) or _wrong_decision(chain, index, blocks)
+            if violation and is_inherited:
+                return RangeReport(wanted.start, index_damage=str(violation))
             if violation:
                 return RangeReport(wanted.start, violation=str(violation))
     except DamagedBlockError as error:

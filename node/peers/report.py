@@ -48,6 +48,8 @@ class Report(Message, frozen=True):
     """True if the sender is configured as a read replica."""
     settings: Settings | None = None
     """The sender's settings that should be equal on all members, or None if it reports none."""
+    index_donors: tuple[bytes, ...] = ()
+    """The members whose index the sender has adopted and not yet audited."""
 
 
 _MAX_FIELDS_FOR_0_2: Final = 14

@@ -75,11 +75,13 @@ class Administration:
         switch_format: Callable[[int, float], Awaitable[None]],
         wait_approved: Callable[[float], Awaitable[None]],
         confirm_clock: Callable[[], Awaitable[int]],
+        check_promotion: Callable[[Member], Awaitable[None]],
     ) -> None:
         """`switch_format` takes a chain format and a timeout; see `Node.require_format`."""
         self._switch_format = switch_format
         self._wait_approved = wait_approved
         self._confirm_clock = confirm_clock
+        self._check_promotion = check_promotion
         self._loop = loop
         self._replica = replica
 
@@ -234,6 +236,8 @@ class Administration:
     ) -> CommittedChange:
         self._refuse_follower()
         with _logged(kind, client, member=name) as result:
+            if kind is ChangeKind.PROMOTE:
+                await self._check_promotion(self.membership.named(name))
             return await self._make(Change(kind, self.membership.named(name)), timeout_s, result)
 
     def _refuse_follower(self) -> None:

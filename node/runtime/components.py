@@ -53,6 +53,7 @@ from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
 from bitnexus.node.runtime.monitors.stall_monitor import Dependency, StallMonitor
+from bitnexus.node.runtime.promotion_guard import PromotionGuard
 from bitnexus.node.runtime.request_signatures import RequestSignatures
 from bitnexus.node.runtime.shared_settings import shared_settings
 from bitnexus.node.runtime.status import (
@@ -63,6 +64,7 @@ from bitnexus.node.runtime.status import (
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.log import current_queue
+from bitnexus.storage.index.inherited import load_inheritance, mac_secret
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.index.store import IndexStore
 
@@ -174,7 +176,10 @@ class Components:
             config.index_dir, cluster_id=self.chain.cluster_id, secret=secret, readonly=True
         )
         opened.callback(self.index.close)
-        self.audit = DeferredAudit(config, self.chain.hard_state.commit_index, self.repairs)
+        inherited = load_inheritance(config.index_dir, secret)
+        self.audit = DeferredAudit(
+            config, self.chain.hard_state.commit_index, self.repairs, inherited
+        )
         self.readers = ReaderAlarms(self.chain, self.index)
 
     async def _join(self, opened: AsyncExitStack) -> None:
@@ -217,6 +222,7 @@ class Components:
             switch_format=self._switch_format,
             wait_approved=self.approvals.wait_exchanged,
             confirm_clock=self.clock.confirm,
+            check_promotion=lambda learner: self._promotions.check(learner),  # noqa: PLW0108 - set below
         )
         await self._open_history()
         self.halts = HaltGuard(config.data_dir, self.chain, self.loop)
@@ -273,7 +279,8 @@ class Components:
         self._run_task(opened, self.halts.run())
         self._run_task(opened, self.clock.run())
         self._run_task(opened, self._snapshots.run())
-        secret = self.bootstrap.identity.index_secret
+        self._run_task(opened, self._promotions.run())
+        secret = mac_secret(config.index_dir, self.bootstrap.identity.index_secret)
         self._run_task(opened, self.dates.run(secret, config.reserve_bytes + RESUME_BYTES))
         self._run_task(opened, self.approvals.run())
         self._run_task(opened, self._node.cosigning.run())
@@ -435,6 +442,12 @@ class Components:
             send=self.transport.send,
         )
         self.stalls = self._make_stall_monitor()
+        self._promotions = PromotionGuard(
+            self.raft,
+            own_donors=self.audit.index_donors,
+            last_report=self.watch.last_report,
+            connected=lambda: self.transport.connected,
+        )
         self._connect_peers()
         await self.transport.start()
         opened.push_async_callback(self.transport.close)
@@ -578,6 +591,7 @@ class Components:
             version=VERSION,
             disk_id=self._key_guard.disk_id,
             stalls=tuple(self.stalls.stalls),
+            index_donors=self.audit.index_donors(),
             access_digest=self._node.access_digest,
             max_chain_format=self.config.max_chain_format,
             is_read_replica=self.config.read_replica,

@@ -1,4 +1,4 @@
-"""Runs the checks that a restore or a bulk copy has deferred, while the node serves.
+"""Runs the checks that a restore, a bulk copy or an adoption has deferred, while the node serves.
 
 One worker with a low priority checks the blocks. In the index process, that work would delay the
 indexing, and would depend on the scrubber's settings. Findings are handled like other corruption.
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.protocol.outcomes import JobProgress
     from bitnexus.node.runtime.damage import DamageHandler
+    from bitnexus.storage.index.inherited import Inheritance
 
 RANGE_BLOCKS: Final = 2_000
 RETRY_S: Final = 1.0
@@ -46,7 +47,14 @@ _log = structlog.get_logger("node")
 class DeferredAudit:
     """The audit of the blocks in a node's `pending-audit` file."""
 
-    def __init__(self, config: NodeConfig, commit_index: int, repairs: DamageHandler) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        commit_index: int,
+        repairs: DamageHandler,
+        inherited: Inheritance | None = None,
+    ) -> None:
+        self._inherited = inherited
         self._config = config
         self._repairs = repairs
         self.pending = load_pending(config.data_dir, commit_index)
@@ -69,6 +77,10 @@ class DeferredAudit:
             f"{self.pending.start} to {self.pending.stop - 1} remain unaudited. Fix the cause or "
             "restart the node. `bitnexus verify` checks the same blocks"
         )
+
+    def index_donors(self) -> tuple[bytes, ...]:
+        """Return the members whose index this node has adopted and not yet audited."""
+        return () if self._inherited is None else self._inherited.unaudited_donors(self.pending)
 
     @property
     def progress(self) -> JobProgress | None:

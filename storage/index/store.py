@@ -43,6 +43,7 @@ from bitnexus.storage.errors import (
     StoreMissingError,
     StoreReplacedError,
 )
+from bitnexus.storage.index.inherited import mac_secret
 from bitnexus.storage.index.keyed_sums import KEY_BYTES as SUM_KEY_BYTES
 from bitnexus.storage.index.keyed_sums import NO_KEY, derive_key
 from bitnexus.storage.index.recent import TAG_BITS, Place, kind_tag, listings_of
@@ -596,7 +597,7 @@ def _read_keys(environment: Environment, secret: bytes | None) -> _Keys | None:
     """
     salt = environment.read(lambda txn: txn.get(_SALT_KEY, db=environment.databases[META]))
     if secret is not None and salt is not None:
-        return _Keys.of(secret, salt)
+        return _Keys.of(mac_secret(environment.path, secret), salt)
     if secret is None and salt is None:
         return _OPEN_KEYS
     if secret is None and environment.readonly:

@@ -270,6 +270,10 @@ class MemberMonitor:
             )
         return tuple(found)
 
+    def last_report(self, member: MemberId) -> Report | None:
+        """Return another member's newest report, if it has sent one since it connected."""
+        return self._peers[member].report if member in self._peers else None
+
     def accepted_formats(self) -> dict[Member, int]:
         """Return the newest chain format that each other member reports, or 0 if it is silent."""
         return {

@@ -106,7 +106,12 @@ async def test_follower_refuses_changes_without_validating_them():
     log = SimpleNamespace(roster=SimpleNamespace(latest=Membership((NODE4,))))
     replica = SimpleNamespace(raft=SimpleNamespace(leadership=None, log=log))
     calls = Administration(
-        None, replica, switch_format=None, wait_approved=None, confirm_clock=None
+        None,
+        replica,
+        switch_format=None,
+        wait_approved=None,
+        check_promotion=None,
+        confirm_clock=None,
     )
     for call in (
         calls.add(NODE4, timeout_s=1),

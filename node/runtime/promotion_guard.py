@@ -1,0 +1,108 @@
+"""Keeps two unaudited copies of one index from both voting.
+
+Each voter rejects a reused id by its own index, so a majority that shared a wrong index would pay
+that id twice. Until its audit has checked an adopted index, a node reports the donors of that
+index. It stays a learner while a donor, or another node with the same donor, is a member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
+from bitnexus.consensus.quorum import majority_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.consensus.raft import Raft
+    from bitnexus.node.peers.report import Report
+
+POLL_S: Final = 0.1
+REPORT_POLLS: Final = 30
+"""The polls within which a connected member sends its first report, unless it is version 0.1."""
+
+_log = structlog.get_logger("node")
+
+
+class PromotionGuard:
+    """Delays this node's automatic promotion, and checks the promotions that operators request."""
+
+    def __init__(
+        self,
+        raft: Raft,
+        *,
+        own_donors: Callable[[], tuple[MemberId, ...]],
+        last_report: Callable[[MemberId], Report | None],
+        connected: Callable[[], Collection[MemberId]],
+    ) -> None:
+        """Create the guard before `raft` sends its first message."""
+        self._raft = raft
+        self._own_donors = own_donors
+        self._last_report = last_report
+        self._connected = connected
+        self._is_read_replica = raft.config.is_read_replica
+        if own_donors():
+            raft.config = replace(raft.config, is_read_replica=True)
+
+    async def run(self) -> None:
+        """Allow the promotion once it is safe. A copy that joins later then waits for this node."""
+        logged = ""
+        while reason := self.delay_reason():
+            if reason != logged:
+                _log.info("promotion_delayed", reason=(logged := reason))
+            await asyncio.sleep(POLL_S)
+        self._raft.config = replace(self._raft.config, is_read_replica=self._is_read_replica)
+
+    def delay_reason(self) -> str:
+        """Return why this node must stay a learner, or an empty string."""
+        own, membership = self._raft.member, self._raft.log.roster.latest
+        if not self._own_donors() or own in membership.voters:
+            return ""
+        if own not in membership.keys:
+            return "this node's chain does not list it as a member yet"
+        if copies := self._copies(own, membership.keys):
+            return f"this node's index is unaudited, and has the same origin as that of {copies}"
+        unknown = [one.name for one in membership.members if self._donors(one.public_key) is None]
+        if 1 + len(unknown) >= majority_of(len(membership.voters) + 1):
+            return f"this node's index is unaudited, and it has no report from {', '.join(unknown)}"
+        return ""
+
+    async def check(self, learner: Member) -> None:
+        """Raise ChangeError if a learner shares an unaudited index with a voter."""
+        key = learner.public_key
+        for _ in range(REPORT_POLLS):
+            if self._donors(key) is not None or key not in self._connected():
+                break
+            await asyncio.sleep(POLL_S)
+        # A donor that is still a learner would not wait for this member's audit.
+        rivals = self._raft.log.roster.latest.voters | set(self._donors(key) or ())
+        if copies := self._copies(key, rivals):
+            raise ChangeError(
+                ChangeRefusal.NOT_CAUGHT_UP,
+                f"{learner.name} and {copies} have copies of one index, which is not audited yet. "
+                "Wait until `bitnexus status` shows no audit",
+            )
+
+    def _copies(self, member: MemberId, among: Collection[MemberId]) -> str:
+        """Return the names of the other members whose index has the same unaudited origin."""
+        origins = {member, *(self._donors(member) or ())}
+        return ", ".join(
+            one.name
+            for one in self._raft.log.roster.latest.members
+            if (key := one.public_key) != member
+            and key in among
+            and origins & {key, *(self._donors(key) or ())}
+        )
+
+    def _donors(self, member: MemberId) -> tuple[MemberId, ...] | None:
+        if member == self._raft.member:
+            return self._own_donors()
+        report = self._last_report(member)
+        return None if report is None else report.index_donors
