@@ -175,6 +175,9 @@ NODE_COMMANDS: Final[CommandTable] = {
         "cluster.cli.node_setup:rejoin_command": (
             "Refresh a node's member list if the members' addresses changed while it was offline."
         ),
+        "cluster.cli.adopt:adopt_command": (
+            "Move the chain and the indexes of a snapshot or a retired node into a new node."
+        ),
         "cluster.cli.recover:recover_command": (
             "Force a single-node cluster from a stopped node after permanent quorum loss."
         ),

@@ -24,6 +24,7 @@ from random import Random
 
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
+from tests.cluster.disasters import adoptions
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import CommandFailedError, Site, ViolationError, script, wait
 from tests.cluster.disasters.procedures import SITE_LOSS, Operator
@@ -59,6 +60,9 @@ def draw(seed):
     twist = random.choice(TWISTS[disaster])
     history = random.choices(["pay", "elect", "back_up"], [3, 2, 1], k=random.randint(2, 5))
     history.insert(random.randrange(len(history)), "snapshot")
+    if seed % 8 == 7:
+        twist = adoptions.TWISTS[seed // 8 % len(adoptions.TWISTS)]
+        return Scenario("adoption", twist, 1 if "standby" in twist else 3, history=tuple(history))
     has_postgres = random.random() < 0.5 and "late mount" not in (twist or "")
     return Scenario(
         disaster=disaster,
@@ -191,6 +195,8 @@ class Run:
         else:
             self._end_halt(has_forked=not own <= in_copies)
         return in_copies | own
+
+    strike_adoption = adoptions.strike
 
     def strike_clone(self):
         (voter,), clone = self.voters, self.site.machine("10.0.0.9")

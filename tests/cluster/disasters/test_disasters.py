@@ -77,6 +77,11 @@ FAULTS = {
         lambda one: one.twist == "alarm not saved" and loses_payments(one),
         "would forget the alarm",
     ),
+    "an adoption erases a standby's newest blocks": (
+        {"cluster/cli/adopt.py": ("def _keep_tail(", "    return 0\n")},
+        lambda one: one.twist == "standby ahead",
+        "discarded payments that a copy held",
+    ),
     "a reboot discards a restore": (
         {"cluster/cli/restore.py": ("def _is_passing(", "    return False\n")},
         lambda one: one.twist == "reboot",

@@ -1,0 +1,181 @@
+"""Checks the files of another member, the donor, and moves them into a new node.
+
+The files are prepared in the donor's directory and moved last. Marking the chain as `_RELEASED` is
+the point of no return: the donor's key can start before it, and never afterwards. Every step can be
+repeated. The new node's first start claims the chain and draws a disk ID (`open_chain`).
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from bitnexus.consensus.membership.members import genesis_block
+from bitnexus.node.keys.identity import is_unused, load_identity
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.recovery.bootstrap import load_bootstrap
+from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
+from bitnexus.node.system.files.directory_sync import sync_directory
+from bitnexus.node.system.files.pending_audit import load_pending, save_pending
+from bitnexus.node.system.files.saved_alarms import load_alarms
+from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.chain.salvage import check_pages
+from bitnexus.storage.chain.store import ChainStore
+from bitnexus.storage.errors import DamagedStoreError, IndexMismatchError, IndexUnusableError
+from bitnexus.storage.index.account_snapshot import SNAPSHOT_FILE, remove_snapshot
+from bitnexus.storage.index.inherited import (
+    Inheritance,
+    inheritance_file,
+    load_inheritance,
+    mac_secret,
+)
+from bitnexus.storage.index.store import IndexStore
+from bitnexus.storage.lmdb.environment import has_environment, verify_pages
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from bitnexus.consensus.block import Block
+    from bitnexus.node.config import NodeConfig
+
+CHECKED_BLOCKS: Final = 1_000
+"""The newest blocks are verified at once, because a torn copy is most likely to damage them."""
+_CHECKED_BYTES: Final = 4 << 20
+_RELEASED: Final = bytes(32)
+"""The owner of a chain that only an unused key can claim."""
+
+
+class Adoption:
+    """One adoption, which may have been interrupted. The caller locks both directories."""
+
+    def __init__(self, new: NodeConfig, donor: NodeConfig) -> None:
+        """Raises CommandError if the directories are unsuitable."""
+        self._new, self._donor = new, donor
+        self.bootstrap = load_bootstrap(new)
+        self._secret = self.bootstrap.identity.index_secret
+        self._is_moved = new.chain_dir.exists()
+        if detail := self._refusal():
+            raise CommandError(f"{detail}. Nothing was changed", ExitCode.REFUSED)
+
+    @contextmanager
+    def open_chain(self) -> Iterator[ChainStore]:
+        """Open the donor's chain read-only. Raises StorageError if it is foreign or damaged."""
+        path = (self._new if self._is_moved else self._donor).chain_dir
+        check_pages(path, everything=is_small(path))
+        genesis = genesis_block(self.bootstrap.genesis)
+        with closing(ChainStore.open(path, genesis=genesis, readonly=True)) as chain:
+            if self._is_moved and chain.owner != _RELEASED:
+                raise CommandError(f"{self._new.data_dir} already has a chain", ExitCode.REFUSED)
+            yield chain
+
+    def check(self, chain: ChainStore) -> Inheritance | None:
+        """Verify the parts that a start needs. Return the index's record if there is an index."""
+        donor = self._donor
+        chain.term_starts()
+        for index in chain.change_indexes():
+            chain.block(index)
+        newest = _newest_blocks(chain)
+        if chain.owner == _RELEASED:
+            places = (load_inheritance(one.index_dir, self._secret) for one in (donor, self._new))
+            return next(filter(None, places), None)
+        if not has_environment(donor.index_dir):
+            return None
+        try:
+            return self._check_index(chain, newest)
+        except (DamagedStoreError, IndexMismatchError, IndexUnusableError) as error:
+            raise CommandError(
+                f"the index of {donor.data_dir} cannot be adopted: {error}. Use a copy that was "
+                f"taken at one instant, or delete {donor.index_dir} to let the node rebuild it",
+                ExitCode.CORRUPT,
+            ) from error
+
+    def move(self, last_index: int, inheritance: Inheritance | None) -> None:
+        """Move the blocks through `last_index` and, with `inheritance`, the indexes."""
+        new, donor = self._new, self._donor
+        record = inheritance_file(donor.index_dir, self._secret)
+        if not self._is_moved:
+            save_pending(new.data_dir, range(1, last_index + 1))
+            if inheritance is not None:
+                write_atomically(record, inheritance.encrypted(self._secret))
+            with closing(ChainStore.open(donor.chain_dir)) as chain:
+                if inheritance is None:  # the donor may have run since an interrupted attempt
+                    record.unlink(missing_ok=True)
+                chain.set_owner(_RELEASED)
+                # The term and the vote stay, because they can only prevent a vote.
+                state = msgspec.structs.replace(chain.hard_state, commit_index=last_index)
+                chain.save(hard_state=state, truncate_from=None, blocks=())
+                chain.save(hard_state=None, truncate_from=last_index + 1, blocks=())
+            if self.deletes_key:
+                donor.identity_file.unlink(missing_ok=True)
+            _rename(donor.chain_dir, new.chain_dir)
+        if record.exists():  # an index without its chain would raise INDEXAHEAD
+            remove_snapshot(donor.index_dir / SNAPSHOT_FILE)  # no audit checks its balances
+            _rename(donor.index_dir, new.index_dir)
+
+    @property
+    def deletes_key(self) -> bool:
+        """False if the donor's key is outside its directory, where a running node may use it."""
+        return self._donor.identity_file.resolve().is_relative_to(self._donor.data_dir.resolve())
+
+    def _refusal(self) -> str:
+        new, donor = self._new, self._donor
+        if not is_unused(new.identity_file) or self.bootstrap.invitation is None:
+            return (
+                f"{new.data_dir} is not a joining node that has never started. Create one with "
+                "`bitnexus cluster add` or `bitnexus node init --join`"
+            )
+        if donor.chain_dir.exists() and (self._is_moved or new.index_dir.exists()):
+            return f"{new.data_dir} already has a chain or an index"
+        if not (self._is_moved or has_environment(donor.chain_dir)):
+            return f"{donor.data_dir} has no chain. Pass a data directory in which a node has run"
+        if alarms := load_alarms(donor.data_dir):
+            return f"{donor.name} reported {alarms[0]}. Use the files of another member"
+        if (suspect := donor.data_dir / SUSPECT_FILE).exists():
+            return f"{suspect} marks the chain as damaged. Use the files of another member"
+        return _why_immovable(donor, new.data_dir)
+
+    def _check_index(self, chain: ChainStore, newest: Sequence[Block]) -> Inheritance:
+        path, identity = self._donor.index_dir, load_identity(self._donor.identity_file)
+        secret = identity.index_secret
+        if is_small(path):
+            verify_pages(path)
+        with closing(
+            IndexStore.open(path, cluster_id=chain.cluster_id, secret=secret, readonly=True)
+        ) as index:
+            last_index = index.applied_index
+            if last_index >= 0 and chain.expected_hash(last_index) != index.applied_hash:
+                raise IndexMismatchError(f"its block {last_index} is not in the chain")
+            index.check(newest)
+        donors: tuple[bytes, ...] = (identity.public_key,)
+        if (earlier := load_inheritance(path, secret)) is not None:
+            donors += earlier.unaudited_donors(load_pending(self._donor.data_dir, chain.last_index))
+        return Inheritance(mac_secret(path, secret), last_index, donors)
+
+
+def _why_immovable(donor: NodeConfig, target: Path) -> str:
+    """Return why the donor's stores cannot be renamed into `target`, or an empty string."""
+    for store in filter(has_environment, (donor.chain_dir, donor.index_dir)):
+        file = store / "data.mdb"
+        if store.is_symlink() or file.is_symlink() or file.stat().st_nlink > 1:
+            return f"{file} is linked to another path, where a node may use it. Make a real copy"
+        if store.stat().st_dev != target.stat().st_dev:
+            return f"{target} is not on the file system of {store}. Move it there first"
+    return ""
+
+
+def _newest_blocks(chain: ChainStore) -> list[Block]:
+    blocks, size_bytes = [], 0
+    for index in range(chain.last_index, 0, -1)[:CHECKED_BLOCKS]:
+        blocks.append(chain.block(index))
+        if (size_bytes := size_bytes + blocks[-1].size_bytes) >= _CHECKED_BYTES:
+            break
+    return blocks[::-1]
+
+
+def _rename(source: Path, target: Path) -> None:
+    source.rename(target)
+    sync_directory(target.parent)
+    sync_directory(source.parent)
