@@ -1,4 +1,4 @@
-"""The disasters whose procedure is `node adopt`. The first attempt is killed at a drawn step."""
+"""The disasters whose procedure is `node adopt`. Some attempts are killed at a drawn step."""
 
 import json
 import os
@@ -64,7 +64,8 @@ def _lose_site(run):
         (site.base / "volume").rename(site.base / "unmounted")
         (site.base / "volume").touch()
     run.pay()
-    run._wait_for("applied_index", heirs[0])
+    for machine in (one for one in (standby, *heirs) if one.is_running):
+        run._wait_for("applied_index", machine)
     for voter in run.voters:
         voter.signal(signal.SIGKILL)
     if run.scenario.twist == "standby ahead":
