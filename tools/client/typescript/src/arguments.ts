@@ -52,6 +52,9 @@ function copy(value: unknown, rule: string, path: string, depth: number): unknow
   };
   if (depth > MAX_DEPTH) throw new InvalidContentError(path.split(/[.[]/)[0], "is circular or nested too deeply");
   if (/\p{Cs}/u.test(typeof value === "string" ? `${path} ${value}` : path)) throw new InvalidContentError(path, "has an unpaired surrogate");
+  if ((rule === "json" || rule === "scalar") && Number.isInteger(value) && !Number.isSafeInteger(value)) {
+    throw new InvalidContentError(path, `${value} is not a safe integer, so JavaScript may have rounded it. Pass the exact number as a string`);
+  }
   if (rule === "json") {
     const json = (value as { toJSON?: () => unknown } | null)?.toJSON;
     if (typeof json === "function") return copy(json.call(value), rule, path, depth + 1);
