@@ -1,4 +1,5 @@
 // The errors of the client. Each class calls for different handling, and has its name from the Python client.
+import { brand } from "./brands.js";
 import type { OperationResult, Problem, Transfer } from "./generated.js";
 
 export type DeclineReason = NonNullable<Transfer["reason"]>;
@@ -6,6 +7,8 @@ export type DeclineReason = NonNullable<Transfer["reason"]>;
 /** The base class of the errors of `Ledger`. */
 export class LedgerClientError extends Error {
   override name = this.constructor.name;
+  /** The id under which a node logs the call's last request. It is undefined if no request was sent. */
+  declare request_id?: string;
 }
 
 /** The client was used incorrectly. Nothing was sent, and a retry cannot help. */
@@ -84,3 +87,8 @@ export class ProtocolError extends LedgerClientError {}
 
 /** The chain lacks the block at which an event stream resumes, for example after a restore. */
 export class PositionError extends ProtocolError {}
+
+brand({
+  LedgerClientError, UsageError, InvalidContentError, DeclinedError, RejectedError, ConflictError, AccessError, NotFoundError,
+  ClusterMismatchError, UnavailableError, LedgerFullError, CertificateError, UnknownOutcomeError, BatchError, ProtocolError, PositionError,
+});

@@ -38,7 +38,7 @@ export async function* followEvents(nodes: Nodes, path: string, filters: EventsQ
         yield { ...body, transfers: body.transfers ?? [], accounts: body.accounts ?? [], locks: body.locks ?? [] };
       }
     } catch (error) {
-      if (!(error instanceof Failure)) throw error;
+      if (!(error instanceof Failure)) throw call.identify(error);
       failure = error;
     } finally {
       stream.destroy();

@@ -86,7 +86,7 @@ export class Ledger {
     });
     const declines = dry_run ? [] : results.filter((result) => result.status === "declined");
     const cause = declines.find((result) => result.reason !== "group_declined") ?? declines[0];
-    if (cause) throw new DeclinedError(cause, results.indexOf(cause));
+    if (cause) throw call.identify(new DeclinedError(cause, results.indexOf(cause)));
     return results;
   }
 
@@ -97,7 +97,7 @@ export class Ledger {
     if (list.length === 0) return [];
     const ids = members.map((member) => (member.id ??= newId()));
     const call = this.#begin(callOptions);
-    const errorAt = (position: number, error: unknown) => (dry_run ? error : trueError(error, ids[position], call)) as Error;
+    const errorAt = (position: number, error: unknown) => (dry_run ? call.identify(error) : trueError(error, ids[position], call)) as Error;
     const known = new Map<number, Result | Error>();
     // Every attempt sends the whole batch, to keep its order. A rejection is therefore final only in the last response.
     const read = (results: api.OperationResult[]) => {
@@ -105,7 +105,7 @@ export class Ledger {
         known.get(position) ?? (result.status === "failed" ? errorOf(result.problem as api.Problem) : (result as Result)));
       const failures = outcomes.filter((outcome) => outcome instanceof Failure);
       for (const [position, outcome] of outcomes.entries()) {
-        if (!(outcome instanceof Error) || outcome instanceof ConflictError) known.set(position, outcome);
+        if (!(outcome instanceof Error) || outcome instanceof ConflictError) known.set(position, call.identify(outcome));
         else if (failures.length === 0) known.set(position, errorAt(position, outcome));
       }
       if (failures.length > 0) throw Object.assign(failures[0], { mayBeRecorded: failures.some((one) => one.mayBeRecorded) });
@@ -115,7 +115,7 @@ export class Ledger {
       return error instanceof Error ? error : new Error(String(error)); // a signal's reason can be any value
     });
     const outcomes = ids.map((_, position) => known.get(position) ?? errorAt(position, ending));
-    if (outcomes.some((outcome) => outcome instanceof Error)) throw new BatchError(outcomes);
+    if (outcomes.some((outcome) => outcome instanceof Error)) throw call.identify(new BatchError(outcomes));
     return outcomes as Result[];
   }
 
@@ -242,7 +242,7 @@ export class Ledger {
 /** After an attempt that may have recorded a write, only a decline or a conflict proves the outcome. */
 function trueError(error: unknown, id: string, call: Call): unknown {
   const isProven = !call.mayBeRecorded || error instanceof DeclinedError || error instanceof ConflictError;
-  return isProven ? error : new UnknownOutcomeError(id, error);
+  return call.identify(isProven ? error : new UnknownOutcomeError(id, error));
 }
 
 function matching<T>(isMatch: (result: T) => unknown): (result: T) => T {

@@ -2,7 +2,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { checked, queryString } from "./arguments.js";
-import { CertificateError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
+import { CertificateError, LedgerClientError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
 import type { Problem } from "./generated.js";
 import { Endpoint, Exchange } from "./http.js";
 import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
@@ -57,12 +57,20 @@ export class Call {
   mayBeRecorded = false;
   /** The node of the latest attempt. */
   node = 0;
+  /** The id of the latest request that a node may have received. */
+  requestId?: string;
   /** For each node: its failures, and the earliest time of its next attempt. */
   readonly states: { failures: Failure[]; readyAt: number }[];
 
   constructor(count: number, timeoutMs: number, readonly signal?: AbortSignal) {
     this.deadline = performance.now() + timeoutMs;
     this.states = Array.from({ length: count }, () => ({ failures: [], readyAt: 0 }));
+  }
+
+  /** Adds the request id to an error of the client, and returns the error. */
+  identify<E>(error: E): E {
+    if (error instanceof LedgerClientError && error !== this.signal?.reason && this.requestId) error.request_id ??= this.requestId;
+    return error;
   }
 }
 
@@ -102,7 +110,7 @@ export class Nodes {
       try {
         return await this.#attempt(endpoint, exchange, request, call);
       } catch (error) {
-        if (!(error instanceof Failure)) throw error;
+        if (!(error instanceof Failure)) throw call.identify(error);
         if (!error.isFromNode) endpoint.discard(exchange);
         call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && request.uuids !== undefined;
         call.signal?.throwIfAborted();
@@ -121,7 +129,7 @@ export class Nodes {
     state.failures.push(failure);
     if (this.#current === call.node && !failure.isOverload) this.#current = (call.node + 1) % call.states.length;
     failure.error.message = `${this.#endpoints[call.node].url}: ${failure.message}`;
-    if (call.states.every((one) => one.readyAt === Infinity)) throw failure.error;
+    if (call.states.every((one) => one.readyAt === Infinity)) throw call.identify(failure.error);
   }
 
   async #pin(call: Call): Promise<void> {
@@ -141,7 +149,7 @@ export class Nodes {
     const errors = states.flatMap(({ failures }) => failures.slice(-1).map((failure) => failure.error));
     if (errors.length > 0 && readyAt + SHORTEST_RETRY_MS >= call.deadline) {
       const Unavailable = errors.some((error) => error instanceof LedgerFullError) ? LedgerFullError : UnavailableError;
-      throw new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] });
+      throw call.identify(new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] }));
     }
     call.node = states.map((_, step) => (this.#current + step) % states.length).find((node) => states[node].readyAt <= readyAt) ?? 0;
     if (readyAt > now) await sleep(Math.min(Math.ceil(readyAt - now), MAX_TIMER_MS), null, { signal }).catch(() => signal?.throwIfAborted());
@@ -156,18 +164,23 @@ export class Nodes {
     const timeout_ms = isStream || request.path === CLUSTER_PATH ? undefined : Math.ceil(timeoutMs - Math.min(500, timeoutMs / 10));
     const path = `${request.path}?${queryString({ ...request.query, timeout_ms })}`.replace(/\?$/, "");
     const incarnation = this.#incarnation;
-    const headers: Record<string, string> = { "x-request-id": REQUEST_ID_PREFIX + randomUUID() };
+    const requestId = REQUEST_ID_PREFIX + randomUUID();
+    const headers: Record<string, string> = { "x-request-id": requestId };
     if (token) headers.authorization = `Bearer ${token}`;
     if (body) headers["content-type"] = "application/json";
     if (this.#clusterId) headers["bitnexus-cluster-id"] = this.#clusterId;
     if (incarnation) headers["bitnexus-incarnation"] = incarnation;
 
     const [response, text] = await endpoint.send({ method, path, headers, body, isStream }, exchange, timeoutMs, call.signal).catch((error) => {
+      if (exchange.wasSent) call.requestId = requestId;
       throw error instanceof UnavailableError ? new Failure(error, { isPermanent: error instanceof CertificateError }) : error;
     });
     const status = response.statusCode ?? 0;
-    const echo = String(response.headers["x-request-id"]); // a proxy can replace it, and older nodes omit it
-    expectMatch(echo === headers["x-request-id"] || !echo.startsWith(REQUEST_ID_PREFIX));
+    // A proxy can replace the id or add its own, and older nodes return none.
+    const echoes = String(response.headers["x-request-id"] ?? "").match(/[^\s,]+/g) ?? [requestId];
+    const clientIds = echoes.filter((echo) => echo.startsWith(REQUEST_ID_PREFIX));
+    call.requestId = clientIds.length > 0 ? requestId : echoes[0];
+    expectMatch(clientIds.every((echo) => echo === requestId));
     if (incarnation && incarnation !== this.#incarnation) throw new Failure(new UnavailableError("the cluster was recovered during the request"));
     const content = parseJson(text);
     if (isStream && status === 200 && response.headers["content-type"]?.startsWith("text/event-stream")) return request.read(response as never);

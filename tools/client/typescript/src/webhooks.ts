@@ -1,9 +1,11 @@
 // Verifies the webhooks of `bitnexus relay`, and gives them their types.
-import { Webhook } from "standardwebhooks";
+import { Webhook, WebhookVerificationError } from "standardwebhooks";
+import { brand } from "./brands.js";
 import { UsageError } from "./errors.js";
 import type { AccountWebhook, PeriodWebhook, TransferWebhook, TruncatedWebhook } from "./generated.js";
 
-export { WebhookVerificationError } from "standardwebhooks";
+export { WebhookVerificationError };
+brand({ WebhookVerificationError });
 
 /** Check `truncated` and then `type` to narrow `data`. A later release can add types. */
 export type WebhookEvent =

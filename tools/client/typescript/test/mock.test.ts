@@ -57,6 +57,8 @@ test("an invalid argument names its field, and nothing is sent", async (t) => {
     ["transfer.constructor", pay({ constructor: "x" })],
     ["transfer.memo", pay({ memo: "\ud83d" })],
     ["transfer.metadata.rate[0]", pay({ metadata: { rate: [Infinity] } })],
+    ["transfer.metadata.user", pay({ metadata: JSON.parse('{"safe": 9007199254740991, "user": 9007199254740993}') })],
+    ["query.metadata.user", () => ledger.activityPage({ metadata: { user: -(2 ** 53) } })],
     ["transfer.metadata", pay({ metadata: new Map([["a", 1]]) })],
     ["transfer", pay({ metadata: circle })],
     ["transfer.if_version.ada", pay({ if_version: { ada: undefined } })],
@@ -142,10 +144,36 @@ test("a response to another request is retried on a new connection", async (t) =
     json(201, result("order-2")),
     problem(409, "declined", { id: client.idToUuid("order-2") }),
     problem(403, "forbidden", {}, { "x-request-id": "bitnexus-ts-other" }),
+    problem(403, "forbidden", {}, { "x-request-id": ["from-proxy", "bitnexus-ts-other"] }),
   ];
   const server = await node(t, ...foreign, posted);
   assert.equal((await ledgerOf([server]).transfer(ORDER)).id, client.idToUuid("order-1"));
-  assert.equal(new Set(server.requests.map(({ socket }) => socket)).size, 4);
+  assert.equal(new Set(server.requests.map(({ socket }) => socket)).size, 5);
+});
+
+test("a proxy may add its own request id, or repeat the client's id", async (t) => {
+  for (const echo of [(id: string) => [id, "from-proxy"], (id: string) => ["from-proxy", id], (id: string) => [id, id]]) {
+    const server = await node(t, (response, request) => posted(response.setHeader("x-request-id", echo(`${request.headers["x-request-id"]}`)), request));
+    assert.equal((await ledgerOf([server]).transfer(ORDER)).status, "posted");
+  }
+});
+
+test("an error has the id under which the node logged the last request", async (t) => {
+  const list = (more: object) => json(200, { dry_run: false, results: [result(ORDER.id, more)] });
+  const cases: [(ledger: client.Ledger) => Promise<unknown>, ...Step[]][] = [
+    [(ledger) => ledger.account("ada"), problem(404, "not-found")],
+    [(ledger) => ledger.transfer(ORDER), lost, problem(403, "forbidden")],
+    [(ledger) => ledger.transfer(ORDER), problem(429, "queue-full", { retry_after_s: 3600 })],
+    [(ledger) => ledger.atomic([{ transfer: ORDER }]), list({ status: "declined" })],
+    [(ledger) => ledger.batch([{ transfer: ORDER }]), list({ status: "failed", problem: details(409, "conflict") })],
+  ];
+  for (const [call, ...steps] of cases) {
+    const server = await node(t, ...steps);
+    const error = (await call(ledgerOf([server])).catch((error) => error)) as client.LedgerClientError;
+    assert.equal(error.request_id, server.requests[steps.length - 1].headers["x-request-id"]);
+  }
+  const replaced = await node(t, problem(403, "forbidden", {}, { "x-request-id": "from-proxy" }));
+  await assert.rejects(ledgerOf([replaced]).transfer(ORDER), { request_id: "from-proxy" });
 });
 
 test("a rejection in a batch is not final while the batch is sent again", async (t) => {
