@@ -6,7 +6,8 @@ coroutine suspends, `Ledger` continues it as a task on the loop. A request in fl
 coroutine and is not sent again. Retries, hedging and pinning therefore have one implementation.
 
 Code that a direct call can reach must await `move_to_loop` before it uses a future, a task or a
-timer, and before it changes the pin or the current node.
+timer, and before it changes the pin or the current node. Only an interrupted call, which cannot
+suspend, leaves its node in the caller's thread.
 """
 
 from __future__ import annotations

@@ -193,7 +193,9 @@ class _Connection:
         headers: dict[str, str] = {}
         for line in lines:
             name, _, value = line.partition(":")
-            headers[name.strip().lower()] = value.strip()
+            name = name.strip().lower()
+            if name != "x-request-id" or name not in headers:  # a proxy's id follows the node's id
+                headers[name] = value.strip()
         options = headers.get("connection", "").lower()
         self._may_stay = "close" not in options and (
             version != "HTTP/1.0" or "keep-alive" in options
@@ -307,13 +309,15 @@ class HttpClient:
         block_s: float = 0.0,
         on_connected: Callable[[], None] = lambda: None,
         is_expected: Callable[[Response], bool] = lambda _: True,
+        on_received: Callable[[int], None] | None = None,
     ) -> Response:
         """Send a request and return the complete response. Raises RequestError.
 
         `on_connected` runs directly before the request is sent, and may raise to prevent that.
         A direct call moves to the loop if the response takes longer than `block_s`.
 
-        The connection is reused only if `is_expected` accepts the response.
+        The connection is reused only if `is_expected` accepts the response. `on_received` gets the
+        size of each part of the body.
         """
         origin, target = origin_of(url), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
@@ -322,8 +326,12 @@ class HttpClient:
         try:
             on_connected()
             status, found = await connection.send(head + (body or b""), block_s)
-            content = b"".join([part async for part in connection.parts(status, found)])
-            response = Response(hide_passwords(url) + target, status, found, content)
+            parts = []
+            async for part in connection.parts(status, found):
+                parts.append(part)
+                if on_received is not None:
+                    on_received(len(part))
+            response = Response(hide_passwords(url) + target, status, found, b"".join(parts))
             is_sound = is_expected(response)
         finally:
             if is_sound:

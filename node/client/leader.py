@@ -3,6 +3,10 @@
 A busy leader lists `write_nodes`. Each client ranks the members at random, once, and uses the first
 that is listed. Independent clients therefore spread evenly, and move only if the list changes.
 
+A client that only reads stays at its node while that node is fast. After a window of slow calls, it
+tries the leader for one window, and stays there if the leader is faster. A client that writes makes
+no such trials, because a busy leader is always a little faster than the followers that relieve it.
+
 Every node accepts every write, so the search runs in the background and never delays or fails a
 call. It uses only `GET /api/v1/cluster`, which nodes of every version serve.
 """
@@ -20,6 +24,7 @@ import msgspec
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.errors import ClusterMismatchError
 from bitnexus.node.client.http import RequestError
+from bitnexus.node.client.latency import LatencyWindow
 from bitnexus.node.client.lazy_imports import asyncio
 
 if TYPE_CHECKING:
@@ -28,9 +33,13 @@ if TYPE_CHECKING:
     from bitnexus.node.client.http import Response
 
 CHECK_INTERVAL_S: Final = 2.0
-"""The minimum time between two searches. A client that does not write never searches."""
+"""The minimum time between two searches."""
 AVOID_S: Final = 60.0
-"""How long a client avoids a listed follower after it had to fail over from that follower."""
+"""How long a client avoids a follower that it had to leave."""
+_TRIAL_PAUSE_S: Final = 10.0
+"""The time between a trial that failed and the next trial."""
+_FASTER: Final = 0.8
+"""A trial succeeds if it lowers the mean latency to this share."""
 
 
 class _Nodes(Protocol):
@@ -62,22 +71,79 @@ class LeaderFinder:
         self._follower: int | None = None
         """The follower that the last search has chosen."""
         self._avoided_until: dict[str, float] = {}
+        self._window = LatencyWindow(nodes.current, monotonic())
+        self._baseline: LatencyWindow | None = None
+        """During a trial, the last window of the previous node."""
+        self._trial_due = 0.0
+        self._former: int | None = None
+        """The node that the last trial has left. It may recover, and be nearer than the leader."""
+        self._former_due = 0.0
 
     def is_due(self) -> bool:
         """Return True if a write should start a search."""
-        is_searching = self._search is not None and not self._search.done()
-        return self._nodes.count > 1 and not is_searching and monotonic() >= self._due
+        return self._may_search() and monotonic() >= self._due
 
     def note_write(self) -> None:
         """Start a search if one is due."""
         if self.is_due():
             self._due = monotonic() + CHECK_INTERVAL_S
+            self._baseline, self._trial_due = None, self._due + CHECK_INTERVAL_S
             self._search = asyncio.ensure_future(self._find())
+
+    def note_response(self, node: int, took_s: float) -> LatencyWindow | None:
+        """Record a latency, in any thread. Return a window that must be passed to `judge`."""
+        if node != self._nodes.current:
+            return None
+        window, now = self._window, monotonic()
+        if window.node != node:  # a failover ends a trial
+            window = self._window = LatencyWindow(node, now)
+            self._baseline = None
+        window.add(took_s)
+        if not window.is_complete(now):
+            return None
+        self._window = LatencyWindow(node, now)
+        is_due = window.is_slow() and now >= self._trial_due and self._may_search()
+        return window if is_due or self._baseline is not None else None
+
+    def judge(self, window: LatencyWindow) -> None:
+        """End the trial that `window` has measured, or start a trial because it was slow."""
+        baseline, self._baseline, now = self._baseline, None, monotonic()
+        if window.node != self._nodes.current or not self._may_search():
+            return
+        if baseline is None:
+            self._trial_due = now + CHECK_INTERVAL_S
+            self._search = asyncio.ensure_future(self._start_trial(window))
+        elif window.mean_s > _FASTER * baseline.mean_s:
+            self._nodes.current = baseline.node
+        else:
+            self._former, self._former_due, self._trial_due = baseline.node, now + AVOID_S, now
+
+    async def has_leader(self, node: int) -> bool:
+        """Return True if a node responds and reports a leader."""
+        status = await self._status(node)
+        return status is not None and status.leader is not None
 
     async def close(self) -> None:
         """End a search that is in progress."""
         if self._search is not None and self._search.cancel():
             await asyncio.wait([self._search])
+
+    def _may_search(self) -> bool:
+        return self._nodes.count > 1 and (self._search is None or self._search.done())
+
+    async def _start_trial(self, slow: LatencyWindow) -> None:
+        """Move to the leader. If the slow node is the leader, move to the former node."""
+        own = await self._status(slow.node)
+        if own is None or own.leader is None:
+            return
+        name = own.leader
+        if name == own.node and self._former is not None and monotonic() >= self._former_due:
+            name, self._former_due = self._names[self._former], monotonic() + AVOID_S
+        found = await self._locate(name, own.leader, {slow.node: own})
+        if found is not None and found[0] != slow.node == self._nodes.current:
+            self._nodes.current = found[0]
+            self._window, self._baseline = LatencyWindow(found[0], monotonic()), slow
+            self._trial_due = monotonic() + _TRIAL_PAUSE_S
 
     async def _find(self) -> None:
         """Switch only if two nodes agree, because a deposed leader may still claim to lead."""

@@ -12,6 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from copy import copy
+from functools import partial
 from operator import attrgetter
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
@@ -21,7 +22,7 @@ import msgspec
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.direct import MAX_BLOCKING_S, is_outside, move_to_loop, start_directly
-from bitnexus.node.client.errors import UnavailableError, UsageError
+from bitnexus.node.client.errors import LedgerClientError, UnavailableError, UsageError
 from bitnexus.node.client.http import (
     ConnectError,
     HttpClient,
@@ -30,10 +31,13 @@ from bitnexus.node.client.http import (
     Response,
     hide_passwords,
 )
+from bitnexus.node.client.latency import SLOW_S
 from bitnexus.node.client.lazy_imports import asyncio, random, ssl
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.subjects import is_foreign_id, new_request_id, subject_of
 from bitnexus.node.client.tracing import Call, begin_attempt, context_headers, current_calls
+from bitnexus.node.client.traffic import MAX_IN_FLIGHT, Progress, Traffic
+from bitnexus.node.client.waits import Waits
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.problem_kinds import (
     CLUSTER_ID_HEADER,
@@ -51,6 +55,7 @@ if TYPE_CHECKING:
         Callable,
         Collection,
         Coroutine,
+        Iterable,
     )
 
 Answer = TypeVar("Answer")
@@ -63,6 +68,7 @@ TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 _KEEP_ALIVE_S: Final = 60.0
 """The idle timeout. It is shorter than the server's, so that no request races with a close."""
 _CONNECT_TIMEOUT_S: Final = 2.0
+_MAX_BACKOFF: Final = 8
 _STATUS_TIMEOUT_S: Final = 1.0
 _ROUND_TRIP_SHARE: Final = 0.1
 _MAX_ROUND_TRIP_S: Final = 0.5
@@ -72,10 +78,14 @@ _SHORTEST_RETRY_S: Final = 0.05
 """The minimum time that must remain before the deadline for a retry to start."""
 SILENCE_S: Final = 0.25
 """The base delay before hedging. A healthy node responds within a few milliseconds."""
+_STALLED_RESPONSE_S: Final = 1.0
+"""The pause within a response after which the request is hedged."""
 _LONGEST_USUAL_S: Final = 1.0
 """The cap on the latency estimate, because some calls wait for a future block."""
 _SLOWEST_BYTES_PER_S: Final = 512 << 10
 """The assumed minimum throughput, used to extend the hedging delay for large requests."""
+_QUEUE_RESERVE: Final = 0.1
+"""A queued call ends with this share of its timeout left, because a late write may stay unknown."""
 _FIRST_PAUSE_S: Final = 0.05
 _LONGEST_PAUSE_S: Final = 1.0
 _ENDLESS_S: Final = 1e9
@@ -114,6 +124,9 @@ class Request(msgspec.Struct, frozen=True):
     """The ids or accounts that the response may be about. None allows a success that names none."""
     calls: Sequence[Call] = ()
     """The traced calls that wait for the response."""
+    progress: Progress | None = None
+    backoff: int = 1
+    """The factor for the connect timeout."""
 
 
 _READ_CLUSTER: Final = Request("GET", "/api/v1/cluster")
@@ -247,6 +260,8 @@ class HttpNodes(NodePicker):
         self._with_password = dict(zip(self.urls, (url.rstrip("/") for url in urls), strict=True))
         self._http = HttpClient(token=token, tls=_tls_context(urls, ca_file), keep_s=_KEEP_ALIVE_S)
         self._leader = LeaderFinder(self, self._read_status)
+        self._traffic = Traffic()
+        self._liveness_checks: dict[int, asyncio.Task[None]] = {}
 
     def allow_direct_calls(self, loop: asyncio.AbstractEventLoop) -> None:
         """Let calls start outside `loop`. Call this before the first request."""
@@ -256,30 +271,88 @@ class HttpNodes(NodePicker):
         """Close all connections and prevent further attempts."""
         self.waits.close()
         await self._leader.close()
+        if checks := [check for check in self._liveness_checks.values() if check.cancel()]:
+            await asyncio.wait(checks)
         await self._http.aclose()
 
     async def exchange(
         self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]
     ) -> Response:
         """Try the nodes until one returns a final response. Raises OutOfTimeError."""
-        request = msgspec.structs.replace(request, calls=attempts.calls)
-
-        async def ask(node: int) -> Response | Failure:
-            url = self.urls[node]
-            try:
-                response = await self.attempt(url, request, attempts.attempt_s())
-            except RequestError as error:
-                return failure_at(url, error)
-            status = response.status_code
-            if request.method != "GET" and status not in _OK and status not in RETRIED:
-                attempts.may_be_recorded |= may_hide_outcome(problem_of(response))
-            return response if is_final(response) else failure_of(problem_of(response))
-
-        response = await attempts.first_answer(ask, size_bytes=len(request.body or b""))
-        if request.method != "GET" and self._leader.is_due():
+        traffic, is_write = self._traffic, request.method != "GET"
+        slots = None
+        if not self.is_direct():  # a `Ledger` makes one direct call at a time
+            slots = traffic.write_slots if is_write else traffic.read_slots
+            await attempts.acquire(slots)
+        size_bytes = len(request.body or b"")
+        progress = Progress(traffic, size_bytes, clock=attempts.now, left_s=attempts.left_s())
+        request = msgspec.structs.replace(request, calls=attempts.calls, progress=progress)
+        try:
+            with progress:
+                response = await attempts.first_answer(
+                    partial(self._ask, request, attempts, is_final),
+                    size_bytes=size_bytes,
+                    is_working=partial(self._is_working, progress),
+                )
+        finally:
+            if slots is not None:
+                slots.release()
+        if is_write and self._leader.is_due():
             await self.enter_loop()
             self._leader.note_write()
         return response
+
+    async def _ask(
+        self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool], node: int
+    ) -> Response | Failure:
+        """Make one attempt, and record its latency."""
+        url, began = self.urls[node], attempts.now()
+        if (backoff := attempts.backoffs.get(node, 1)) > 1:
+            request = msgspec.structs.replace(request, backoff=backoff)
+        attempt_s = min(attempts.left_s(), backoff * attempts.attempt_s())
+        try:
+            response = await self.attempt(url, request, attempt_s)
+        except RequestError as error:
+            if attempts.now() - began >= _minus_round_trip(_connect_s(request, attempt_s)):
+                attempts.backoffs = {**attempts.backoffs, node: min(2 * backoff, _MAX_BACKOFF)}
+            return failure_at(url, error)
+        if response.status_code not in RETRIED:
+            if request.method != "GET" and response.status_code not in _OK:
+                attempts.may_be_recorded |= may_hide_outcome(problem_of(response))
+            if window := self._leader.note_response(node, attempts.now() - began):
+                await self.enter_loop()
+                self._leader.judge(window)
+        return response if is_final(response) else failure_of(problem_of(response))
+
+    def _is_working(self, progress: Progress, node: int) -> bool:
+        """Return True if a late request must not be hedged yet.
+
+        Hedging would multiply a backlog, so one small request first checks whether the node works.
+        """
+        if progress.silent_s() < _STALLED_RESPONSE_S:
+            return True
+        if node in self._silent or not progress.may_be_in_backlog():
+            return False
+        if node not in self._liveness_checks or self._liveness_checks[node].done():
+            self._liveness_checks[node] = asyncio.create_task(self._check_liveness(node))
+        return True
+
+    async def _check_liveness(self, node: int) -> None:
+        """Mark a node as silent if only another node responds and reports a leader."""
+        clock = asyncio.get_running_loop().time
+        own = asyncio.create_task(self._leader.has_leader(node))
+        try:
+            await asyncio.sleep(self.silence_s)
+            for other in self.order(node)[1:]:
+                began = clock()
+                if not (own.done() and own.result()) and await self._leader.has_leader(other):
+                    await asyncio.sleep(clock() - began)  # a congested link delays both responses
+                    if not (own.done() and own.result()):
+                        self.record_response(other, [node])
+                    return
+        finally:
+            own.cancel()
+            await asyncio.wait([own])
 
     @asynccontextmanager
     async def open_stream(
@@ -320,7 +393,7 @@ class HttpNodes(NodePicker):
         """Send a request to one node, once. Raises RequestError or ClusterMismatchError."""
         with begin_attempt(request.calls, url) as attempt:
             if url not in self._pin.checked:
-                await self._check_cluster(url, attempt_s)
+                await self._check_cluster(url, attempt_s, request.backoff)
                 attempt_s = max(_SHORTEST_ATTEMPT_S, attempt.began_s + attempt_s - monotonic())
             response = await self._send(url, request, attempt_s)
             attempt.outcome = response.status_code
@@ -330,11 +403,12 @@ class HttpNodes(NodePicker):
     async def _read_status(self, node: int) -> Response:
         return await self.attempt(self.urls[node], _READ_CLUSTER, _STATUS_TIMEOUT_S)
 
-    async def _check_cluster(self, url: str, attempt_s: float) -> None:
+    async def _check_cluster(self, url: str, attempt_s: float, backoff: int = 1) -> None:
         """Compare a node's identity with the pin. Raises ConnectError to skip the node."""
         await self.enter_loop()
+        request = msgspec.structs.replace(_READ_CLUSTER, backoff=backoff)
         try:
-            response = await self._send(url, _READ_CLUSTER, attempt_s)
+            response = await self._send(url, request, attempt_s)
         except ReadError as error:  # the caller's own request was not sent
             raise ConnectError(url, str(error)) from error
         if response.status_code in RETRIED:
@@ -381,6 +455,7 @@ class HttpNodes(NodePicker):
         request_id = new_request_id()
         headers = self._pin_header() | context_headers(request.calls)
         headers["x-request-id"] = request_id
+        progress = request.progress
         sending = self._http.request(
             request.method,
             self._with_password.get(url, url),
@@ -388,13 +463,14 @@ class HttpNodes(NodePicker):
             parameters=parameters,
             headers=headers,
             body=request.body,
-            # Shorter than the attempt, so that a connect timeout is reported as "not sent".
-            connect_s=min(_CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s)),
+            connect_s=_connect_s(request, attempt_s),
             block_s=min(MAX_BLOCKING_S, self.silence_s, attempt_s),
             on_connected=lambda: self._require_current(url, incarnation, ConnectError),
             is_expected=lambda response: _check_response(url, request, request_id, response),
+            on_received=progress.note_received if progress else None,
         )
-        response = await self._finish_within(url, attempt_s, sending)
+        extensions_s = progress.extensions_s(attempt_s) if progress else ()
+        response = await self._finish_within(url, attempt_s, sending, extensions_s)
         if response.status_code == _MISDIRECTED:
             await self.enter_loop()
             self._check_misdirected(url, response)
@@ -411,7 +487,11 @@ class HttpNodes(NodePicker):
             self._skip_foreign(url, (self._pin.cluster_id or "", "(not reported)"))
 
     async def _finish_within(
-        self, url: str, seconds: float, sending: Coroutine[Any, Any, Response]
+        self,
+        url: str,
+        seconds: float,
+        sending: Coroutine[Any, Any, Response],
+        extensions_s: Iterable[float],
     ) -> Response:
         """Run a request with a timeout, which includes the time for which a direct call blocks."""
         deadline = monotonic() + seconds
@@ -420,7 +500,9 @@ class HttpNodes(NodePicker):
             return started
         try:
             left_s = deadline - monotonic()
-            async with self._answered(url, left_s, "timed out waiting for the response"):
+            async with self._answered(
+                url, left_s, "timed out waiting for the response", extensions_s
+            ):
                 return await (started or sending)
         finally:  # a closed client never awaits the request
             if started is None:
@@ -429,10 +511,12 @@ class HttpNodes(NodePicker):
                 started.cancel()
 
     @asynccontextmanager
-    async def _answered(self, url: str, seconds: float, otherwise: str) -> AsyncIterator[None]:
+    async def _answered(
+        self, url: str, seconds: float, otherwise: str, extensions_s: Iterable[float] = ()
+    ) -> AsyncIterator[None]:
         """Apply a timeout. Raises ReadError when it expires or the client is closed."""
         try:
-            async with self.waits.within(seconds):
+            async with self.waits.within(seconds, extensions_s):
                 yield
         except TimeoutError as error:
             why = "the client was closed" if self.waits.is_closed else otherwise
@@ -453,6 +537,9 @@ class Attempts:
         self._began = self._loop.time()
         self._deadline = self._began + self.timeout_s
         self._node = nodes.current
+        self._queued_s = 0.0
+        self.backoffs: Mapping[int, int] = {}
+        """For each node, a factor for its timeouts. A timeout doubles it, as in RFC 6298 §5.5."""
         self._moves = 0
         self._pause_s = _FIRST_PAUSE_S
         self.may_be_recorded = False
@@ -482,6 +569,28 @@ class Attempts:
         """Return True while the call runs in the thread of a `Ledger`'s caller."""
         return self._nodes.is_direct()
 
+    def now(self) -> float:
+        """Return the time of the client's event loop."""
+        return self._loop.time()
+
+    async def acquire(self, slots: asyncio.Semaphore) -> None:
+        """Wait for a slot before the first attempt's timer starts. Raises OutOfTimeError."""
+        if not slots.locked():
+            await slots.acquire()
+            return
+        began, reserve_s = self.now(), min(self.timeout_s, _ENDLESS_S) * _QUEUE_RESERVE
+        try:
+            async with self._nodes.waits.within(self.left_s() - reserve_s):
+                await slots.acquire()
+        except TimeoutError:
+            detail = (
+                f"timed out in the client's queue, behind {MAX_IN_FLIGHT} requests in flight: "
+                "start fewer calls at once, or raise timeout_s"
+            )
+            detail = "the client was closed" if self._nodes.waits.is_closed else detail
+            raise OutOfTimeError(Failure(detail, self.may_be_recorded)) from None
+        self._queued_s = self.now() - began
+
     def begin(self) -> int:
         """Start an attempt and return its node. Raises OutOfTimeError if the client is closed."""
         if self._nodes.waits.is_closed:
@@ -491,38 +600,59 @@ class Attempts:
         return self._node
 
     async def first_answer(
-        self, ask: Callable[[int], Coroutine[Any, Any, Answer | Failure]], *, size_bytes: int = 0
+        self,
+        ask: Callable[[int], Coroutine[Any, Any, Answer | Failure]],
+        *,
+        size_bytes: int = 0,
+        is_working: Callable[[int], bool] = lambda _: False,
     ) -> Answer:
         """Call `ask` for each node until one returns a result. Raises OutOfTimeError.
 
-        A shared request raises AttemptFailedError instead of retrying.
+        A shared request raises AttemptFailedError instead of retrying. The request is not hedged
+        while `is_working` returns True for its node.
         """
         await self.resume()
         while True:
             node = self.begin()
-            if self._nodes.count == 1:
-                outcome = await ask(node)
-            else:
-                work = ask(node)
-                first = (
-                    await start_directly(work) if self.is_direct() else asyncio.create_task(work)
-                )
-                if isinstance(first, asyncio.Task):
-                    outcome = await self._ask_several(ask, first, self._nodes.hedge_s(size_bytes))
-                else:
-                    outcome = first
-                    self._nodes.record_response(node, (), took_s=self._loop.time() - self._began)
+            try:
+                outcome = await self._ask_from(node, ask, size_bytes, is_working)
+            except LedgerClientError:
+                raise
+            except BaseException:
+                # A cancellation or a signal is often a deadline. The node has wasted the call,
+                # unless the queue took most of its time.
+                if self.now() - self._began >= max(SLOW_S, self._queued_s):
+                    self._nodes.leave(node)
+                raise
             if not isinstance(outcome, Failure):
                 return outcome
             if self.is_shared:
                 raise AttemptFailedError(outcome)
             await self.prepare_retry(outcome)
 
+    async def _ask_from(
+        self,
+        node: int,
+        ask: Callable[[int], Coroutine[Any, Any, Answer | Failure]],
+        size_bytes: int,
+        is_working: Callable[[int], bool],
+    ) -> Answer | Failure:
+        """Send the request to `node`, and hedge it if the response is late."""
+        work = ask(node)
+        if self._nodes.count == 1:
+            return await work
+        first = await start_directly(work) if self.is_direct() else asyncio.create_task(work)
+        if isinstance(first, asyncio.Task):
+            return await self._ask_several(ask, first, self._nodes.hedge_s(size_bytes), is_working)
+        self._nodes.record_response(node, (), took_s=self._loop.time() - self._began)
+        return first
+
     async def _ask_several(
         self,
         ask: Callable[[int], Coroutine[Any, Any, Answer | Failure]],
         first: asyncio.Task[Answer | Failure],
         hedge_s: float,
+        is_working: Callable[[int], bool],
     ) -> Answer | Failure:
         """Hedge the request `first`: add another node after every `hedge_s` without a response.
 
@@ -541,6 +671,9 @@ class Attempts:
                     timeout=wait_s if waiting or unreachable else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
+                if not done and any(is_working(node) for node, _ in asked.values()):
+                    wait_s = self._nodes.silence_s / 2
+                    continue
                 if not done and not waiting:
                     retries = self._loop.time() + _SHORTEST_RETRY_S < self._deadline
                     waiting, unreachable = unreachable if retries else [], []
@@ -549,12 +682,10 @@ class Attempts:
                     silent = [other for other, _ in asked.values()]
                     # A node that has not responded yet may have recorded the transaction.
                     self.may_be_recorded |= bool(silent)
-                    outcome = call.result()
-                    if not isinstance(outcome, Failure):
-                        self._nodes.record_response(
-                            self._node, silent, took_s=self._loop.time() - began
-                        )
-                        return outcome
+                    # A decline or a rejection is raised, and is a response too.
+                    if call.exception() or not isinstance(outcome := call.result(), Failure):
+                        self._nodes.record_response(self._node, silent, took_s=self.now() - began)
+                        return call.result()
                     self._nodes.record_response(self._node, silent)
                     has_response |= not outcome.is_unreachable
                     if silent and not has_response:
@@ -637,6 +768,11 @@ class Attempts:
 def node_timeout_ms(attempt_s: float) -> int:
     """Return the timeout to send to a node: the attempt's timeout minus the round trip."""
     return min(MAX_TIMEOUT_MS, max(1, int(_minus_round_trip(attempt_s) * 1000)))
+
+
+def _connect_s(request: Request, attempt_s: float) -> float:
+    # Shorter than the attempt, so that a connect timeout is reported as "not sent".
+    return min(request.backoff * _CONNECT_TIMEOUT_S, _minus_round_trip(attempt_s))
 
 
 def _minus_round_trip(attempt_s: float) -> float:
@@ -734,30 +870,3 @@ def problem_of(response: Response) -> Problem:
         seconds = int(header[:_ENDLESS_DIGITS])
         problem = msgspec.structs.replace(problem, retry_after_s=seconds)
     return problem
-
-
-class Waits:
-    """A client's active timeouts, which all expire when it closes. Use on a single event loop."""
-
-    def __init__(self) -> None:
-        self.is_closed = False
-        self._active: set[asyncio.Timeout] = set()
-
-    @asynccontextmanager
-    async def within(self, seconds: float | None) -> AsyncIterator[None]:
-        """Apply a timeout. Raises TimeoutError when it expires or the client is closed."""
-        if self.is_closed:
-            raise TimeoutError
-        async with asyncio.timeout(seconds) as wait:
-            self._active.add(wait)
-            try:
-                yield
-            finally:
-                self._active.discard(wait)
-
-    def close(self) -> None:
-        """Expire all active timeouts now."""
-        self.is_closed = True
-        for wait in self._active:
-            if not wait.expired():
-                wait.reschedule(0.0)

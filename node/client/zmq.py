@@ -19,6 +19,7 @@ from bitnexus.node.client.retrying import (
     node_timeout_ms,
 )
 from bitnexus.node.client.tracing import begin_attempt
+from bitnexus.node.client.traffic import Progress, Traffic
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.protocol.batch_limits import check_batch
 from bitnexus.node.protocol.outcomes import Wait
@@ -67,6 +68,7 @@ class Ports(NodePicker):
         """Create the transport. A None `client_key` generates a CURVE key. Raises ValueError."""
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
         self._pin = pin
+        self._traffic = Traffic()
         if client_key is None:
             client_key = z85.decode(curve_keypair()[1])
         if len(client_key) != _KEY_BYTES:
@@ -144,6 +146,11 @@ class Ports(NodePicker):
         self, make: Callable[[int], Submit | LookUp], attempts: Attempts, size_bytes: int = 0
     ) -> tuple[PortOutcome, ...]:
         """Return the first response from any node. Raises OutOfTimeError."""
+        progress = Progress(self._traffic, size_bytes, clock=attempts.now, left_s=attempts.left_s())
+
+        def is_working(node: int) -> bool:
+            silent_s = attempts.now() - self._links[node].received_at
+            return silent_s < self.hedge_s(size_bytes) and progress.may_be_in_backlog()
 
         async def ask(node: int) -> tuple[PortOutcome, ...] | Failure:
             link = self._links[node]
@@ -152,7 +159,8 @@ class Ports(NodePicker):
                     if not self._is_checked(node):
                         await self._check_cluster(node, attempts.attempt_s())
                     incarnation = self._pin.incarnation
-                    outcomes = await link.ask(make, attempts.attempt_s())
+                    attempt_s = attempts.attempt_s()
+                    outcomes = await link.ask(make, attempt_s, progress.extensions_s(attempt_s))
             except LinkError as error:
                 is_sent = error.may_be_recorded
                 return Failure(str(error), may_be_recorded=is_sent, is_unreachable=not is_sent)
@@ -161,7 +169,8 @@ class Ports(NodePicker):
                 return Failure(f"{link.address}: {detail}", may_be_recorded=True)
             return outcomes
 
-        return await attempts.first_answer(ask, size_bytes=size_bytes)
+        with progress:
+            return await attempts.first_answer(ask, size_bytes=size_bytes, is_working=is_working)
 
     def _is_checked(self, node: int) -> bool:
         connection = self._links[node].connection

@@ -20,7 +20,7 @@ from zmq.utils import z85
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.http import quote_invalid_url
-from bitnexus.node.client.retrying import Waits
+from bitnexus.node.client.waits import Waits
 from bitnexus.node.config import join_address
 from bitnexus.node.keys.identity import IdentityError, curve_public_z85
 from bitnexus.node.protocol.port_messages import (
@@ -35,7 +35,7 @@ from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Iterator
 
     from bitnexus.node.protocol.port_messages import LookUp, PortOutcome
 
@@ -115,6 +115,7 @@ class _Call:
 
     request: Submit | LookUp
     answer: asyncio.Future[tuple[PortOutcome, ...]]
+    extensions_s: Iterator[float]
     is_sent: bool = False
     received_before: int = 0
     """The number of messages that the link had received when it sent the request."""
@@ -131,6 +132,8 @@ class PortLink:
         self._deadlines = Deadlines[int](self._expire)
         self._last_number = 0
         self._received = 0
+        self.received_at = float("-inf")
+        """The loop's time of the last message from the node."""
         self._connection: _Connection | None = None
         self._connecting = asyncio.Lock()
         self._waits = Waits()
@@ -143,9 +146,15 @@ class PortLink:
         return self._connection
 
     async def ask(
-        self, make: Callable[[int], Submit | LookUp], timeout_s: float
+        self,
+        make: Callable[[int], Submit | LookUp],
+        timeout_s: float,
+        extensions_s: Iterable[float] = (),
     ) -> tuple[PortOutcome, ...]:
-        """Send the request `make(number)` and return its outcomes. Raises LinkError."""
+        """Send the request `make(number)` and return its outcomes. Raises LinkError.
+
+        Each time that the timeout would expire, the next item of `extensions_s` extends it.
+        """
         loop = asyncio.get_running_loop()
         if self._connection is None:
             began = loop.time()
@@ -153,7 +162,7 @@ class PortLink:
             timeout_s -= loop.time() - began
         self._last_number += 1
         number = self._last_number
-        call = _Call(make(number), loop.create_future())
+        call = _Call(make(number), loop.create_future(), iter(extensions_s))
         self._calls[number] = self._unsent[number] = call
         self._deadlines.add(number, timeout_s)
         if len(self._unsent) == 1:
@@ -201,6 +210,7 @@ class PortLink:
     def take(self, message: bytes) -> None:
         """Deliver the responses in a message, ignoring responses to calls that have ended."""
         self._received += 1
+        self.received_at = asyncio.get_running_loop().time()
         try:
             answers = decode_answers(message)
         except DECODE_ERRORS as error:
@@ -248,6 +258,9 @@ class PortLink:
     def _expire(self, number: int) -> None:
         call = self._calls.get(number)
         if call is not None and not call.answer.done():
+            if extra_s := next(call.extensions_s, 0):
+                self._deadlines.add(number, extra_s)
+                return
             detail = f"{self.address} did not respond in time"
             call.answer.set_exception(LinkError(detail, may_be_recorded=call.is_sent))
             # A gateway may have forgotten the connection, which the heartbeats detect much later.

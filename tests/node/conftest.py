@@ -35,9 +35,9 @@ def no_cluster_check_of_scripted_nodes(monkeypatch):
     """Send no status request to a scripted node, because it would take a step of the script."""
     check, read_status = HttpNodes._check_cluster, HttpNodes._read_status
 
-    async def check_other_nodes(nodes, url, attempt_s):
+    async def check_other_nodes(nodes, url, *timing):
         if url not in SCRIPTED_URLS:
-            await check(nodes, url, attempt_s)
+            await check(nodes, url, *timing)
 
     async def status_of_other_nodes(nodes, node):
         url = nodes.urls[node]

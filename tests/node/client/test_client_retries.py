@@ -23,8 +23,8 @@ from bitnexus.node.client.retrying import (
     HttpNodes,
     NodePicker,
     OutOfTimeError,
-    Waits,
 )
+from bitnexus.node.client.waits import Waits
 from tests.node.nowhere import NOWHERE
 from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
 
@@ -140,9 +140,9 @@ async def test_a_node_that_hangs_takes_no_longer_than_the_call_may(monkeypatch):
     bounds = []
     within = Waits.within
 
-    def note(waits, seconds):
+    def note(waits, seconds, *extensions):
         bounds.append(seconds or 0.0)
-        return within(waits, seconds)
+        return within(waits, seconds, *extensions)
 
     monkeypatch.setattr(Waits, "within", note)
     async with ScriptedNode(Silence()) as node, LedgerClient([node.url]) as client:
