@@ -16,6 +16,7 @@ from typing import Final
 import httpx
 
 REQUEST_TIMEOUT_S: Final = 30.0
+_MAX_TIMEOUT_S: Final = 240.0
 _BODY_TIMEOUT_S: Final = 0.2
 _MAX_BODY_BYTES: Final = 64 << 10
 
@@ -29,6 +30,8 @@ class Endpoint:
 
     def __init__(self, url: httpx.URL, proxy: httpx.URL | None = None) -> None:
         self._url = url
+        self._timeout_s = REQUEST_TIMEOUT_S
+        """It doubles after each timeout, because a slow receiver would otherwise never finish."""
         # SSL_CERT_FILE usually names only the cluster's CA, so the public CAs are trusted too.
         tls = httpx.create_ssl_context(trust_env=False)
         tls.load_default_certs()
@@ -43,7 +46,7 @@ class Endpoint:
 
     async def post(self, headers: dict[str, str], body: bytes) -> httpx.Response:
         """Return the response without its body. Raises NoResponseError."""
-        url = self._url
+        url, timeout_s, began = self._url, self._timeout_s, time.monotonic()
         request = httpx.Request("POST", url, content=body, headers={"accept": "*/*", **headers})
         if url.userinfo:
             request = next(httpx.BasicAuth(url.username, url.password).auth_flow(request))
@@ -53,18 +56,21 @@ class Endpoint:
         thread = threading.Thread(target=self._exchange, args=(request, head), daemon=True)
         thread.start()
         try:
-            response = await asyncio.wait_for(asyncio.wrap_future(head), REQUEST_TIMEOUT_S)
-        except (TimeoutError, httpx.TimeoutException) as error:
-            raise NoResponseError(f"no response within {REQUEST_TIMEOUT_S:g} s") from error
+            response = await asyncio.wait_for(asyncio.wrap_future(head), timeout_s)
+        except (TimeoutError, httpx.ReadTimeout, httpx.WriteTimeout) as error:
+            self._timeout_s = min(2 * timeout_s, _MAX_TIMEOUT_S)
+            raise NoResponseError(f"no response within {timeout_s:g} s") from error
         except (httpx.HTTPError, OSError, UnicodeError) as error:
             raise NoResponseError(f"{type(error).__name__} {error}".rstrip()) from error
+        self._timeout_s = max(REQUEST_TIMEOUT_S, min(timeout_s, 2 * (time.monotonic() - began)))
         if thread.is_alive():
             await asyncio.to_thread(thread.join, _BODY_TIMEOUT_S)
         return response
 
     def _exchange(self, request: httpx.Request, head: Future[httpx.Response]) -> None:
         """Report the response's head, and discard its body so that the connection is reusable."""
-        timeouts = request.extensions["timeout"] = httpx.Timeout(REQUEST_TIMEOUT_S).as_dict()
+        timeouts = httpx.Timeout(self._timeout_s, connect=REQUEST_TIMEOUT_S).as_dict()
+        request.extensions["timeout"] = timeouts
         try:
             response = self._transport.handle_request(request)
         except (httpx.HTTPError, OSError, UnicodeError) as error:

@@ -93,11 +93,12 @@ async def test_retry_after_extends_the_delay():
 
 
 @pytest.mark.asyncio
-async def test_silent_receiver_times_out(monkeypatch):
+async def test_silent_receiver_times_out_and_then_gets_more_time(monkeypatch):
     monkeypatch.setattr(endpoint, "REQUEST_TIMEOUT_S", 0.5)
-    async with scripted_sender(None, *["200 x"] * 9) as (sender, _, warnings):
+    async with scripted_sender(None, None, *["200 x"] * 9) as (sender, _, warnings):
         await sender.deliver(WEBHOOK)
     assert "no response within 0.5 s" in warnings[0]
+    assert "no response within 1 s" in warnings[1]
 
 
 def test_webhooks_follow_the_order_of_the_block():
