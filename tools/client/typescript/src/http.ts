@@ -9,7 +9,14 @@ import { CertificateError, UnavailableError, UsageError } from "./errors.js";
 
 /** Shorter than a node's idle timeout, so that no request races with a close. */
 const KEEP_ALIVE_MS = 60_000;
-const MAX_CONNECTIONS = 64;
+/** Silence is counted in ticks, so a stall of the application's own event loop counts as one tick at most. */
+const TICK_MS = 250;
+const SUSPICIOUS_MS = 500;
+/** Each part of a response with this size restarts the attempt's timer. */
+const PROGRESS_BYTES = 1024;
+/** Socket buffers hide the progress of an upload, so large uploads get the time that a slow link needs. */
+const LARGE_UPLOAD_BYTES = 32 * 1024;
+const SLOWEST_BYTES_PER_MS = 16;
 
 export interface HttpRequest {
   method: string;
@@ -18,17 +25,34 @@ export interface HttpRequest {
   body?: string;
   /** If true, a successful response is returned unread, on a connection of its own. */
   isStream?: boolean;
+  /** If true, the request does not keep the process alive. */
+  isProbe?: boolean;
+}
+
+export interface Limits {
+  /** The longest time without progress. */
+  silenceMs: number;
+  /** The end of the call, as a value of `performance.now`. */
+  deadline: number;
+  signal?: AbortSignal;
+  /** Is called repeatedly while the response is late. The attempt fails if it resolves with true. */
+  isFrozen?: () => Promise<boolean>;
 }
 
 /** One attempt of a request. */
 export class Exchange {
   /** True once the node may have received the request. */
   wasSent = false;
+  receivedBytes = 0;
   socket?: Socket;
 }
 
 export class Endpoint {
   readonly url: string;
+  /** Increases whenever the node sends a part of any response. */
+  receivedParts = 0;
+  /** The size of the request bodies in flight. */
+  #uploadBytes = 0;
   readonly #protocol: typeof http | typeof https;
   readonly #agent: http.Agent;
   readonly #ca?: string;
@@ -40,17 +64,18 @@ export class Endpoint {
     this.url = url.replace(/\/+$/, "");
     this.#protocol = url.startsWith("https:") ? https : http;
     this.#ca = ca;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: KEEP_ALIVE_MS, maxSockets: MAX_CONNECTIONS, ca });
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: KEEP_ALIVE_MS, ca });
   }
 
   /** Sends a request once, and returns the response and its body. Throws UnavailableError. */
-  send(request: HttpRequest, exchange: Exchange, timeoutMs: number, signal?: AbortSignal): Promise<[http.IncomingMessage, string]> {
-    const { method, headers, body, isStream } = request;
+  send(request: HttpRequest, exchange: Exchange, limits: Limits): Promise<[http.IncomingMessage, string]> {
+    const { method, headers, body, isStream, isProbe } = request;
+    const { signal } = limits;
     const path = new URL(this.url).pathname.replace(/\/$/, "") + request.path;
     const outgoing = this.#protocol.request(this.url, { method, path, headers, ca: this.#ca, agent: isStream ? false : this.#agent });
     return new Promise((resolve, reject) => {
       const fail = (cause: NodeJS.ErrnoException) => {
-        clearTimeout(timer);
+        timer.stop();
         signal?.removeEventListener("abort", abort);
         outgoing.destroy();
         const detail = cause.message || cause.code;
@@ -58,25 +83,32 @@ export class Endpoint {
         else reject(new CertificateError(`${detail}. Pass the cluster's CA as \`ca\`, and use a host name that the certificate lists`, { cause }));
       };
       const abort = () => fail(new Error("the call was aborted"));
-      const timer = setTimeout(() => fail(new Error(`no response within ${Math.round(timeoutMs)} ms`)), timeoutMs);
+      const timer = this.#startTimer(request, exchange, limits, (detail) => fail(new Error(detail)));
       if (signal) setMaxListeners(0, signal); // any number of calls can share a signal
       signal?.addEventListener("abort", abort);
       outgoing.on("close", () => signal?.removeEventListener("abort", abort));
       outgoing.on("error", fail);
       outgoing.on("socket", (socket) => {
         exchange.socket = socket;
+        if (isProbe) socket.unref();
         if (!socket.connecting) exchange.wasSent = true;
         else socket.once(this.#protocol === https ? "secureConnect" : "connect", () => (exchange.wasSent = true));
       });
       outgoing.on("response", (response) => {
         const chunks: Buffer[] = [];
+        const receive = (chunk: Buffer) => {
+          chunks.push(chunk);
+          exchange.receivedBytes += chunk.length;
+          this.receivedParts++;
+        };
         const finish = () => {
-          clearTimeout(timer);
+          timer.stop();
+          this.receivedParts++;
           resolve([response, Buffer.concat(chunks).toString()]);
         };
         response.on("error", fail);
         if (isStream && response.statusCode === 200) finish();
-        else response.on("data", (chunk) => chunks.push(chunk)).on("end", finish);
+        else response.on("data", receive).on("end", finish);
       });
       outgoing.end(body);
     });
@@ -86,5 +118,37 @@ export class Endpoint {
   discard(exchange: Exchange): void {
     exchange.socket?.destroy();
     for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  }
+
+  /** Calls `expire` once a request exceeds its limits. */
+  #startTimer({ body = "", isProbe }: HttpRequest, exchange: Exchange, limits: Limits, expire: (detail: string) => void) {
+    const [began, bodyBytes] = [performance.now(), Buffer.byteLength(body)];
+    let timer: NodeJS.Timeout | undefined;
+    let [silentMs, countedBytes] = [0, 0];
+    let uploadMs: number | undefined;
+    const schedule = () => {
+      const stepMs = Math.max(1, Math.ceil(Math.min(TICK_MS, limits.silenceMs + (uploadMs ?? 0) - silentMs, limits.deadline - performance.now())));
+      timer = setTimeout(tick, stepMs, stepMs);
+      if (isProbe) timer.unref();
+    };
+    const tick = (stepMs: number) => {
+      const leftMs = limits.deadline - performance.now();
+      silentMs += stepMs;
+      if (exchange.receivedBytes >= countedBytes + PROGRESS_BYTES) [silentMs, countedBytes] = [0, exchange.receivedBytes];
+      if (silentMs >= limits.silenceMs && exchange.wasSent && this.#uploadBytes >= LARGE_UPLOAD_BYTES) {
+        uploadMs ??= Math.min(this.#uploadBytes / SLOWEST_BYTES_PER_MS, leftMs / 2); // the other half remains for a retry
+      }
+      if (leftMs <= 0 || silentMs >= limits.silenceMs + (uploadMs ?? 0)) return expire(`no response within ${Math.round(performance.now() - began)} ms`);
+      if (silentMs >= SUSPICIOUS_MS) void limits.isFrozen?.().then((isFrozen) => isFrozen && timer && expire("no response to a liveness check"));
+      schedule();
+    };
+    const stop = () => {
+      if (timer) this.#uploadBytes -= bodyBytes;
+      clearTimeout(timer);
+      timer = undefined;
+    };
+    this.#uploadBytes += bodyBytes;
+    schedule();
+    return { stop };
   }
 }

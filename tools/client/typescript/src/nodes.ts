@@ -5,7 +5,9 @@ import { checked, queryString } from "./arguments.js";
 import { CertificateError, LedgerClientError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
 import type { Problem } from "./generated.js";
 import { Endpoint, Exchange } from "./http.js";
+import { NodePicker, SLOW_MS } from "./picker.js";
 import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
+import { MAX_IN_FLIGHT, RequestQueue } from "./queue.js";
 
 export interface LedgerOptions {
   /** The URLs of the cluster's nodes. */
@@ -19,7 +21,7 @@ export interface LedgerOptions {
   incarnation?: string | undefined;
   /** The limit for a call, including its retries. The default is 30,000. */
   timeout_ms?: number | undefined;
-  /** The time after which a call moves from a silent node to the next node. The default is 5,000. */
+  /** The time without progress after which a call moves to the next node. The default is 5,000. */
   attempt_timeout_ms?: number | undefined;
 }
 
@@ -48,23 +50,29 @@ const LONGEST_PAUSE_MS = 1000;
 const SHORTEST_RETRY_MS = 50;
 /** The longest timeout that a node accepts. */
 const MAX_ATTEMPT_MS = 60_000;
+const MAX_BACKOFF = 8;
 const MAX_TIMER_MS = 2 ** 31 - 1;
+const PROBE_TIMEOUT_MS = 2000;
+/** The share of its timeout that a call can spend in the queue. A write that is sent later would probably end as unknown. */
+const QUEUE_SHARE = 0.9;
 
 /** The retry state of one call. */
 export class Call {
   readonly deadline: number;
+  readonly queueDeadline: number;
   /** True if any attempt so far may have recorded something. */
   mayBeRecorded = false;
   /** The node of the latest attempt. */
   node = 0;
   /** The id of the latest request that a node may have received. */
   requestId?: string;
-  /** For each node: its failures, and the earliest time of its next attempt. */
-  readonly states: { failures: Failure[]; readyAt: number }[];
+  /** For each node: its failures, the earliest time of its next attempt, and a factor for that attempt's timeout. */
+  readonly states: { failures: Failure[]; readyAt: number; backoff: number }[];
 
   constructor(count: number, timeoutMs: number, readonly signal?: AbortSignal) {
     this.deadline = performance.now() + timeoutMs;
-    this.states = Array.from({ length: count }, () => ({ failures: [], readyAt: 0 }));
+    this.queueDeadline = performance.now() + timeoutMs * QUEUE_SHARE;
+    this.states = Array.from({ length: count }, () => ({ failures: [], readyAt: 0, backoff: 1 }));
   }
 
   /** Adds the request id to an error of the client, and returns the error. */
@@ -79,8 +87,8 @@ export class Nodes {
   readonly #options: LedgerOptions;
   #clusterId?: string;
   #incarnation?: string;
-  /** The node at which the next attempt starts. */
-  #current = 0;
+  readonly #picker: NodePicker;
+  readonly #queue = new RequestQueue();
 
   constructor(options: LedgerOptions) {
     const { urls, token, ca, cluster_id, incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
@@ -88,6 +96,7 @@ export class Nodes {
     if (token !== undefined && !/^[!-~]+$/.test(token)) throw new UsageError("token: must be one word of ASCII characters");
     if (ca?.includes("-----BEGIN ") === false) throw new UsageError('ca: must be PEM text, as from readFileSync(path, "utf8")');
     this.#endpoints = urls.map((url) => new Endpoint(url.trim(), ca));
+    this.#picker = new NodePicker(urls.length, { status: (node) => this.#status(node), ping: (node) => this.#ping(node) });
     this.#clusterId = cluster_id;
     this.#incarnation = incarnation ?? cluster_id; // a cluster's id is also its first incarnation
   }
@@ -102,19 +111,24 @@ export class Nodes {
 
   /** Tries the nodes until one returns a final response, the time is up, or no node is left. */
   async send<T>(request: Request<T>, call: Call): Promise<T> {
-    if (this.#incarnation === undefined && request.path !== CLUSTER_PATH) await this.#pin(call);
-    for (;;) {
-      await this.#awaitNode(call);
-      const endpoint = this.#endpoints[call.node];
-      const exchange = new Exchange();
+    for (let isRetry = false; ; isRetry = true) {
+      const queuedMs = await this.#awaitTurn(call, isRetry);
+      const [endpoint, exchange, began] = [this.#endpoints[call.node], new Exchange(), performance.now()];
+      const needsPin = this.#incarnation === undefined && request.path !== CLUSTER_PATH;
       try {
-        return await this.#attempt(endpoint, exchange, request, call);
+        call.signal?.throwIfAborted();
+        if (!needsPin) return await this.#attempt(endpoint, exchange, request, call);
+        await this.#attempt(endpoint, exchange, this.#pinRequest(), call);
       } catch (error) {
         if (!(error instanceof Failure)) throw call.identify(error);
         if (!error.isFromNode) endpoint.discard(exchange);
-        call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && request.uuids !== undefined;
+        call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && !needsPin && request.uuids !== undefined;
+        // A signal is often a deadline. The node has wasted the call, unless the queue took most of its time.
+        if (call.signal?.aborted && performance.now() - began >= Math.max(SLOW_MS, queuedMs)) this.#picker.leave(call.node);
         call.signal?.throwIfAborted();
         this.noteFailure(call, error);
+      } finally {
+        this.#queue.release();
       }
     }
   }
@@ -127,55 +141,64 @@ export class Nodes {
     for (const other of failure.isOverload ? call.states : [state]) other.readyAt = Math.max(other.readyAt, readyAt);
     if (failure.isPermanent && state.failures.at(-1)?.isPermanent) state.readyAt = Infinity;
     state.failures.push(failure);
-    if (this.#current === call.node && !failure.isOverload) this.#current = (call.node + 1) % call.states.length;
+    if (!failure.isOverload) this.#picker.leave(call.node);
     failure.error.message = `${this.#endpoints[call.node].url}: ${failure.message}`;
     if (call.states.every((one) => one.readyAt === Infinity)) throw call.identify(failure.error);
   }
 
-  async #pin(call: Call): Promise<void> {
+  #pinRequest(): Request<void> {
     const read = (cluster: { cluster_id: string; incarnation: string }) => {
       expectMatch([cluster.cluster_id, cluster.incarnation].every((hash) => /^[0-9a-f]{64}$/.test(hash)));
       this.#clusterId ??= cluster.cluster_id;
       this.#incarnation ??= cluster.incarnation;
     };
-    await this.send({ path: CLUSTER_PATH, read }, call);
+    return { path: CLUSTER_PATH, read };
   }
 
-  /** Chooses the node that is ready first, and waits for it. Throws UnavailableError if that takes too long. */
-  async #awaitNode(call: Call): Promise<void> {
+  /** Waits for the backoff and for a slot, and then chooses the node. Returns the time in the queue. Throws UnavailableError. */
+  async #awaitTurn(call: Call, isRetry: boolean): Promise<number> {
     const { states, signal } = call;
     const now = performance.now();
     const readyAt = Math.max(now, Math.min(...states.map((state) => state.readyAt)));
     const errors = states.flatMap(({ failures }) => failures.slice(-1).map((failure) => failure.error));
-    if (errors.length > 0 && readyAt + SHORTEST_RETRY_MS >= call.deadline) {
-      const Unavailable = errors.some((error) => error instanceof LedgerFullError) ? LedgerFullError : UnavailableError;
-      throw call.identify(new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] }));
+    if (errors.length === 0 || readyAt + SHORTEST_RETRY_MS < call.deadline) {
+      if (readyAt > now) await sleep(Math.min(Math.ceil(readyAt - now), MAX_TIMER_MS), null, { signal }).catch(() => signal?.throwIfAborted());
+      if (await this.#queue.acquire(Math.min(call.queueDeadline - readyAt, MAX_TIMER_MS), isRetry, signal)) {
+        const admittedAt = Math.max(readyAt, performance.now());
+        call.node = this.#picker.order().find((node) => states[node].readyAt <= admittedAt) ?? 0;
+        return admittedAt - readyAt;
+      }
+      signal?.throwIfAborted();
+      errors.push(new Error(`timed out in the client's queue, behind ${MAX_IN_FLIGHT} requests in flight. Start fewer calls at once, or raise timeout_ms`));
     }
-    call.node = states.map((_, step) => (this.#current + step) % states.length).find((node) => states[node].readyAt <= readyAt) ?? 0;
-    if (readyAt > now) await sleep(Math.min(Math.ceil(readyAt - now), MAX_TIMER_MS), null, { signal }).catch(() => signal?.throwIfAborted());
-    signal?.throwIfAborted();
+    const Unavailable = errors.some((error) => error instanceof LedgerFullError) ? LedgerFullError : UnavailableError;
+    throw call.identify(new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] }));
   }
 
   async #attempt<T>(endpoint: Endpoint, exchange: Exchange, request: Request<T>, call: Call): Promise<T> {
     const { method = "GET", body, uuids, isStream } = request;
-    const { token, attempt_timeout_ms = 5000 } = this.#options;
-    const timeoutMs = Math.max(1, Math.min(call.deadline - performance.now(), attempt_timeout_ms, MAX_ATTEMPT_MS));
+    const { node, deadline, signal } = call;
+    const [state, began] = [call.states[node], performance.now()];
+    const timeoutMs = Math.max(1, Math.min(deadline - began, state.backoff * (this.#options.attempt_timeout_ms ?? 5000), MAX_ATTEMPT_MS));
     // The node's timeout ends earlier, so that its response can still arrive.
     const timeout_ms = isStream || request.path === CLUSTER_PATH ? undefined : Math.ceil(timeoutMs - Math.min(500, timeoutMs / 10));
     const path = `${request.path}?${queryString({ ...request.query, timeout_ms })}`.replace(/\?$/, "");
     const incarnation = this.#incarnation;
-    const requestId = REQUEST_ID_PREFIX + randomUUID();
-    const headers: Record<string, string> = { "x-request-id": requestId };
-    if (token) headers.authorization = `Bearer ${token}`;
+    const headers = this.#headers();
+    const requestId = headers["x-request-id"];
     if (body) headers["content-type"] = "application/json";
-    if (this.#clusterId) headers["bitnexus-cluster-id"] = this.#clusterId;
-    if (incarnation) headers["bitnexus-incarnation"] = incarnation;
+    // A call abandons each node early only once, because all nodes may stall in turn.
+    const isFrozen = state.failures.length === 0 ? () => this.#picker.leaveIfFrozen(node) : undefined;
+    const limits = { silenceMs: timeoutMs, deadline, signal, isFrozen };
 
-    const [response, text] = await endpoint.send({ method, path, headers, body, isStream }, exchange, timeoutMs, call.signal).catch((error) => {
+    const [response, text] = await endpoint.send({ method, path, headers, body, isStream }, exchange, limits).catch((error) => {
+      // As in RFC 6298 §5.5. Otherwise, work that needs more than one timeout would restart forever.
+      if (performance.now() - began > 0.9 * timeoutMs) state.backoff = Math.min(2 * state.backoff, MAX_BACKOFF);
       if (exchange.wasSent) call.requestId = requestId;
       throw error instanceof UnavailableError ? new Failure(error, { isPermanent: error instanceof CertificateError }) : error;
     });
     const status = response.statusCode ?? 0;
+    if (status < 500 && status !== 429) this.#picker.noteResponse(node, performance.now() - began);
     // A proxy can replace the id or add its own, and older nodes return none.
     const echoes = String(response.headers["x-request-id"] ?? "").match(/[^\s,]+/g) ?? [requestId];
     const clientIds = echoes.filter((echo) => echo.startsWith(REQUEST_ID_PREFIX));
@@ -197,6 +220,33 @@ export class Nodes {
       throw new Failure(new UnavailableError(problem.detail), { mayBeRecorded: false });
     }
     throw error;
+  }
+
+  #headers(): Record<string, string> {
+    const headers: Record<string, string> = { "x-request-id": REQUEST_ID_PREFIX + randomUUID() };
+    if (this.#options.token) headers.authorization = `Bearer ${this.#options.token}`;
+    if (this.#clusterId) headers["bitnexus-cluster-id"] = this.#clusterId;
+    if (this.#incarnation) headers["bitnexus-incarnation"] = this.#incarnation;
+    return headers;
+  }
+
+  async #status(node: number): Promise<{ node: string; leader: string }> {
+    const status = JSON.parse(await this.#probe(node, CLUSTER_PATH));
+    expectMatch(status.node && status.leader);
+    return status;
+  }
+
+  #ping(node: number): () => boolean {
+    const before = this.#endpoints[node].receivedParts;
+    this.#probe(node, "/livez").catch(() => {}); // a failed probe receives nothing
+    return () => this.#endpoints[node].receivedParts > before;
+  }
+
+  /** Sends a background request that bypasses the queue, and returns the body. */
+  async #probe(node: number, path: string): Promise<string> {
+    const limits = { silenceMs: PROBE_TIMEOUT_MS, deadline: performance.now() + PROBE_TIMEOUT_MS };
+    const [, text] = await this.#endpoints[node].send({ method: "GET", path, headers: this.#headers(), isProbe: true }, new Exchange(), limits);
+    return text;
   }
 
   /** Moves the pin to a node's newest incarnation if that descends from the pinned incarnation. */

@@ -11,6 +11,7 @@ interface Command {
   ca_file: string | null;
   timeout_s: number;
   attempt_timeout_s: number;
+  abort_s?: number;
   transfers: { id: string | null; from: string; to: string; amount: string; currency: string; reference: string }[];
   account: string;
   id: string;
@@ -23,6 +24,7 @@ const OUTCOMES = [
   [client.RejectedError, "rejected"],
   [client.UnavailableError, "unavailable"],
   [client.ProtocolError, "unavailable"], // for a write, it promises that nothing was recorded
+  [DOMException, "unavailable"], // a signal's reason promises the same
   [client.UnknownOutcomeError, "unknown"],
 ] as const;
 
@@ -33,10 +35,10 @@ function outcomeOf(result: unknown): { outcome: string; id?: string } {
   return { outcome: result instanceof Error ? (OUTCOMES.find(([type]) => result instanceof type)?.[1] ?? "crash") : status, id };
 }
 
-async function run(command: Command): Promise<object[] | undefined> {
+async function run(command: Command, signal?: AbortSignal): Promise<object[] | undefined> {
   const transfers = command.transfers?.map(({ id, ...rest }) => (id === null ? rest : { id, ...rest }));
   const operations = transfers?.map((transfer) => ({ transfer }));
-  const options = { timeout_ms: command.timeout_s * 1000 };
+  const options = { timeout_ms: command.timeout_s * 1000, ...(signal && { signal }) };
   switch (command.op) {
     case "connect": {
       const { urls, token, ca_file, attempt_timeout_s } = command;
@@ -51,9 +53,9 @@ async function run(command: Command): Promise<object[] | undefined> {
     case "group":
       return (await ledger.atomic(operations, options)).map(outcomeOf);
     case "account":
-      return [{ ...(await ledger.account(command.account)), outcome: "found" }];
+      return [{ ...(await ledger.account(command.account, {}, { signal })), outcome: "found" }];
     case "get_transfer":
-      return [outcomeOf(await ledger.getTransfer(command.id))];
+      return [outcomeOf(await ledger.getTransfer(command.id, {}, { signal }))];
   }
 }
 
@@ -64,11 +66,12 @@ function failed({ op, transfers }: Command, error: unknown): object {
   return { error: isUnreadable ? "unknown" : outcomeOf(error).outcome, detail: String(error) };
 }
 
-console.log(JSON.stringify({ modes: { promises: 12 }, owns_connections: true }));
+console.log(JSON.stringify({ modes: { promises: 12 }, owns_connections: true, aborting_modes: ["promises"], burst_mode: "promises" }));
 createInterface({ input: process.stdin })
   .on("line", async (line) => {
     const command: Command = JSON.parse(line);
-    const reply = await run(command).then((results) => ({ results }), (error) => failed(command, error));
+    const signal = command.abort_s ? AbortSignal.timeout(Math.ceil(command.abort_s * 1000)) : undefined;
+    const reply = await run(command, signal).then((results) => ({ results }), (error) => failed(command, error));
     console.log(JSON.stringify({ n: command.n, ...reply }));
   })
   .on("close", () => process.exit());

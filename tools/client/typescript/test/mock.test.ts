@@ -25,11 +25,13 @@ const stream = (text: string): Step => (response) => response.writeHead(200, { "
 const block = (index: number) => `id: ${index}\ndata: ${JSON.stringify({ index, hash: `hash${index}`, transactions: [] })}\n\n`;
 const incarnations = (...list: string[]) => problem(421, "incarnation-mismatch", {}, { "bitnexus-incarnations": list.join(", ") });
 
-/** Starts a server that takes one step for each request, and repeats its last step. */
+/** Starts a server that takes one step for each request, and repeats its last step. The client's background probes take no step. */
 async function node(t: TestContext, ...steps: Step[]) {
   const requests: Received[] = [];
   const server = createServer(async (incoming, response) => {
+    if (incoming.url === "/livez") return response.end();
     const request = Object.assign(incoming, { body: (await incoming.toArray()).join(""), at: performance.now() });
+    if (incoming.url === "/api/v1/cluster" && incoming.headers["bitnexus-cluster-id"]) return response.end("{}");
     steps[Math.min(requests.push(request), steps.length) - 1](response, request);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
