@@ -41,12 +41,16 @@ class Nodes:
         self._options = {"token": operator, "ca_file": str(self.ca_file), "timeout_s": PATIENCE_S}
         self.ledger = self._client(self.ports)
 
+    async def status(self):
+        """Return the cluster's status once it has a leader."""
+        async with asyncio.timeout(PATIENCE_S):
+            while (status := await self.ledger.cluster()).leader is None:
+                await self.ledger.accounts_page(limit=1)  # a linearizable read waits for a leader
+        return status
+
     async def kill_leader(self):
         """Kill the leader, and restart it once the other nodes have elected a successor."""
-        async with asyncio.timeout(PATIENCE_S):
-            while (leader := (await self.ledger.cluster()).leader) is None:
-                await self.ledger.accounts_page(limit=1)  # a linearizable read waits for a leader
-        process = self.processes[leader]
+        process = self.processes[(await self.status()).leader]
         await process.kill()
         await self.ledger.accounts_page(limit=1)
         await process.start()

@@ -10,6 +10,10 @@ RECORDED = {"posted", "declined"}
 NOT_RECORDED = {"rejected", "unavailable", "not_found", "conflict"}
 
 
+class ViolationError(AssertionError):
+    """The client gave a false answer, misused a connection, or made no progress."""
+
+
 @dataclass
 class Call:
     """A line to the driver, its reply, and the times at which they were sent and received."""

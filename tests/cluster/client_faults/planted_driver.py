@@ -3,7 +3,7 @@
 import sys
 from types import SimpleNamespace
 
-from bitnexus.node.client import accounts, blocking, http, retrying, socket_stream
+from bitnexus.node.client import accounts, blocking, http, leader, retrying, socket_stream, traffic
 from bitnexus.node.protocol.input import uuid7
 from tests.cluster.client_faults import python_driver
 
@@ -46,6 +46,19 @@ def responses_are_not_checked():
     """Only the request id is compared, although an older node returns none."""
     check, anonymous = retrying._check_response, SimpleNamespace(subjects=())
     retrying._check_response = lambda url, _, *rest: check(url, anonymous, *rest)
+
+
+def an_aborted_call_keeps_its_node():
+    retrying.SLOW_S = float("inf")
+
+
+def readers_never_try_the_leader():
+    leader.LeaderFinder.note_response = lambda *_: None
+    retrying.SILENCE_S = 60  # on a busy machine, a hedged request would hide the defect
+
+
+def a_burst_is_sent_at_once():
+    traffic.MAX_IN_FLIGHT = 10**6
 
 
 if __name__ == "__main__":

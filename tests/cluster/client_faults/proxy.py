@@ -12,6 +12,7 @@ from collections import deque
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from time import monotonic
 from urllib.parse import unquote
 
 from bitnexus import id_to_uuid
@@ -42,6 +43,14 @@ class Message:
         return self.head.partition(b"\r\n")[0].decode()
 
 
+@dataclass(frozen=True)
+class Arrival:
+    """A request for a ledger route, on its way to the node at `port`."""
+
+    port: int
+    subjects: set
+
+
 class Connection:
     """A client's connection to the proxy of one node."""
 
@@ -59,6 +68,11 @@ class Proxy:
         self.random, self.faults, self.rate = None, (), 0
         self.forgotten_requests = 0
         """The number of requests that arrived on forgotten connections."""
+        self.hanging = {}
+        """For a node's port, a part of the paths to which the node never responds."""
+        self.delays = {}
+        """For a node's port, a function from the node's response time to an additional delay."""
+        self.arrivals, self.accepted, self.slowest_s = [], 0, 0
         self._nodes, self._report, self._trace = nodes, report, trace
         self._checks_connections = checks_connections
         self._tls = ssl.create_default_context(cafile=nodes.ca_file)
@@ -74,7 +88,7 @@ class Proxy:
         async with AsyncExitStack() as stack:
             for port in self._nodes.ports:
                 for scheme, context in ("http", None), ("https", tls):
-                    serving = stream_server(partial(self._serve, port), ssl=context)
+                    serving = stream_server(partial(self._serve, port), ssl=context, backlog=1024)
                     server = await stack.enter_async_context(serving)
                     own_port = server.sockets[0].getsockname()[1]
                     self.urls[scheme].append(f"{scheme}://127.0.0.1:{own_port}")
@@ -93,6 +107,7 @@ class Proxy:
     async def _serve(self, node_port, reader, writer):
         connection = Connection(reader, writer, node_port)
         self._connections.add(connection)
+        self.accepted += 1
         try:
             with suppress(*BROKEN):
                 while await self._exchange(connection, await read_message(reader)):
@@ -111,6 +126,12 @@ class Proxy:
         if connection.is_forgotten:
             self.forgotten_requests += 1
             return await ignore(connection)
+        port = connection.node_port
+        if "/ledger/" in request.line:
+            self.arrivals.append(Arrival(port, subjects(request)))
+        if port in self.hanging and self.hanging[port] in request.line:
+            self._trace(f"proxy {port}: hanging: {request.line}")
+            return await ignore(connection)
         if (barrier := self._barrier) is not None and "/ledger/" in request.line:
             await barrier.wait()
             self._barrier = None
@@ -124,7 +145,11 @@ class Proxy:
         if fault == "narrow_token" and request.body:
             tokens = self._nodes.token.encode(), self._nodes.narrow_token.encode()
             request = Message(request.head.replace(*tokens), request.body)
+        began = monotonic()
         response = await self._forward(connection, request)
+        if port in self.delays:
+            await asyncio.sleep(self.delays[port](monotonic() - began))
+        self.slowest_s = max(self.slowest_s, monotonic() - began)
         return await self._respond(connection, request, response, fault)
 
     async def _respond(self, connection, request, response, fault):

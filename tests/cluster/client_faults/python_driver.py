@@ -137,7 +137,11 @@ class Tasks:
     def submit(self, request):
         async def run():
             with replying(request) as values:
-                values.append(await start(self._client, request))
+                try:
+                    async with asyncio.timeout(request.get("abort_s")) as limit:
+                        values.append(await start(self._client, request))
+                except TimeoutError as error:
+                    raise TimeoutError("signal" if limit.expired() else error) from error
 
         asyncio.run_coroutine_threadsafe(run(), self._loop)
 
@@ -156,7 +160,23 @@ class Signals(Threads):
     def submit(self, request):
         random = Random(request["n"])
         is_calm = request.get("is_calm") or random.random() < 0.5
-        call(self.ledger, request, nullcontext() if is_calm else interrupted(random))
+        context = nullcontext() if is_calm else interrupted(random)
+        call(self.ledger, request, alarm(request["abort_s"]) if "abort_s" in request else context)
+
+
+@contextmanager
+def alarm(seconds):
+    """Raise an exception after `seconds`, as the time limit of a task queue does."""
+
+    def handle(*_):
+        raise TimeoutError("signal")
+
+    signal.signal(signal.SIGALRM, handle)
+    signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 @contextmanager
@@ -230,7 +250,9 @@ MODES = {"threads": Threads, "tasks": Tasks, "signals": Signals, "forks": Forks}
 
 
 def main():
-    send({"modes": {name: mode.lanes for name, mode in MODES.items()}, "owns_connections": True})
+    lanes = {name: mode.lanes for name, mode in MODES.items()}
+    roles = {"aborting_modes": ["tasks", "signals"], "burst_mode": "tasks"}
+    send({"modes": lanes, "owns_connections": True} | roles)
     mode = None
     for request in map(json.loads, sys.stdin):
         if request["op"] != "connect":

@@ -5,8 +5,9 @@ import sys
 import pytest
 import pytest_asyncio
 
-from tests.cluster.client_faults.generator import PYTHON_DRIVER, ViolationError, search_at
+from tests.cluster.client_faults.generator import OUTCOMES, PYTHON_DRIVER, ViolationError, search_at
 from tests.cluster.client_faults.nodes import running_nodes
+from tests.cluster.client_faults.progress import burst, hanging_node, slow_follower
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="module")]
 
@@ -25,8 +26,12 @@ def thorough(*values):
 
 @pytest.mark.parametrize("seed", [0, *map(thorough, range(1, 8))])
 async def test_the_python_client_gives_no_false_answer(nodes, seed):
-    outcomes = await search_at(nodes, PYTHON_DRIVER, [seed])
-    assert {"posted", "declined", "conflict", "rejected", "unknown", "found"} <= set(outcomes)
+    assert set(await search_at(nodes, PYTHON_DRIVER, [seed], progress=())) >= OUTCOMES
+
+
+@pytest.mark.parametrize("seed", [0, *map(thorough, range(1, 4))])
+async def test_the_python_client_makes_progress(nodes, seed):
+    await search_at(nodes, PYTHON_DRIVER, [seed], profiles=[], kills=False)
 
 
 @pytest.mark.parametrize(
@@ -49,4 +54,19 @@ async def test_the_python_client_gives_no_false_answer(nodes, seed):
 async def test_a_planted_defect_is_found(nodes, defect, mode, profiles, violation):
     driver, options = [*PLANTED_DRIVER, defect], {"modes": [mode], "profiles": profiles * 5}
     with pytest.raises(ViolationError, match=violation):
-        await search_at(nodes, driver, range(10), **options, kills=False)
+        await search_at(nodes, driver, range(10), **options, kills=False, progress=())
+
+
+@pytest.mark.parametrize(
+    ("defect", "mode", "kind", "violation"),
+    [
+        ("an_aborted_call_keeps_its_node", "signals", hanging_node, "only the hanging node"),
+        thorough("an_aborted_call_keeps_its_node", "tasks", hanging_node, "only the hanging node"),
+        thorough("readers_never_try_the_leader", "signals", slow_follower, "on the slow follower"),
+        thorough("a_burst_is_sent_at_once", "tasks", burst, "a burst resent"),
+    ],
+)
+async def test_a_planted_lack_of_progress_is_found(nodes, defect, mode, kind, violation):
+    options = {"modes": [mode], "profiles": [], "kills": False, "progress": [kind]}
+    with pytest.raises(ViolationError, match=violation):
+        await search_at(nodes, [*PLANTED_DRIVER, defect], range(10), **options)
