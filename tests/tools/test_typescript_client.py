@@ -22,8 +22,9 @@ from bitnexus.node import VERSION
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import NodeConfig
-from tests.cluster.client_faults.generator import ViolationError, search_at
+from tests.cluster.client_faults.generator import OUTCOMES, ViolationError, search_at
 from tests.cluster.client_faults.nodes import running_nodes
+from tests.cluster.client_faults.progress import burst, hanging_node, slow_follower
 from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
 from tests.programs import require_npm_packages, require_program
@@ -31,6 +32,24 @@ from tools.packages import cluster
 
 PACKAGE = Path("tools/client/typescript")
 GUIDE = (ROOT / "docs/typescript.md").read_text(encoding="utf-8")
+APPS_GUIDE = (ROOT / "docs/typescript-apps.md").read_text(encoding="utf-8")
+NPM = {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
+COMPARE_COPIES = """
+const { equal } = require("node:assert/strict");
+const [plain, minified] = [require("bitnexus-ledger-client"), require("./minified.cjs")];
+const names = Object.keys(plain).filter((name) => name.endsWith("Error"));
+for (const name of names) {
+  const error = new minified[name]([new Error("cause")]);
+  equal(error.name, name);
+  for (const other of names) {
+    equal(error instanceof plain[other], minified[other].prototype.isPrototypeOf(error), other);
+  }
+  class Own extends plain[name] {}
+  equal(error instanceof Own || null instanceof plain[name], false);
+  equal(new Own([error]) instanceof Own, true);
+}
+console.log(names.length);
+"""
 TO_UUIDS = """
 const { idToUuid } = require("bitnexus-ledger-client");
 const convert = (id) => { try { return idToUuid(id); } catch (error) { return error.name; } };
@@ -90,6 +109,11 @@ def test_the_package_has_the_version_of_the_ledger():
 @pytest.mark.asyncio
 async def test_client_with_scripted_servers(built):
     await run("node", "test/dist/mock.test.js", cwd=built)
+
+
+@pytest.mark.asyncio
+async def test_client_with_slow_nodes_in_virtual_time(built):
+    await run("node", "test/dist/slowness.test.js", cwd=built)
 
 
 @pytest.mark.cluster
@@ -153,8 +177,14 @@ def thorough(*values):
 @pytest.mark.parametrize("seed", [0, *map(thorough, range(1, 8))])
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_fault_generator_finds_no_false_answer(built, nodes, seed):
-    outcomes = await search_at(nodes, ["node", str(built / "test/dist/driver.js")], [seed])
-    assert {"posted", "declined", "conflict", "rejected", "unknown", "found"} <= set(outcomes)
+    assert set(await search_at(nodes, driver_of(built), [seed], progress=())) >= OUTCOMES
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("seed", [1, *map(thorough, [0, 2, 3])])
+@pytest.mark.asyncio(loop_scope="module")
+async def test_the_client_makes_progress_after_faults(built, nodes, seed):
+    await search_at(nodes, driver_of(built), [seed], profiles=[], kills=False)
 
 
 @pytest.mark.cluster
@@ -178,16 +208,48 @@ async def test_the_fault_generator_finds_no_false_answer(built, nodes, seed):
 async def test_the_fault_generator_finds_a_planted_defect(
     built, nodes, tmp_path, file, code, defect, faults, violation
 ):
-    package = shutil.copytree(built, tmp_path / "planted", symlinks=True)
-    source = package / "dist" / f"{file}.js"
-    assert 1 == source.read_text().count(code)
-    source.write_text(source.read_text().replace(code, defect))
-    driver, profiles = (
-        ["node", str(package / "test/dist/driver.js")],
-        [faults] * 5 if faults else [],
-    )
+    driver, profiles = plant(built, tmp_path, (file, code, defect)), [faults] * 5 if faults else []
     with pytest.raises(ViolationError, match=violation):
-        await search_at(nodes, driver, range(10), profiles=profiles, kills=False)
+        await search_at(nodes, driver, range(10), profiles=profiles, kills=False, progress=())
+
+
+ABORT_KEEPS_NODE = "nodes", "call.signal?.aborted &&", "false &&"
+NO_TRIAL = "picker", "window.slowCalls++", ""
+NO_QUEUE = "queue", "this.#free > 0", "true"
+TIMED_QUEUE = "http", "keepAlive: true", "keepAlive: true, maxSockets: 64"
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(
+    ("edits", "kind", "violation"),
+    [
+        ([ABORT_KEEPS_NODE], hanging_node, "only the hanging node"),
+        thorough([NO_TRIAL], slow_follower, "on the slow follower"),
+        thorough([NO_QUEUE, TIMED_QUEUE], burst, "a burst resent"),
+    ],
+    ids=["abort-keeps-node", "no-trial", "timer-runs-in-queue"],
+)
+@pytest.mark.asyncio(loop_scope="module")
+async def test_the_fault_generator_finds_a_planted_lack_of_progress(
+    built, nodes, tmp_path, edits, kind, violation
+):
+    driver = plant(built, tmp_path, *edits)
+    with pytest.raises(ViolationError, match=violation):
+        await search_at(nodes, driver, range(10), profiles=[], kills=False, progress=[kind])
+
+
+def plant(built, directory, *edits):
+    """Edit a copy of the compiled package, and return the command of its driver."""
+    package = shutil.copytree(built, directory / "planted", symlinks=True)
+    for file, code, defect in edits:
+        source = package / "dist" / f"{file}.js"
+        assert 1 == source.read_text().count(code)
+        source.write_text(source.read_text().replace(code, defect))
+    return driver_of(package)
+
+
+def driver_of(package):
+    return ["node", str(package / "test/dist/driver.js")]
 
 
 def unusual_ids():
@@ -222,25 +284,73 @@ async def test_text_ids_have_the_same_uuids_as_in_python(built):
     assert [] == [one for one, uuid in zip(ids, uuids, strict=True) if uuid != uuid_or_error(one)]
 
 
-@pytest.mark.cluster
-@pytest.mark.asyncio
-async def test_the_guide_runs_from_the_tarball_in_an_empty_project(tmp_path):
+def blocks(language, text):
+    return re.findall(rf"(?s)```{language}\n(.*?)```", text)
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    """An empty project in which the guide's commands have installed the tarball and TypeScript."""
     require_npm_packages("typescript", "@types/node", "standardwebhooks")  # npm has cached them
     require_program("npm")
-    pack, install, start = re.findall(r"(?s)```sh\n(.*?)```", GUIDE)
-    program = "".join(re.findall(r"(?s)```ts\n(.*?)```", GUIDE))
-    package, project = copy_package(tmp_path / PACKAGE), tmp_path / "project"
-    npm = {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
-    await run("bash", "-ec", pack, cwd=tmp_path, **npm)
-    project.mkdir()
+    pack, install, start = blocks("sh", GUIDE)
+    clone, project = tmp_path_factory.mktemp("clone"), tmp_path_factory.mktemp("project")
+    package = copy_package(clone / PACKAGE)
+    asyncio.run(run("bash", "-ec", pack, cwd=clone, **NPM))
     (project / "package.json").write_text("{}")
     shutil.copy(*package.glob("*.tgz"), project)
-    await run("bash", "-ec", install, cwd=project, **npm)
+    asyncio.run(run("bash", "-ec", install + start.splitlines()[0], cwd=project, **NPM))
+    return project
+
+
+def test_the_tarball_has_the_licence(project):
+    assert not (ROOT / PACKAGE / "LICENSE").is_symlink(), "npm pack skips symbolic links"
+    installed = project / "node_modules/bitnexus-ledger-client/LICENSE"
+    assert (ROOT / "LICENSE").read_bytes() == installed.read_bytes()
+
+
+def test_the_guide_shares_only_identical_payments_with_the_readme():
+    used = re.findall(r"--id (\S+)", (ROOT / "README.md").read_text("utf-8"))
+    assert {"top-up-1", "order-17"} == set(used) & set(re.findall(r'id: "(.*?)"', GUIDE))
+
+
+@pytest.mark.cluster
+@pytest.mark.asyncio
+async def test_the_guide_tests_against_a_real_node(project):
+    (project / "shop.test.mts").write_text(blocks("ts", APPS_GUIDE)[0])
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    output = await run("bash", "-ec", blocks("sh", APPS_GUIDE)[0], cwd=project, PATH=path)
+    assert " pass 1\n" in output
+
+
+@pytest.mark.cluster
+@pytest.mark.asyncio
+async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
+    (_, setup, program), (_, trace, bundle) = blocks("ts", APPS_GUIDE), blocks("sh", APPS_GUIDE)
+    with cluster(Path(sys.executable).parent, tmp_path, "--nodes=1", "--postgres=none") as ready:
+        url = ready["nodes"][0]["http"]
+        (project / "tracing.cts").write_text(setup)
+        (project / "sign-up.mts").write_text(program.replace("http://127.0.0.1:8001", url))
+        spans = await run("bash", "-ec", trace, cwd=project, **NPM)
+        await run("bash", "-ec", bundle, cwd=project, **NPM)
+    (trace_id,) = set(re.findall(r"traceId: '(\w+)'", spans))
+    assert {"POST", "sign-up"} <= set(re.findall(r"name: '(.*?)'", spans))
+    assert f"trace_id={trace_id}" in (tmp_path / "data/node1/log").read_text()
+
+    minify = "bitnexus-ledger-client --bundle --minify --platform=node --outfile=minified.cjs"
+    await run(project / "node_modules/.bin/esbuild", *minify.split(), cwd=project)
+    assert int(await run("node", "--eval", COMPARE_COPIES, cwd=project)) >= 17
+
+
+@pytest.mark.cluster
+@pytest.mark.asyncio
+async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path):
+    program, start = "".join(blocks("ts", GUIDE)), blocks("sh", GUIDE)[2].partition("\n")[2]
     async with served_books(tmp_path) as books:
         url = str(books.http.base_url.join("/"))
         (project / "shop.mts").write_text(re.sub(r"http://127.0.0.1:800\d", url, program))
         token = books.tokens["admin"]
-        output = await run("bash", "-ec", start, cwd=project, BITNEXUS_TOKEN=token, **npm)
+        output = await run("bash", "-ec", start, cwd=project, BITNEXUS_TOKEN=token, **NPM)
     expected = re.findall(r"console\.log\(.*; // (.*)", program)
     assert expected == output.splitlines()[-len(expected) :]
 
