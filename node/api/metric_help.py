@@ -221,7 +221,7 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
         "audit_pending_blocks": "Blocks that wait for the deferred audit.",
         "scrub_blocks_total": "Blocks read by the scrub.",
         "scrub_passes_total": (
-            "Completed scrubs of the whole chain. If it does not increase for days, raise "
+            "Completed scrubs of the whole chain. If it does not increase for weeks, raise "
             "`scrub_mb_per_s`."
         ),
         "long_readers": (

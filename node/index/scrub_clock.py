@@ -2,7 +2,7 @@
 
 The node's requests always have priority. The configured rate is an upper bound. The pause after
 each slice is also proportional to the slice's duration, so scrubbing uses only a small share of a
-CPU, and less on a busy machine.
+CPU, and less on a busy machine. The share grows if a pass would take longer than `PASS_S`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ FIRST_PAUSE_S: Final = 10.0
 LEAST_REST_S: Final = 0.02
 """The minimum pause after a slice at any rate, which leaves time for the node's requests."""
 RESTS: Final = 50
-"""The minimum pause after a slice, as a multiple of the slice's duration."""
+"""The usual pause after a slice, as a multiple of the slice's duration."""
+MIN_RESTS: Final = 3
+"""The same multiple for a chain that is too long to be scrubbed within `PASS_S`."""
+PASS_S: Final = 7 * 86_400
 REPORT_S: Final = 1.0
 """The interval between progress reports."""
 _MEGABYTE: Final = 1_000_000
@@ -60,7 +63,9 @@ class ScrubClock:
         size_bytes = self._scrubber.step()
         now_s = clock()
         rest_s = size_bytes / _MEGABYTE / self._pace.mb_per_s if size_bytes else self._pace.pause_s
-        self._due_s = now_s + max(rest_s, RESTS * (now_s - started_s), LEAST_REST_S)
+        worked_s = now_s - started_s
+        spare_s = min(RESTS * worked_s, PASS_S * self._scrubber.slice_share - worked_s)
+        self._due_s = now_s + max(rest_s, spare_s, MIN_RESTS * worked_s, LEAST_REST_S)
         if size_bytes and now_s < self._reported_s + REPORT_S:
             return False
         self._reported_s = now_s

@@ -77,6 +77,8 @@ class Scrubber:
         self._is_whole = True
         self._before: int | None = None
         """The index of a known damaged block. The blocks before it are checked first."""
+        self.slice_share = 1.0
+        """The share of all committed blocks that the last intact slice had."""
 
     @property
     def progress(self) -> ScrubPass:
@@ -107,6 +109,7 @@ class Scrubber:
         except DamagedBlockError as error:
             return self._skip(error, count)
         self._take(blocks)
+        self.slice_share = len(blocks) / (last_index + 1)
         return sum(block.size_bytes for block in blocks)
 
     def _skip(self, error: DamagedBlockError, count: int) -> int:

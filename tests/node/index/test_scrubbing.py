@@ -157,6 +157,21 @@ def test_scrubber_uses_a_small_share_of_the_time(store):
     assert pytest.approx(0.2 * RESTS) == clock.wait_s(10.2)
 
 
+@pytest.mark.parametrize(("work_days", "pass_days"), [(0.1, 5.1), (0.2, 7), (1.5, 7), (5, 20)])
+def test_a_long_chain_is_scrubbed_within_a_week_in_at_most_a_quarter_of_the_time(
+    store, monkeypatch, work_days, pass_days
+):
+    monkeypatch.setattr("bitnexus.node.index.scrubber.SLICE_BLOCKS", 1)
+    scrubber = Scrubber(store, faults=store.derived.faults, on_block=None, on_rows=None)
+    clock, now_s = ScrubClock(scrubber, ScrubPace(mb_per_s=2, pause_s=0)), 0
+    for _ in range(LAST + 1):
+        ended_s = now_s + work_days * 86_400 / (LAST + 1)
+        clock.step(iter([now_s, ended_s]).__next__)
+        now_s = ended_s + clock.wait_s(ended_s)
+    assert LAST + 1 == scrubber.progress.checked
+    assert pytest.approx(pass_days) == now_s / 86_400
+
+
 @pytest.mark.asyncio
 async def test_the_child_scrubs_at_its_pace(tmp_path, store, blocks):
     """The child repeats its passes over committed blocks, and reports progress and all damage."""
