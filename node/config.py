@@ -142,6 +142,8 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """The maximum number of concurrent server-sent event streams."""
     map_bytes: int = 64 * _MIB
     """The initial size of the chain's LMDB map, which grows automatically."""
+    index_filter_bytes: int = 100_000_000
+    """The memory for the index's Bloom filters, which need two bytes per transaction."""
     scrub_mb_per_s: int = 2
     """The maximum read rate of the background corruption scan. 0 disables the scan."""
     scrub_pause_s: int = 3_600
@@ -351,6 +353,8 @@ def _check(config: NodeConfig) -> None:
     if config.max_map_bytes and config.max_map_bytes < 2 * config.reserve_bytes:
         detail = "must be 0, or at least twice reserve_bytes"
         raise _refusal("max_map_bytes", detail)
+    if config.index_filter_bytes < _MIB:
+        raise _refusal("index_filter_bytes", f"must be at least {_MIB} (1 MiB)")
     if config.scrub_mb_per_s < 0:
         raise _refusal("scrub_mb_per_s", "must not be negative (0 disables the scan)")
     if config.scrub_pause_s < 0:

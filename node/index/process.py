@@ -6,7 +6,7 @@ sent to a whole process group, because the node controls its shutdown. An unusab
 and rebuilt at startup. A failure prints one line to standard error and exits with a non-zero code.
 
 It must not import asyncio, which would slow every node start. Usage: `python -m
-bitnexus.node.index.process DATA_DIR RESERVE_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S`.
+bitnexus.node.index.process DATA_DIR RESERVE_BYTES FILTER_BYTES SCRUB_MB_PER_S SCRUB_PAUSE_S`.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ from bitnexus.storage.errors import (
     StorageFailedError,
 )
 from bitnexus.storage.index.store import IndexStore, remove_index
+from bitnexus.storage.sorted_runs.runs import DEFAULT_FILTER_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -63,13 +64,13 @@ _SECRET: Final = msgspec.json.Decoder(bytes | None)
 _REQUESTS: Final = msgspec.json.Decoder(IndexRequest)
 
 
-def main(data_dir: Path, reserve_bytes: int, pace: ScrubPace = NO_SCRUB) -> int:
+def main(data_dir: Path, reserve_bytes: int, filter_bytes: int, pace: ScrubPace = NO_SCRUB) -> int:
     """Run the index process and return its exit code."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     index_dir = data_dir / INDEX_DIRECTORY
     try:
-        _serve(data_dir / CHAIN_DIRECTORY, index_dir, reserve_bytes, pace)
+        _serve(data_dir / CHAIN_DIRECTORY, index_dir, reserve_bytes, filter_bytes, pace)
     except (EOFError, ConnectionError):
         return 0  # the node has closed the connection, or has exited
     except StorageError as error:
@@ -82,7 +83,9 @@ def main(data_dir: Path, reserve_bytes: int, pace: ScrubPace = NO_SCRUB) -> int:
     return 0
 
 
-def _serve(chain_dir: Path, index_dir: Path, reserve_bytes: int, pace: ScrubPace) -> None:
+def _serve(
+    chain_dir: Path, index_dir: Path, reserve_bytes: int, filter_bytes: int, pace: ScrubPace
+) -> None:
     """Serve requests until standard input closes, and scrub the chain while idle."""
     inbox = Inbox()
     secret = inbox.receive(_SECRET)
@@ -92,7 +95,7 @@ def _serve(chain_dir: Path, index_dir: Path, reserve_bytes: int, pace: ScrubPace
     fcntl.flock(lock, fcntl.LOCK_EX)
     with (
         closing(ChainStore.open(chain_dir, readonly=True)) as chain,
-        closing(_open_index(index_dir, chain, reserve_bytes, secret)) as index,
+        closing(_open_index(index_dir, chain, reserve_bytes, secret, filter_bytes)) as index,
     ):
         _report("applied", index.applied_index, "")
         scrubber = _scrubber_of(chain, index)
@@ -141,23 +144,31 @@ def _report_rows(rows: Sequence[Row]) -> None:
 
 
 def _open_index(
-    path: Path, chain: ChainStore, reserve_bytes: int, secret: bytes | None = None
+    path: Path,
+    chain: ChainStore,
+    reserve_bytes: int,
+    secret: bytes | None = None,
+    filter_bytes: int = DEFAULT_FILTER_BYTES,
 ) -> IndexStore:
     """Open the index, or replace it with an empty index if it does not match the chain."""
     try:
-        return _open_matching_index(path, chain, reserve_bytes, secret)
+        return _open_matching_index(path, chain, reserve_bytes, secret, filter_bytes)
     except IndexUnusableError as error:
         _print_error(str(error))
     remove_index(path)
-    return _open_matching_index(path, chain, reserve_bytes, secret)
+    return _open_matching_index(path, chain, reserve_bytes, secret, filter_bytes)
 
 
 def _open_matching_index(
-    path: Path, chain: ChainStore, reserve_bytes: int, secret: bytes | None
+    path: Path, chain: ChainStore, reserve_bytes: int, secret: bytes | None, filter_bytes: int
 ) -> IndexStore:
     """Open the index and compare its last block with the chain. Raises IndexUnusableError."""
     index = IndexStore.open(
-        path, cluster_id=chain.cluster_id, secret=secret, reserve_bytes=reserve_bytes
+        path,
+        cluster_id=chain.cluster_id,
+        secret=secret,
+        reserve_bytes=reserve_bytes,
+        filter_bytes=filter_bytes,
     )
     applied, last_index = index.applied_index, chain.last_index
     why: str | None = None
@@ -196,4 +207,5 @@ def _print_error(text: str) -> None:
 
 if __name__ == "__main__":
     keep_freed_memory()
-    sys.exit(main(Path(sys.argv[1]), int(sys.argv[2]), ScrubPace(*map(float, sys.argv[3:]))))
+    _pace = ScrubPace(*map(float, sys.argv[4:]))
+    sys.exit(main(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), _pace))

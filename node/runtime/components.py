@@ -6,6 +6,7 @@ import asyncio
 import random
 import secrets
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -64,6 +65,7 @@ from bitnexus.node.runtime.status import (
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.log import current_queue
+from bitnexus.storage.errors import DamagedStoreError
 from bitnexus.storage.index.inherited import load_inheritance, mac_secret
 from bitnexus.storage.index.recent import Lookup, RecentIndex
 from bitnexus.storage.index.store import IndexStore
@@ -162,6 +164,7 @@ class Components:
             config.data_dir,
             secret=secret,
             reserve_bytes=config.index_reserve_bytes,
+            filter_bytes=config.index_filter_bytes,
             pace=ScrubPace(config.scrub_mb_per_s, config.scrub_pause_s),
         )
         await index_repaired(
@@ -173,13 +176,19 @@ class Components:
             is_stopped,
         )
         self.index = IndexStore.open(
-            config.index_dir, cluster_id=self.chain.cluster_id, secret=secret, readonly=True
+            config.index_dir,
+            cluster_id=self.chain.cluster_id,
+            secret=secret,
+            filter_bytes=config.index_filter_bytes,
+            readonly=True,
         )
         opened.callback(self.index.close)
         inherited = load_inheritance(config.index_dir, secret)
         self.audit = DeferredAudit(
             config, self.chain.hard_state.commit_index, self.repairs, inherited
         )
+        with suppress(DamagedStoreError):  # the first lookup reports the damage
+            await asyncio.to_thread(self.index.load_filters)
         self.readers = ReaderAlarms(self.chain, self.index)
 
     async def _join(self, opened: AsyncExitStack) -> None:

@@ -73,6 +73,7 @@ from bitnexus.storage.sorted_runs.merging import RunWriter, reject_duplicates
 from bitnexus.storage.sorted_runs.names import NameWriter
 from bitnexus.storage.sorted_runs.runs import (
     APPLIED_KEY,
+    DEFAULT_FILTER_BYTES,
     KEY_BYTES,
     CorruptRunError,
     DuplicateKeyError,
@@ -155,15 +156,15 @@ _OPEN_KEYS: Final = _Keys(NO_KEY, NO_KEY, NO_KEY, NO_KEY)
 class IndexStore:
     """The on-disk index of one node. One process writes, and other processes may read."""
 
-    def __init__(self, environment: Environment, keys: _Keys | None) -> None:
+    def __init__(self, environment: Environment, keys: _Keys | None, filter_bytes: int) -> None:
         """Do not call directly; use `open`. Without `keys`, lookups and MAC checks are disabled."""
         self._environment = environment
         self._databases = environment.databases
         self._keys = keys
         ids_key, users_key = (None, None) if keys is None else (keys.ids, keys.users)
-        self._ids: RunReader = RunReader(_IDS, self._databases, sum_key=ids_key)
+        self._ids = RunReader(_IDS, self._databases, sum_key=ids_key, filter_bytes=filter_bytes)
         self._users: RunReader = RunReader(_USERS, self._databases, sum_key=users_key)
-        self._writers = () if keys is None else _writers(self._databases, keys)
+        self._writers = () if keys is None else _writers(self._databases, keys, filter_bytes)
         names_key = NO_KEY if keys is None else keys.names
         self._names = NameWriter(_NAMES, self._databases, sum_key=names_key)
         self.lists_users = True
@@ -180,12 +181,14 @@ class IndexStore:
         secret: bytes | None = None,
         map_bytes: int = DEFAULT_MAP_BYTES,
         reserve_bytes: int = DEFAULT_RESERVE_BYTES,
+        filter_bytes: int = DEFAULT_FILTER_BYTES,
         readonly: bool = False,
     ) -> Self:
         """Open the index in the directory `path`, or create an empty index if it is missing.
 
         `secret` is the node's secret, at most 64 bytes. An index that was created with a secret can
-        be opened without it only if `readonly`, and then refuses lookups.
+        be opened without it only if `readonly`, and then refuses lookups. Lookups keep up to
+        `filter_bytes` of filters in memory, and a merge needs up to that much again.
 
         Raises:
             IndexUnusableError: the index must be deleted and rebuilt.
@@ -202,7 +205,7 @@ class IndexStore:
         except (DamagedStoreError, FormatVersionError) as error:
             raise IndexUnusableError(path, str(error)) from error
         try:
-            store = cls(environment, _read_keys(environment, secret))
+            store = cls(environment, _read_keys(environment, secret), filter_bytes)
             store._check_cluster(cluster_id)
         except StorageError as error:
             environment.close()
@@ -220,6 +223,16 @@ class IndexStore:
     def applied_hash(self) -> bytes:
         """The hash of the last applied block, or all zeros before genesis."""
         return self._lookup(self._environment.read, self._read_applied)[1]
+
+    @property
+    def needed_filter_bytes(self) -> int:
+        """The total size of the filters of all ids."""
+        runs = self._lookup(self._environment.read, self._ids.manifest).runs
+        return sum(run.filter_bytes for run in runs)
+
+    def load_filters(self) -> None:
+        """Load all filters that fit in memory. Raises DamagedStoreError."""
+        self._lookup(self._environment.read_buffers, self._ids.load_filters)
 
     def expect(self, index: int) -> None:
         """From now on, treat an applied index below `index` as corruption.
@@ -355,6 +368,7 @@ class IndexStore:
         return read.holds.keys()
 
     def _check_ids(self, read: Records, *, in_bulk: bool) -> None:
+        self.load_filters()  # a lookup tests only the filters that are in memory
         step = len(read.ids) // _SAMPLED_IDS if in_bulk else 1
         own = (
             _place(number.to_bytes(_NUMBER_BYTES))
@@ -605,10 +619,12 @@ def _read_keys(environment: Environment, secret: bytes | None) -> _Keys | None:
     raise IndexUnusableError(environment.path, "it was not created with this node's key")
 
 
-def _writers(databases: Databases, keys: _Keys) -> tuple[RunWriter, RunWriter]:
+def _writers(
+    databases: Databases, keys: _Keys, filter_bytes: int = DEFAULT_FILTER_BYTES
+) -> tuple[RunWriter, RunWriter]:
     """Return the writers of the id table and the user table."""
     return (
-        RunWriter(_IDS, databases, filtered=True, sum_key=keys.ids),
+        RunWriter(_IDS, databases, filtered=True, sum_key=keys.ids, filter_bytes=filter_bytes),
         RunWriter(_USERS, databases, filtered=False, sum_key=keys.users),
     )
 

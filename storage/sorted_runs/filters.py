@@ -20,20 +20,20 @@ from bitnexus.storage.sorted_runs import lazy_numpy as np
 from bitnexus.storage.sorted_runs.columns import columns_of_keys
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from numpy.typing import NDArray
 
     from bitnexus.storage.sorted_runs.columns import Columns
 
     Cells = NDArray[np.uint64]
-    Sieve = Callable[[int, Callable[[int], bytes]], list[bytes]]
-    """Returns the keys that may be in a filter, given its cell count and a part reader."""
+    Sieve = Callable[[int, bytearray], list[bytes]]
+    """Returns the keys that may be in a filter, given its cell count and a non-empty prefix."""
 
+CELL_BYTES: Final = 8
 MANY_KEYS: Final = 64
 PART_CELLS: Final = 1 << 16
-"""The number of cells per stored part. The LMDB binding touches every page of a value that it
-returns, so a lookup in an unsplit filter of four million ids took 14 µs."""
+"""The number of cells per stored part. A part is written, read and verified as a whole."""
 
 _CELL_RECORDS: Final = 4
 _MASK_BITS: Final = 10
@@ -63,22 +63,40 @@ def count_cells(records: int) -> int:
     return records // _CELL_RECORDS + 1
 
 
-def new_filter(records: int) -> Cells:
-    """Return an empty filter sized for `records` records."""
-    return np.zeros(count_cells(records), np.uint64)
+def fitting_cells(cells: int, max_bytes: int) -> int:
+    """Return how many of a filter's cells fit in `max_bytes`, without splitting a part."""
+    limit = max(0, max_bytes) // CELL_BYTES
+    return cells if cells <= limit else limit - limit % PART_CELLS
 
 
-def parts_of(cells: Cells) -> list[bytes]:
-    """Split a filter into its stored parts."""
-    return [
-        cells[start : start + PART_CELLS].tobytes() for start in range(0, len(cells), PART_CELLS)
-    ]
+class FilterBuilder:
+    """Builds a filter in windows of at most `max_bytes`. Each window needs a pass over all keys."""
 
+    def __init__(self, records: int, max_bytes: int) -> None:
+        self._size = count_cells(records)
+        self._window_cells = fitting_cells(self._size, max_bytes) or PART_CELLS
+        self._first = 0
+        self._window = np.zeros(min(self._window_cells, self._size), np.uint64)
 
-def mark(cells: Cells, records: Columns) -> None:
-    """Add the keys of `records` to a filter."""
-    chosen, masks = _choose(records)
-    np.bitwise_or.at(cells, chosen % np.uint64(len(cells)), masks)
+    @property
+    def is_complete(self) -> bool:
+        """True if all parts have been taken."""
+        return self._first == self._size
+
+    def mark(self, records: Columns) -> None:
+        """Add the keys of `records` to the current window."""
+        chosen, masks = _choose(records)
+        cells = chosen % np.uint64(self._size) - np.uint64(self._first)  # earlier cells wrap around
+        is_inside = cells < len(self._window)
+        np.bitwise_or.at(self._window, cells[is_inside], masks[is_inside])
+
+    def take_parts(self) -> Iterator[bytes]:
+        """Yield the stored parts of the current window, and then begin the next window."""
+        for start in range(0, len(self._window), PART_CELLS):
+            yield self._window[start : start + PART_CELLS].tobytes()
+        self._first += len(self._window)
+        self._window = self._window[: self._size - self._first]
+        self._window.fill(0)
 
 
 @cache
@@ -104,19 +122,14 @@ def _sieve_few(keys: Sequence[bytes]) -> Sieve:
         mask = _MASKS[mixed & _MASK_COUNT - 1] | _MASKS[mixed >> _MASK_BITS & _MASK_COUNT - 1]
         wanted.append((key, mixed >> 2 * _MASK_BITS, mask))
 
-    def sieve(size: int, part_of: Callable[[int], bytes]) -> list[bytes]:
-        if size <= PART_CELLS:
-            cells = memoryview(part_of(0)).cast("Q")
-            return [key for key, chosen, mask in wanted if cells[chosen % size] & mask == mask]
-        left = []
-        parts: dict[int, memoryview] = {}
-        for key, chosen, mask in wanted:
-            part, cell = divmod(chosen % size, PART_CELLS)
-            if part not in parts:
-                parts[part] = memoryview(part_of(part)).cast("Q")
-            if parts[part][cell] & mask == mask:
-                left.append(key)
-        return left
+    def sieve(size: int, prefix: bytearray) -> list[bytes]:
+        cells = memoryview(prefix).cast("Q")
+        known = len(cells)
+        return [
+            key
+            for key, chosen, mask in wanted
+            if (at := chosen % size) >= known or cells[at] & mask == mask
+        ]
 
     return sieve
 
@@ -124,13 +137,12 @@ def _sieve_few(keys: Sequence[bytes]) -> Sieve:
 def _sieve_many(keys: Sequence[bytes]) -> Sieve:
     chosen, masks = _choose(columns_of_keys(keys))
 
-    def sieve(size: int, part_of: Callable[[int], bytes]) -> list[bytes]:
-        cells = (chosen % np.uint64(size)).view(np.int64)
-        found = np.frombuffer(part_of(0), np.uint64).take(cells, mode="clip")
-        for part in range(1, -(-size // PART_CELLS)):
-            (here,) = (cells // PART_CELLS == part).nonzero()
-            found[here] = np.frombuffer(part_of(part), np.uint64)[cells[here] % PART_CELLS]
-        return [keys[at] for at in (found & masks == masks).nonzero()[0].tolist()]
+    def sieve(size: int, prefix: bytearray) -> list[bytes]:
+        cells, wanted = np.frombuffer(prefix, np.uint64), (chosen % np.uint64(size)).view(np.int64)
+        is_left = cells.take(wanted, mode="clip") & masks == masks
+        if len(cells) < size:
+            is_left |= wanted >= len(cells)
+        return [keys[at] for at in is_left.nonzero()[0].tolist()]
 
     return sieve
 

@@ -6,6 +6,10 @@ is due. Merging faster would take CPU from the nodes' event loops. Merge state i
 only, so an interrupted merge restarts and its partial run becomes garbage (`scrap`). Garbage is
 also deleted incrementally.
 
+A merge writes its filter incrementally too. If the filter exceeds the memory budget, the merge
+reads its sources again for each further window. Every run therefore has a complete filter, and a
+larger budget takes effect without a rebuild.
+
 Each commit is planned in a read transaction, which may be slow, and then written.
 """
 
@@ -26,10 +30,11 @@ from bitnexus.storage.sorted_runs.columns import (
     joined,
     no_records,
 )
-from bitnexus.storage.sorted_runs.filters import mark, new_filter, parts_of
+from bitnexus.storage.sorted_runs.filters import FilterBuilder
 from bitnexus.storage.sorted_runs.runs import (
     APPLIED_KEY,
     CHUNK_RECORDS,
+    DEFAULT_FILTER_BYTES,
     NUMBER,
     RECORD_BYTES,
     CorruptRunError,
@@ -56,6 +61,8 @@ a lightly loaded ledger would create one run per transaction."""
 
 _MERGED_PER_RECORD: Final = 4
 _MERGED_AT_LEAST: Final = 4_000
+_MARKED_PER_MERGED: Final = 4
+"""A further pass for the filter reads this many records in the time of merging one record."""
 _SOURCE_CHUNKS: Final = 48
 _DELETED_CHUNKS: Final = 1_000
 
@@ -83,7 +90,9 @@ class Plan:
 class _Target:
     """Builds the chunks and the filter of a new run from records in ascending order."""
 
-    def __init__(self, number: int, records: int, sum_key: bytes, *, filtered: bool) -> None:
+    def __init__(
+        self, number: int, records: int, sum_key: bytes, builder: FilterBuilder | None
+    ) -> None:
         self.number = number
         self.records = records
         self._salt = token_bytes(_SALT_BYTES)
@@ -94,14 +103,15 @@ class _Target:
         self._first = b""
         self._last = no_records()
         self._places: list[int] = []
-        self._filter = new_filter(records) if filtered else None
+        self.filter = builder
+        self._filter_sums: list[bytes] = []
 
     def add(self, records: Columns, plan: Plan) -> None:
         if not records.size:
             return
-        if self._filter is not None:
+        if self.filter is not None:
             reject_duplicates(joined((self._last, records)))
-            mark(self._filter, records)
+            self.filter.mark(records)
         self._places += [int(records[2].min()), int(records[2].max())]
         raw = self._pending + bytes_of(records)
         whole = len(raw) - len(raw) % _CHUNK_BYTES
@@ -110,13 +120,14 @@ class _Target:
         self._first = self._first or raw[:RECORD_BYTES]
         self._last, self._pending = records[:, -1:], raw[whole:]
 
+    def add_filter_part(self, part: bytes, plan: Plan) -> None:
+        plan.filters.append((NUMBER.pack(self.number) + NUMBER.pack(len(self._filter_sums)), part))
+        self._filter_sums.append(keyed_sum(self._sum_key, part))
+
     def finish(self, plan: Plan, *, level: int) -> Run:
         if self._pending:
             self._put(self._pending, plan)
         _check_count(self.number, self._put_count, self.records)
-        parts = [] if self._filter is None else parts_of(self._filter)
-        prefix = NUMBER.pack(self.number)
-        plan.filters += [(prefix + NUMBER.pack(at), part) for at, part in enumerate(parts)]
         return Run(
             number=self.number,
             level=level,
@@ -124,7 +135,7 @@ class _Target:
             salt=self._salt,
             first=self._first,
             last=self._put_last,
-            filter_sums=tuple(keyed_sum(self._sum_key, part) for part in parts),
+            filter_sums=tuple(self._filter_sums),
             first_place=min(self._places),
             last_place=max(self._places),
         )
@@ -145,6 +156,7 @@ class _Source:
         self._reader = reader
         self._run = run
         self._next_key = NUMBER.pack(run.number)
+        self._count = 0
 
     def fill(self, cursor: lmdb.Cursor[bytes]) -> None:
         """Read the next chunks if the buffer is empty."""
@@ -157,6 +169,9 @@ class _Source:
             self._next_key = key + b"\x00"
         self.records = columns_of(b"".join(chunks))
         self.has_more = next(keys, None) is not None
+        self._count += self.records.shape[1]
+        if not self.has_more:
+            _check_count(self._run.number, self._count, self._run.records)
 
     def take_through(self, border: Columns | None) -> Columns:
         """Remove and return the buffered records up to `border`, or all records if it is None."""
@@ -173,6 +188,10 @@ class _Merge:
         self.runs = runs
         self.target = target
         self._sources = [_Source(reader, run) for run in runs]
+        self._reader = reader
+        self._unmarked: list[_Source] = []
+        """The sources that a further window of the filter still needs."""
+        self._parts: Iterator[bytes] | None = None
 
     @property
     def level(self) -> int:
@@ -180,13 +199,36 @@ class _Merge:
 
     def advance(self, cursor: lmdb.Cursor[bytes], quota: int, plan: Plan) -> Run | None:
         """Merge about `quota` records. Return the merged run if the merge is complete."""
+        builder = self.target.filter
         while quota > 0:
-            merged = self._take(cursor)
-            self.target.add(merged, plan)
-            quota -= merged.shape[1]
-            if not any(source.records.size or source.has_more for source in self._sources):
+            if any(source.records.size or source.has_more for source in self._sources):
+                merged = self._take(cursor)
+                self.target.add(merged, plan)
+                quota -= merged.shape[1]
+            elif builder is not None and not builder.is_complete:
+                quota -= self._advance_filter(builder, cursor, plan)
+            else:
                 return self.target.finish(plan, level=self.level + 1)
         return None
+
+    def _advance_filter(
+        self, builder: FilterBuilder, cursor: lmdb.Cursor[bytes], plan: Plan
+    ) -> int:
+        """Mark more keys or write one part. Return the work, in merged records."""
+        if self._unmarked:
+            source = self._unmarked[-1]
+            source.fill(cursor)
+            records = source.take_through(None)
+            builder.mark(records)
+            if not source.has_more:
+                self._unmarked.pop()
+            return len(records[0]) // _MARKED_PER_MERGED
+        self._parts = self._parts or builder.take_parts()
+        if part := next(self._parts, b""):
+            self.target.add_filter_part(part, plan)
+        else:
+            self._parts, self._unmarked = None, [_Source(self._reader, run) for run in self.runs]
+        return len(part) // RECORD_BYTES
 
     def _take(self, cursor: lmdb.Cursor[bytes]) -> Columns:
         """Take the next records of all sources, in order."""
@@ -202,14 +244,20 @@ class RunWriter(RunReader):
     """The single writer of one table."""
 
     def __init__(
-        self, table: str, databases: Databases, *, filtered: bool, sum_key: bytes = NO_KEY
+        self,
+        table: str,
+        databases: Databases,
+        *,
+        filtered: bool,
+        sum_key: bytes = NO_KEY,
+        filter_bytes: int = DEFAULT_FILTER_BYTES,
     ) -> None:
         """Open the table named `table` for writing.
 
         A `filtered` table has unique keys and a Bloom filter per run, for lookups that mostly miss.
         Duplicate keys are detected when a sort or merge makes them adjacent.
         """
-        super().__init__(table, databases, sum_key=sum_key)
+        super().__init__(table, databases, sum_key=sum_key, filter_bytes=filter_bytes)
         self._write_key = sum_key
         self._filtered = filtered
         self._merges: list[_Merge] = []
@@ -268,8 +316,9 @@ class RunWriter(RunReader):
         value = encode_manifest(manifest, applied=applied, sum_key=self._write_key)
         txn.put(self.key, value, db=self.meta)
 
-    def _new_target(self, number: int, records: int) -> _Target:
-        return _Target(number, records, self._write_key, filtered=self._filtered)
+    def _new_target(self, number: int, records: int, filter_bytes: int) -> _Target:
+        builder = FilterBuilder(records, filter_bytes) if self._filtered else None
+        return _Target(number, records, self._write_key, builder)
 
     def _take_small(self, cursor: lmdb.Cursor[bytes], runs: list[Run], scrap: list[int]) -> Columns:
         """If the newest run is small, remove it from `runs` and return its records."""
@@ -282,13 +331,13 @@ class RunWriter(RunReader):
         while source.has_more:
             source.fill(cursor)
             parts.append(source.take_through(None))
-        records = joined(parts)
-        _check_count(small.number, records.shape[1], small.records)
-        return records
+        return joined(parts)
 
     def _add_run(self, number: int, records: Columns, plan: Plan) -> Run:
-        target = self._new_target(number, records.shape[1])
+        target = self._new_target(number, records.shape[1], records.nbytes)  # a single window
         target.add(records, plan)
+        for part in target.filter.take_parts() if target.filter else ():
+            target.add_filter_part(part, plan)
         return target.finish(plan, level=0)
 
     def _begin_merges(self, runs: list[Run], scrap: list[int], number: int) -> int:
@@ -298,7 +347,8 @@ class RunWriter(RunReader):
             due = [run for run in runs if run.level == level and not _is_small(run)]
             if len(due) >= MERGED_RUNS:
                 oldest = tuple(due[:MERGED_RUNS])
-                target = self._new_target(number, sum(run.records for run in oldest))
+                records = sum(run.records for run in oldest)
+                target = self._new_target(number, records, self._filter_bytes)
                 self._merges.append(_Merge(self, oldest, target))
                 scrap.append(number)  # garbage until the merge completes
                 number += 1

@@ -24,11 +24,16 @@ to one value of `applied`, which never decreases. A random salt per run prevents
 chunks of another run, even of a run that had the same number before a rollback of the files.
 Because the file can change after a check, chunks and the manifest are verified on every read, and
 filters are used from verified copies in memory.
+
+These copies have a budget. The newest runs come first, because they are the smallest, and each
+filter saves one read per key. The first filter that does not fit gets a prefix. A key whose cell is
+not in memory is searched in the run itself, because a chunk is 128 times smaller than a part.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from dataclasses import dataclass, field
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -36,10 +41,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.storage.index.keyed_sums import NO_KEY, SUM_BYTES, keyed_sum
-from bitnexus.storage.lmdb.environment import META, MIB
+from bitnexus.storage.lmdb.environment import META
 from bitnexus.storage.sorted_runs import lazy_numpy as np
 from bitnexus.storage.sorted_runs.columns import bytes_of
-from bitnexus.storage.sorted_runs.filters import count_cells, make_sieve
+from bitnexus.storage.sorted_runs.filters import CELL_BYTES, count_cells, fitting_cells, make_sieve
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -57,9 +62,11 @@ CHUNK_RECORDS: Final = 169
 """Records per chunk. With the preceding record and a 16-byte header, they fill one LMDB page."""
 NUMBER: Final = Struct(">I")
 APPLIED_KEY: Final = b"applied"
-FILTER_MEMORY_BYTES: Final = 64 * MIB
-"""The filter cache size, enough for 32 million records. An evicted part is verified again."""
+DEFAULT_FILTER_BYTES: Final = 100_000_000
+"""The budget for filters in memory, enough for 50 million records."""
 
+_LOADED_BYTES_PER_KEY: Final = 4_096
+"""A lookup loads no further part after this much, which is the cost of searching one run."""
 _PROBED_KEYS: Final = 16
 """With this many keys or more, checking a run's key range is cheaper than using its filter."""
 _RECORD_TYPE: Final = f"S{RECORD_BYTES}"
@@ -87,6 +94,11 @@ class Run(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     last_place: int
     """The range of chain locations in this run. The ranges of different runs do not overlap."""
 
+    @property
+    def filter_bytes(self) -> int:
+        """The size of the run's filter."""
+        return CELL_BYTES * count_cells(self.records) if self.filter_sums else 0
+
 
 class Manifest(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A table's runs, oldest first. `scrap` lists the run numbers that await deletion."""
@@ -113,6 +125,15 @@ class DuplicateKeyError(Exception):
         self.second = second
 
 
+@dataclass(slots=True)
+class _LoadedFilter:
+    """The verified first parts of a filter, and the filter's share of the budget."""
+
+    max_bytes: int = 0
+    parts: int = 0
+    prefix: bytearray = field(default_factory=bytearray)
+
+
 def databases_of(table: str) -> tuple[str, str]:
     """Return the names of the sub-databases that a table needs in addition to `META`."""
     return table, table + _FILTERS
@@ -121,7 +142,14 @@ def databases_of(table: str) -> tuple[str, str]:
 class RunReader:
     """Reads one table of sorted runs. Not thread-safe."""
 
-    def __init__(self, table: str, databases: Databases, *, sum_key: bytes | None = NO_KEY) -> None:
+    def __init__(
+        self,
+        table: str,
+        databases: Databases,
+        *,
+        sum_key: bytes | None = NO_KEY,
+        filter_bytes: int = DEFAULT_FILTER_BYTES,
+    ) -> None:
         """Open a table. If `sum_key` is None, MACs are skipped and the caller verifies results."""
         self.key = table.encode()
         self.meta = databases[META]
@@ -131,9 +159,9 @@ class RunReader:
         self.min_applied = b""
         """The lowest acceptable `applied` value, as a u64. A lower value means a rollback."""
         self._read = (b"", b""), Manifest()
-        self._parts: dict[bytes, bytes] = {}
-        """LRU cache of filter parts by MAC, with the most recently used part last."""
-        self._parts_bytes = 0
+        self._filter_bytes = 0 if sum_key is None else filter_bytes
+        self._loaded: dict[bytes, _LoadedFilter] = {}
+        """The filter of each run in the manifest, by the run's salt."""
 
     def manifest(self, txn: Transaction | BufferTransaction) -> Manifest:
         """Return the verified manifest as of `txn`. Raises CorruptRunError."""
@@ -143,11 +171,16 @@ class RunReader:
         if (applied, raw) != known:
             manifest = self._decode_manifest(applied, raw)
             self._read = (applied, raw), manifest
-            self._forget_parts({one for run in manifest.runs for one in run.filter_sums})
+            self._divide_budget(manifest.runs)
         if applied[:_APPLIED_BYTES] < self.min_applied:
             raise CorruptRunError("the index was rolled back to an older state")
         self.min_applied = applied[:_APPLIED_BYTES]
         return manifest
+
+    def load_filters(self, txn: BufferTransaction) -> None:
+        """Load all filters that fit, which `find` does gradually. Raises CorruptRunError."""
+        for run in self.manifest(txn).runs:
+            self._load_filter(txn, run, run.filter_bytes)
 
     def find(
         self, txn: BufferTransaction, keys: Sequence[bytes], *, max_level: int | None = None
@@ -161,6 +194,7 @@ class RunReader:
         if not keys:
             return found
         sieve, least, greatest = None, min(keys), max(keys)
+        loadable_bytes = _LOADED_BYTES_PER_KEY * len(keys)
         with txn.cursor(self.chunks) as cursor:
             for run in reversed(self.manifest(txn).runs):
                 if max_level is not None and run.level > max_level:
@@ -173,9 +207,9 @@ class RunReader:
                     if len(keys) >= _PROBED_KEYS and self._next_key(cursor, run, least) > greatest:
                         continue  # a few outliers, such as the genesis id, widen a run's range
                     sieve = make_sieve(keys)
-                part_of = partial(self._filter_part, txn, run)
-                is_filtered = run.filter_sums and self.sum_key is not None
-                for key in sieve(count_cells(run.records), part_of) if is_filtered else keys:
+                loadable_bytes -= self._load_filter(txn, run, loadable_bytes)
+                prefix = self._loaded[run.salt].prefix
+                for key in sieve(count_cells(run.records), prefix) if prefix else keys:
                     place = None if key in found else self._find(cursor, run, key)
                     if place is not None:
                         found[key] = place
@@ -230,26 +264,32 @@ class RunReader:
         except msgspec.MsgspecError as error:
             raise CorruptRunError("its list of runs cannot be decoded") from error
 
-    def _filter_part(self, txn: BufferTransaction, run: Run, number: int) -> bytes:
-        """Return a verified in-memory copy of a filter part, because the file could change."""
-        assert self.sum_key is not None, "filters are used only if their MACs can be verified"
-        wanted = run.filter_sums[number]
-        part = self._parts.pop(wanted, None)
-        if part is None:
-            key = NUMBER.pack(run.number) + NUMBER.pack(number)
-            part = bytes(txn.get(key, b"", db=self.filters))
-            if keyed_sum(self.sum_key, part) != wanted:
-                raise CorruptRunError(f"the filter of run {run.number} fails its checksum")
-            self._parts_bytes += len(part)
-            while self._parts and self._parts_bytes > FILTER_MEMORY_BYTES:
-                self._parts_bytes -= len(self._parts.pop(next(iter(self._parts))))
-        self._parts[wanted] = part
-        return part
+    def _divide_budget(self, runs: Sequence[Run]) -> None:
+        """Give each run its share of the budget, and drop every filter that exceeds its share."""
+        previous, self._loaded, left_bytes = self._loaded, {}, self._filter_bytes
+        for run in reversed(runs):
+            share_bytes = CELL_BYTES * fitting_cells(run.filter_bytes // CELL_BYTES, left_bytes)
+            left_bytes -= run.filter_bytes
+            loaded = previous.get(run.salt)
+            # A truncated bytearray would keep its memory.
+            if loaded is None or len(loaded.prefix) > share_bytes:
+                loaded = _LoadedFilter()
+            loaded.max_bytes = share_bytes
+            self._loaded[run.salt] = loaded
 
-    def _forget_parts(self, wanted: set[bytes]) -> None:
-        """Evict the cached filter parts that are not in `wanted`."""
-        self._parts = {one: part for one, part in self._parts.items() if one in wanted}
-        self._parts_bytes = sum(map(len, self._parts.values()))
+    def _load_filter(self, txn: BufferTransaction, run: Run, wanted_bytes: int) -> int:
+        """Copy and verify about `wanted_bytes` more of a filter, and return the bytes copied."""
+        loaded, copied_bytes = self._loaded[run.salt], 0
+        while len(loaded.prefix) < loaded.max_bytes and copied_bytes < wanted_bytes:
+            assert self.sum_key is not None, "filters are used only if their MACs can be verified"
+            key = NUMBER.pack(run.number) + NUMBER.pack(loaded.parts)
+            part = bytes(txn.get(key, b"", db=self.filters))
+            if keyed_sum(self.sum_key, part) != run.filter_sums[loaded.parts]:
+                raise CorruptRunError(f"the filter of run {run.number} fails its checksum")
+            loaded.prefix += part
+            loaded.parts += 1
+            copied_bytes += len(part)
+        return copied_bytes
 
     def _find(self, cursor: _Cursor, run: Run, key: bytes) -> bytes | None:
         """Return the location that one run stores for a key."""

@@ -9,8 +9,6 @@ from zlib import crc32
 
 import pytest
 
-import bitnexus.storage.sorted_runs.merging
-import bitnexus.storage.sorted_runs.runs
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
@@ -230,25 +228,14 @@ def expect_older_state(index, block):
         index.history("ada", after=None, limit=9, newest_first=True)
 
 
-def test_filter_changed_after_it_was_compared_hides_no_id(stage, monkeypatch):
-    """The filter is read from memory, and a part that does not fit there is verified again."""
+def test_filter_changed_after_it_was_compared_hides_no_id(stage):
+    """The filter is read from a verified copy in memory."""
     with closing(stage.open_index(readonly=False)) as index:
         assert [Place(1, 0)] == index.places(stage.ids[:1])
         filters = rows_in(index, "ids-filters")
         put(index, "ids-filters", {key: bytes(len(part)) for key, part in filters.items()})
         assert [Place(1, 0)] == index.places(stage.ids[:1])
         assert None not in index.places(stage.ids)
-    monkeypatch.setattr(bitnexus.storage.sorted_runs.runs, "FILTER_MEMORY_BYTES", 0)
-    monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 0)
-    with closing(stage.open_index(readonly=False)) as index:
-        put(index, "ids-filters", filters)
-        other = stage.author.seal_for(*USERS)
-        index.apply([other])
-        both = [stage.ids[0], transaction_id(other.transactions[0])]
-        assert None not in index.places(both)
-        put(index, "ids-filters", {key: bytes(len(part)) for key, part in filters.items()})
-        with pytest.raises(DamagedStoreError, match="filter"):
-            index.places(both)
 
 
 def test_index_built_without_the_secret_is_rejected(stage):

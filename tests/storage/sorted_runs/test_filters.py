@@ -3,36 +3,41 @@
 from hashlib import sha256
 from unittest.mock import Mock
 
+import numpy as np
+
 from bitnexus.storage.sorted_runs import filters
 from bitnexus.storage.sorted_runs.columns import columns_at
 from bitnexus.storage.sorted_runs.filters import (
     MANY_KEYS,
     PART_CELLS,
+    FilterBuilder,
     make_sieve,
-    mark,
-    new_filter,
-    parts_of,
 )
 
 KEYS = [sha256(b"%d" % number).digest()[:16] for number in range(MANY_KEYS)]
 
 
+def parts_of(keys, records):
+    builder = FilterBuilder(records, 1 << 30)
+    builder.mark(columns_at(keys, [range(len(keys))]))
+    return list(builder.take_parts())
+
+
 def test_filter_bits_are_stable():
     """The bits must not depend on Python's version. Changing them needs a new index format."""
-    cells = new_filter(len(KEYS))
-    mark(cells, columns_at(KEYS, [range(len(KEYS))]))
+    cells = np.frombuffer(*parts_of(KEYS, len(KEYS)), np.uint64)
     digest = sha256(cells.astype("<u8").tobytes()).hexdigest()
     assert digest[:16] == "8de1cc0a2653eaa5"
 
 
 def test_single_and_bulk_lookups_agree():
     """Lookups key by key and in bulk agree, in a filter of three parts."""
-    cells = new_filter(2 * 4 * PART_CELLS)
-    mark(cells, columns_at(KEYS[::2], [range(len(KEYS) // 2)]))
-    parts = [memoryview(part) for part in parts_of(cells)]
+    parts = parts_of(KEYS[::2], 2 * 4 * PART_CELLS)
     assert len(parts) == 3
-    many = filters._sieve_many(KEYS)(len(cells), parts.__getitem__)
-    assert many == [key for key in KEYS if make_sieve([key])(len(cells), parts.__getitem__)]
+    for count in (1, 2, 3):
+        prefix = 2 * PART_CELLS + 1, bytearray().join(parts[:count])
+        many = filters._sieve_many(KEYS)(*prefix)
+        assert many == [key for key in KEYS if make_sieve([key])(*prefix)]
     assert many == KEYS[::2]
 
 

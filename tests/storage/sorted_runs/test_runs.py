@@ -34,11 +34,11 @@ class Table:
         self.restart()
         self.write(self.writer.begin)
 
-    def restart(self):
+    def restart(self, **options):
         """Discard the in-memory state."""
         databases = self.environment.databases
-        self.writer = RunWriter(TABLE, databases, filtered=self.filtered)
-        self.reader = RunReader(TABLE, databases)
+        self.writer = RunWriter(TABLE, databases, filtered=self.filtered, **options)
+        self.reader = RunReader(TABLE, databases, **options)
 
     def add(self, records):
         """Commit records, and return the number of bytes written."""
@@ -85,7 +85,7 @@ def new_records(random, first, count):
 
 
 def test_every_key_is_found_at_its_place_whatever_was_merged_or_interrupted(table, monkeypatch):
-    """The test makes 300 commits, some empty, and restarts the writer at random."""
+    """The test makes 300 commits, some empty, and restarts at random with another filter budget."""
     monkeypatch.setattr(bitnexus.storage.sorted_runs.filters, "PART_CELLS", 100)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "SMALL_RUN", 8)
     monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_MERGED_AT_LEAST", 1)
@@ -99,7 +99,7 @@ def test_every_key_is_found_at_its_place_whatever_was_merged_or_interrupted(tabl
         table.add(records)
         model |= {record[:16]: record[16:] for record in records}
         if random.random() < 0.03:
-            table.restart()
+            table.restart(filter_bytes=random.choice((0, 1_000, 5_000, 20_000, 1 << 20)))
         if step % 20 == 0:
             some = random.sample(sorted(model), min(len(model), 200))
             absent = [random.randbytes(16) for _ in range(200)]

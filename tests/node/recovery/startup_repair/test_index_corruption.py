@@ -13,7 +13,11 @@ import bitnexus.storage.lmdb.environment
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.index import process as index_process
-from bitnexus.node.index.process_handle import IndexDiskFailedError, IndexerFailedError
+from bitnexus.node.index.process_handle import (
+    IndexDiskFailedError,
+    IndexerFailedError,
+    IndexerKilledError,
+)
 from bitnexus.node.process import run as cli_run
 from bitnexus.node.process.errors import CommandError
 from bitnexus.node.process.run import MOST_REPAIRS, REPAIRS_WITHIN_S, _serve_once
@@ -230,6 +234,7 @@ def test_error_that_a_restart_cannot_repair_ends_the_process(tmp_path):
     ):
         assert not prepare_restart(config, error)
     suspect = config.data_dir / SUSPECT_FILE
+    assert prepare_restart(config, IndexerKilledError("the index process was killed by signal 9"))
     assert not suspect.exists()
     for repairs in (
         DamagedStoreError(config.chain_dir, "rot"),
@@ -320,6 +325,20 @@ def test_an_index_opens_though_a_header_at_its_end_is_damaged(tmp_path, damaged)
         closing(index_process._open_index(index_dir, chain, 0)) as index,
     ):
         assert 4 == index.applied_index
+
+
+def test_filter_budget_without_its_unit_is_rejected(tmp_path):
+    (config,) = cluster_folders(tmp_path, 1)
+    with pytest.raises(ValueError, match="index_filter_bytes: must be at least 1048576"):
+        msgspec.structs.replace(config, index_filter_bytes=512)
+
+
+@pytest.mark.asyncio
+async def test_node_loads_its_filters_before_it_serves(tmp_path):
+    config, _ = recorded(tmp_path)
+    async with Node(msgspec.structs.replace(config, index_filter_bytes=3 << 20)) as node:
+        ids = node._parts.index._ids
+        assert (3 << 20, [1]) == (ids._filter_bytes, [one.parts for one in ids._loaded.values()])
 
 
 def test_negative_scrub_rate_or_pause_is_rejected(tmp_path):
