@@ -7,6 +7,7 @@ report the same problems.
 from __future__ import annotations
 
 import json
+import math
 import resource
 import statistics
 import time
@@ -28,7 +29,7 @@ from bitnexus.cluster.offline.backup import open_to_read
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.consensus import compiled
-from bitnexus.consensus.membership.members import GenesisError
+from bitnexus.consensus.membership.members import GenesisError, genesis_block
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node import VERSION
 from bitnexus.node.api.http.credentials import read_clients
@@ -37,6 +38,7 @@ from bitnexus.node.api.http.tls import tls_context
 from bitnexus.node.client.environment import TOKEN_VARIABLE, environment_token
 from bitnexus.node.client.retrying import check_token
 from bitnexus.node.config import NODE_FILE, ConfigError, load_config, split_address
+from bitnexus.node.index.stored import open_index
 from bitnexus.node.keys.access import STRICT_IDS, format_time
 from bitnexus.node.keys.file_modes import open_files
 from bitnexus.node.keys.identity import IdentityError, is_unused
@@ -53,6 +55,7 @@ from bitnexus.node.runtime.shared_settings import COMPARED, COPY_SETTINGS, INHER
 from bitnexus.storage.errors import StorageError, StorageFailedError
 from bitnexus.storage.lmdb.environment import has_environment
 from bitnexus.storage.lmdb.free_space import free_bytes_at
+from bitnexus.storage.sorted_runs.runs import DEFAULT_FILTER_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -68,6 +71,8 @@ ENOUGH_FILES: Final = 4_096
 EXPIRY_WARNING_S: Final = 14 * DAY_S
 _GIB: Final = 1 << 30
 _MICROS_PER_MILLI: Final = 1_000
+_FILTER_BYTES_PER_GIB: Final = 300_000_000
+"""The node, the scrubber and a merge each use up to `index_filter_bytes`."""
 
 
 @unique
@@ -126,6 +131,7 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
         *_certificate(config),
         *_tokens(clients.values()),
         *_disk(config),
+        *_memory(config, bootstrap),
         _open_files(),
         _compiled_part(),
         *_node(config, bootstrap, timeout_s=timeout_s),
@@ -189,6 +195,29 @@ def _disk(config: NodeConfig) -> Iterator[CheckResult]:
     if sync_us > SLOW_SYNC_US:
         took += ", which delays every commit: use a faster or dedicated disk"
     yield CheckResult("fsync", Severity.ADVICE if sync_us > SLOW_SYNC_US else Severity.WELL, took)
+
+
+def _memory(config: NodeConfig, bootstrap: Bootstrap) -> Iterator[CheckResult]:
+    cluster_id = genesis_block(bootstrap.genesis).hash
+    try:
+        with closing(open_index(config.data_dir, cluster_id=cluster_id)) as index:
+            needed_bytes = index.needed_filter_bytes
+    except StorageError:
+        return  # the node rebuilds a missing or damaged index
+    text = (
+        f"the index's filters need {needed_bytes:,} bytes, and index_filter_bytes is "
+        f"{config.index_filter_bytes:,}"
+    )
+    if needed_bytes <= config.index_filter_bytes:
+        yield CheckResult("memory", Severity.WELL, text)
+        return
+    memory_gib = 1 + math.ceil((1.2 * needed_bytes - DEFAULT_FILTER_BYTES) / _FILTER_BYTES_PER_GIB)
+    advised_bytes = DEFAULT_FILTER_BYTES + (memory_gib - 1) * _FILTER_BYTES_PER_GIB
+    text += (
+        f", so writes with random or text ids wait for disk reads. Give the node {memory_gib} GiB "
+        f"of memory, set index_filter_bytes = {advised_bytes} in {NODE_FILE}, and restart the node"
+    )
+    yield CheckResult("memory", Severity.ADVICE, text)
 
 
 def _open_files() -> CheckResult:

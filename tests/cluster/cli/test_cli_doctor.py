@@ -85,6 +85,22 @@ def test_doctor_shows_the_problems_a_node_reports(folder):
     assert "node1 runs 0.1.0" in found["versions"]["text"]
 
 
+@pytest.mark.asyncio
+async def test_doctor_advises_more_memory_if_the_filters_exceed_their_setting(folder, monkeypatch):
+    assert "memory" not in findings(folder, ExitCode.FAILED)
+    async with Node(load_config(folder)):
+        pass
+    assert "well" == findings(folder, ExitCode.FAILED)["memory"]["state"]
+    # The index has one run, which now counts as 60 million ids.
+    monkeypatch.setattr("bitnexus.storage.sorted_runs.runs.count_cells", lambda _: 15_000_000)
+    found = findings(folder, ExitCode.FAILED)["memory"]
+    assert "advice" == found["state"]
+    assert "need 120,000,000 bytes, and index_filter_bytes is 100,000,000" in found["text"]
+    assert "2 GiB of memory, set index_filter_bytes = 400000000 in" in found["text"]
+    configure(folder, http_port=free_ports(1)[0], index_filter_bytes=400000000)
+    assert "well" == findings(folder, ExitCode.FAILED)["memory"]["state"]
+
+
 def test_doctor_reports_whether_a_stopped_node_can_start(folder):
     found = findings(folder, ExitCode.FAILED)
     assert "does not respond: start it" in found["node"]["text"]
