@@ -51,6 +51,7 @@ event_streams = 7
 map_bytes = 1_048_576
 max_map_bytes = 4_194_304
 reserve_bytes = 2_097_152
+index_filter_bytes = 400_000_000
 scrub_mb_per_s = 5
 scrub_pause_s = 60
 clock_grace_s = 30
@@ -124,6 +125,7 @@ def test_every_key_is_read(tmp_path):
         map_bytes=1_048_576,
         max_map_bytes=4_194_304,
         reserve_bytes=2_097_152,
+        index_filter_bytes=400_000_000,
         scrub_mb_per_s=5,
         scrub_pause_s=60,
         clock_grace_s=30,
