@@ -133,7 +133,7 @@ async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
     await barrier(api.node, request)
     size = await read_size(api, request, "size", began_s=began_s)
     head = await choose_head(api, request, size, least_size=size, began_s=began_s)
-    wanted = StatementQuery(name, head.size, from_us, to_us, balance_only, request.client.users)
+    wanted = StatementQuery(name, head.size, request.client.users, from_us, to_us, balance_only)
     async with slot(api.scans if is_short else api.pages, request, query.integer("timeout_ms")):
         if days is not None:
             dates = await dated_period(api.node.books, *days, head.size)

@@ -57,7 +57,7 @@ async def lock_period(api: ApiContext, request: ApiRequest) -> Reply:
     """Lock the booking dates up to a day, or lift the lock."""
     recorded = Recorded.of(await _decide(api, request, "lock_period"))
     if recorded.decision.reason is not None:
-        raise decline_error(recorded.decision)
+        raise decline_error(recorded.decision, request.client.users)
     return Reply(_CREATED, encode_exact(lock_view(recorded)))
 
 
@@ -162,7 +162,7 @@ async def _account_reply(api: ApiContext, outcome: Decided, changed_status: int)
     """Respond with today's account, so that a retry never reports an outdated balance."""
     decision = Recorded.of(outcome).decision
     if decision.reason is not None:
-        raise decline_error(decision)
+        raise decline_error(decision, scope=None)  # the caller may manage this account
     account = await read_after(outcome, api.node.books.account(decision.operation.user_id))
     assert account is not None, "an outcome is reported after its block is applied"
     return Reply(changed_status if decision.results else _OK, encode_exact(account))

@@ -218,7 +218,7 @@ async def encode_decisions(block: Block, books: AccountReader) -> list[EncodedDe
     """Encode a block's transfers, changed accounts and locks. Raises DamagedBlockError."""
     decisions = []
     async for recorded in books.decisions.in_block(block):
-        field, value = decision_item(recorded)
+        field, value = decision_item(recorded, scope=None)
         if field in _DECISION_LISTS:
             parties, kind = (
                 await books.transfers.parties(recorded.decision),

@@ -394,7 +394,7 @@ class EventFeed:
             return Event(event.data, event.rows, await encode_decisions(block, self._node.books))
         items = await asyncio.to_thread(_plain_items, block)
         async for recorded in self._node.books.decisions.in_block(block):
-            items.append(decision_item(recorded).as_json())
+            items.append(decision_item(recorded, scope=None).as_json())
         return _block_event(block, block_detail(block, items))
 
     def _on_read(self, key: tuple[int, _View], done: asyncio.Task[None]) -> None:

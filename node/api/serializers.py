@@ -148,10 +148,10 @@ def block_item(block: Block, position: int) -> BlockItem:
     raw = block.transactions[position]
     if not is_decision(raw):
         return BlockItem("transactions", recorded_transaction(raw))
-    return decision_item(Recorded.at(block, position))
+    return decision_item(Recorded.at(block, position), scope=None)
 
 
-def decision_item(recorded: Recorded, scope: Scope = None) -> BlockItem:
+def decision_item(recorded: Recorded, scope: Scope) -> BlockItem:
     """Convert a decision. A transfer shows only the balances in `scope`."""
     decision = recorded.decision
     if decision.status is not None:

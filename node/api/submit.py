@@ -274,5 +274,5 @@ def _outcome_shape(outcome: Outcome) -> Receipt | Pending | Problem:
         decision = decode_decision(outcome.decision)
         if decision.reason is None:
             return receipt_shape(outcome.receipt)
-        return error_problem(decline_error(decision))
+        return error_problem(decline_error(decision, scope=None))
     return refusal_problem(outcome)

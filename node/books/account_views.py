@@ -300,7 +300,7 @@ def signers_of(decision: Decision) -> list[str]:
 
 
 def decline_error(
-    decision: Decision, scope: Scope = None, cached: CachedAccounts | None = None
+    decision: Decision, scope: Scope, cached: CachedAccounts | None = None
 ) -> DeclinedError:
     """Return the error that describes a declined operation. `cached` supplies the floor."""
     assert decision.reason is not None, "the operation was declined"
@@ -381,7 +381,7 @@ def _funds_text(decision: Decision, available: str, current: AccountState | None
 
 
 def raise_decline(
-    status: ReceiptStatus, scope: Scope = None, cached: CachedAccounts | None = None
+    status: ReceiptStatus, scope: Scope, cached: CachedAccounts | None = None
 ) -> None:
     """Raise DeclinedError if the result of `Node.lookup` is a decline."""
     if status.decision is not None and (decision := decode_decision(status.decision)).reason:

@@ -64,7 +64,7 @@ class HoldReader:
         self._dates = dates
 
     async def outgoing(
-        self, name: str, index: int, *, before: Place | None, limit: int, scope: Scope = None
+        self, name: str, index: int, *, before: Place | None, limit: int, scope: Scope
     ) -> tuple[Encoded, Place | None]:
         """Return an account's open holds, newest first, and the position to continue before.
 
@@ -128,7 +128,7 @@ class HoldReader:
             yield recorded
 
     async def incoming(
-        self, name: str, index: int, *, after: IncomingKey | None, limit: int, scope: Scope = None
+        self, name: str, index: int, *, after: IncomingKey | None, limit: int, scope: Scope
     ) -> tuple[Encoded, IncomingKey | None]:
         """Return the open holds that credit an account, and the key to continue after.
 

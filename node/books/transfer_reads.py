@@ -77,7 +77,7 @@ class TransferReader:
         self._decisions = decisions
         self._dates = dates
 
-    async def get(self, transfer_id: bytes, scope: Scope = None) -> types.Transfer | None:
+    async def get(self, transfer_id: bytes, scope: Scope) -> types.Transfer | None:
         """Return a transfer with its current status, or None if `scope` may not see it."""
         recorded = await self._decisions.recorded(transfer_id)
         if recorded is None or not await self.is_shown(recorded, scope):
@@ -85,7 +85,7 @@ class TransferReader:
         return await self.current(recorded, scope)
 
     async def follow_ups(
-        self, transfer_id: bytes, *, after: Place | None, limit: int, scope: Scope = None
+        self, transfer_id: bytes, *, after: Place | None, limit: int, scope: Scope
     ) -> tuple[Encoded, Place | None] | None:
         """Return a page of accepted follow-ups, oldest first, and the position to continue after.
 
@@ -107,7 +107,7 @@ class TransferReader:
                 after = place_of(recorded)
         return transfers, None
 
-    async def group(self, member_id: bytes, scope: Scope = None) -> Group | None:
+    async def group(self, member_id: bytes, scope: Scope) -> Group | None:
         """Return an operation's group, or None if it is no member or `scope` may not see it."""
         member = await self._decisions.recorded(member_id)
         slot = None if member is None else member.decision.operation.terms.options.group
@@ -132,7 +132,7 @@ class TransferReader:
         return Group(members=members, size=slot.size, read_index=self._decisions.applied_index())
 
     async def by_reference(
-        self, reference: str, *, after: SearchKey | None, limit: int, scope: Scope = None
+        self, reference: str, *, after: SearchKey | None, limit: int, scope: Scope
     ) -> tuple[Encoded, SearchKey | None]:
         """Return up to `limit` transfers with a reference, and the key to continue after.
 
@@ -173,7 +173,7 @@ class TransferReader:
         limit: int,
         is_declined: bool | None,
         accounts: Sequence[str] = (),
-        scope: Scope = None,
+        scope: Scope,
     ) -> tuple[Encoded, Place | None]:
         """Return the newest transfers before a position, and the position to continue before.
 

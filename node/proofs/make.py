@@ -92,10 +92,10 @@ class StatementQuery(NamedTuple):
 
     account: str
     size: int
+    scope: Users | None
     from_us: int | None = None
     to_us: int | None = None
     balance_only: bool = False
-    scope: Users | None = None
     dates: DatedPeriod | None = None
     """Replaces `from_us` and `to_us` in a proof by booking date."""
 

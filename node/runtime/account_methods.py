@@ -232,7 +232,7 @@ class AccountMethods(ListMethods):
         """Return a transfer with its current status. Raises LookupError."""
         identifier = operation_id_bytes(transfer_id)
         await self.read_barrier(timeout_s=timeout_s)
-        transfer = await self.books.transfers.get(identifier)
+        transfer = await self.books.transfers.get(identifier, scope=None)
         if transfer is None:
             raise _no_transfer(transfer_id)
         return _decoded(transfer)
@@ -245,7 +245,7 @@ class AccountMethods(ListMethods):
         after = None
         while True:
             transfers, after = await self.books.transfers.by_reference(
-                reference, after=after, limit=STEP_ROWS
+                reference, after=after, limit=STEP_ROWS, scope=None
             )
             for transfer in transfers:
                 yield msgspec.json.decode(transfer, type=Transfer)
@@ -259,7 +259,7 @@ class AccountMethods(ListMethods):
         identifier, after = operation_id_bytes(transfer_id), None
         await self.read_barrier(timeout_s=timeout_s)
         while page := await self.books.transfers.follow_ups(
-            identifier, after=after, limit=STEP_ROWS
+            identifier, after=after, limit=STEP_ROWS, scope=None
         ):
             transfers, after = page
             for transfer in transfers:
@@ -272,7 +272,7 @@ class AccountMethods(ListMethods):
         """Return the atomic group that has a member with this id. Raises LookupError."""
         identifier = operation_id_bytes(member_id)
         await self.read_barrier(timeout_s=timeout_s)
-        if (group := await self.books.transfers.group(identifier)) is None:
+        if (group := await self.books.transfers.group(identifier, scope=None)) is None:
             raise UnknownTransferError(f"no member of a group has the id {describe_id(member_id)}")
         return msgspec.json.decode(encode_exact(group), type=Group)
 
@@ -349,7 +349,7 @@ class AccountMethods(ListMethods):
         (outcome,) = await self.submit([raw], timeout_s=timeout_s)
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
-            raise decline_error(recorded.decision, cached=self.account_at_hand)
+            raise decline_error(recorded.decision, scope=None, cached=self.account_at_hand)
         return await self.books.decisions.with_original(recorded)
 
     async def _sign(self, raws: list[bytes]) -> list[bytes]:

@@ -231,7 +231,7 @@ class Cosigner:
         first, last = (day.isoformat() if day else None for day in (period.first, period.last))
         after, end = (one and Cursor(*one) for one in (period.after, period.next))
         dates = await dated_period(self._books, first, last, size)
-        query = StatementQuery(account, size, balance_only=period.balance_only, dates=dates)
+        query = StatementQuery(account, size, None, balance_only=period.balance_only, dates=dates)
         page = await read_period(self._books, query, after, MAX_PAGE_ENTRIES)
         if page is None:
             raise UnprovenError("the account does not exist")

@@ -405,7 +405,7 @@ class Node(AccountMethods):
             DamagedBlockError: the transaction's block is damaged on this disk.
         """
         status = await self.lookup(transaction_id)
-        raise_decline(status)
+        raise_decline(status, scope=None)
         return status
 
     async def lookup(self, transaction_id: IdLike) -> ReceiptStatus:

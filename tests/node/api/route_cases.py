@@ -1,4 +1,4 @@
-"""The requests that exercise each read route, for tests that measure every route.
+"""The requests that exercise each read route, for the tests of costs, scopes and schemas.
 
 The requests fit any ledger for which a test supplies the `Subjects`.
 """
@@ -11,6 +11,7 @@ from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.routes import ROUTES
 
 ROUTE_OF = {route.operation_id: route for route in ROUTES}
+READS = [route for route in ROUTES if route.method == "GET"]
 
 
 class Subjects(NamedTuple):

@@ -252,10 +252,12 @@ async def test_open_holds_and_held_amounts_by_date_match_the_follow_ups(seed):
             current = [await ledger.get_transfer(one) for one in holds]
             expected = {one.id: one for one in current if name in amounts(one.remaining)}
             for limit in (1, 100):
-                listed, before = await books.holds.outgoing(name, index, before=None, limit=limit)
+                listed, before = await books.holds.outgoing(
+                    name, index, before=None, limit=limit, scope=None
+                )
                 while before:
                     page, before = await books.holds.outgoing(
-                        name, index, before=before, limit=limit
+                        name, index, before=before, limit=limit, scope=None
                     )
                     listed += page
                 listed = [msgspec.json.decode(one, type=Transfer) for one in listed]

@@ -1,6 +1,6 @@
 """Every route, right and kind of operation, with and without a scope. The cases come from `ROUTES`.
 
-A new route or kind of operation fails these tests until its rights are stated here.
+A new write route or kind of operation fails these tests until its rights are stated here.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.input.operation_lists import MEMBER_SHAPES
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer
+from tests.node.api.route_rights import accepts_scoped_tokens, rights_of
 from tests.node.books_stage import pay, served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -38,16 +39,6 @@ TOKENS = {
 # Each word is a sufficient combination of rights.
 PAYING, CHANGING, OPENING = "pay transfer", "manage transfer", "pay manage transfer"
 CREATING, KEYING = "manage transfer+administer", "manage+administer transfer"
-ANY = " ".join(Right)
-OTHER_ROUTES = {
-    **dict.fromkeys(["recordTransactions", "recordBatch"], "record"),
-    **dict.fromkeys(["readAccess", "readCluster", "listMembers", "readClusterHistory"], ANY),
-    **dict.fromkeys(["readLive", "readReady", "readOpenApi"], ANY),
-    **dict.fromkeys(["readExplorer", "readChecker", "readExplorerFile"], ANY),
-    "findReceipt": f"read record {OPENING}",
-}
-"""Any other GET needs `read`, and any other change of the cluster needs `administer`."""
-NOT_SCOPED = {"listBlocks", "readBlock", "readMetrics", "followBlocks"}
 KIND_OF_ROUTE = {
     "openAccount": "open",
     "updateAccount": "update",
@@ -60,7 +51,7 @@ KIND_OF_ROUTE = {
     "lockPeriod": "lock_period",
     "recordOperations": None,
 }
-WRITES = [one for one in ROUTES if one.records and one.operation_id not in OTHER_ROUTES]
+WRITES = [one for one in ROUTES if one.records and rights_of(one) != {Right.RECORD}]
 
 NEW, OWN = {"account": "ada-new", "currency": "EUR"}, {"account": "ada-new"}
 PAYMENT = pay("ada-a", "shop-a", "1")
@@ -168,8 +159,10 @@ async def test_a_token_may_call_exactly_the_other_routes_of_its_rights(books, to
     known = (await books.node.get_transfer("to-ada")).id
     for route in (one for one in ROUTES if one not in WRITES):
         name, is_read = route.operation_id, route.method == "GET"
-        expected = has(token, OTHER_ROUTES.get(name, "read" if is_read else "administer"))
-        expected &= not (TOKENS[token][1] and name in NOT_SCOPED)
+        rights, scope = TOKENS[token]
+        expected = bool(rights & rights_of(route))
+        if scope:  # a scoped token's stream needs a filter
+            expected &= accepts_scoped_tokens(route) and name != "followBlocks"
         path = route.path.format(user_id="ada-a", account="ada-a", id=known, index=0, name="x")
         url = books.http.base_url.join(path if is_read else f"{path}?invalid=1")  # changes nothing
         async with books.http.stream(route.method, url, headers=bearer(books.tokens[token])) as got:

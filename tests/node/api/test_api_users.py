@@ -15,47 +15,12 @@ from bitnexus.node.client.ledger import AccessError, LedgerClient
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer, guarded
+from tests.node.api.route_rights import PUBLIC, accepts_scoped_tokens, rights_of
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 
 BOTH = frozenset({Right.RECORD, Right.READ})
 ODD = 'Zoë "/%2F?#\\ \u202e\U0001f980'
 USERS = ("shop-*", ODD)
-FOR_USERS = {
-    "recordTransactions",
-    "recordBatch",
-    "listTransactions",
-    "addUpAmounts",
-    "listUsers",
-    "findReceipt",
-    "readTransaction",
-    "readTransactionByKey",
-    *("proveTransaction", "proveDecision", "proveStatement"),
-    "readHead",
-    "proveConsistency",
-    "readCluster",
-    "readAccess",
-    "listMembers",
-    "followBlocks",
-    *("listAccounts", "readAccount", "listEntries", "getStatement", "readTrialBalance"),
-    *("readAccountTree", "listIncomingHolds"),
-    *("listHolds", "sampleBalances", "listActivity"),
-    *("findTransfers", "readTransfer", "listFollowUps", "readGroup", "listPeriodLocks"),
-}
-MOVE_MONEY = {
-    *("openAccount", "updateAccount", "transfer", "transferBatch"),
-    *("captureHold", "voidHold", "reverseTransfer", "increaseHold", "lockPeriod"),
-    "recordOperations",
-}
-"""Open to scoped tokens that have the right `transfer`, which this token lacks."""
-OPEN = {
-    "readClusterHistory",
-    "readLive",
-    "readReady",
-    "readOpenApi",
-    "readChecker",
-    "readExplorer",
-    "readExplorerFile",
-}
 HELD = bearer("held")
 FREE = bearer("free")
 
@@ -114,9 +79,10 @@ async def test_a_call_that_covers_all_users_is_refused(http, route):
             pass  # a stream has no end
         is_refused = answer.status_code == 403
         # Proofs are refused because no transaction has that id. Events need a filter.
-        may = (FOR_USERS | OPEN) - {"proveTransaction", "proveDecision", "followBlocks"}
-        assert is_refused != (route.operation_id in may), answer.status_code
-    assert (route.operation_id in FOR_USERS | MOVE_MONEY) == route.for_users
+        may = accepts_scoped_tokens(route) and bool(BOTH & rights_of(route))
+        may &= route.operation_id not in {"proveTransaction", "proveDecision", "followBlocks"}
+        assert is_refused != may, answer.status_code
+    assert (accepts_scoped_tokens(route) and route.operation_id not in PUBLIC) == route.for_users
 
 
 @pytest.mark.asyncio

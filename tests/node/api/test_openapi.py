@@ -16,11 +16,11 @@ from bitnexus.consensus.accounts.operations import Draw
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.api.explorer import load_explorer
-from bitnexus.node.api.openapi import EXTENSIBLE_ENUM
 from bitnexus.node.api.routes import BATCH_ROUTE, ROUTES, SUBMIT_ROUTE
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, UnknownChangeError
 from tests.node.access_stage import bearer
+from tests.node.api.openapi_checks import check_response, validate
 from tests.node.api_fixture import TRANSACTIONS, stage
 from tests.node.books_stage import pay, served_books
 
@@ -129,23 +129,6 @@ CALLS = [
     ("GET", "/checker.html", "/checker.html", b"", 200),
     ("GET", "/web/{name}", f"/web/{min(load_explorer().files)}", b"", 200),
 ]
-
-
-def validate(body, schema, document):
-    """Validate a body. A value that `x-extensible-enum` does not list is an error too."""
-    text = json.dumps({**schema, "components": document["components"]})
-    OAS31Validator(json.loads(text.replace(EXTENSIBLE_ENUM, "enum"))).validate(body)
-
-
-def check_response(document, method, path, response):
-    """Check that the status and media type are documented, and validate a JSON body."""
-    listed = document["paths"][path][method.lower()]["responses"][str(response.status_code)]
-    media_type = response.headers["content-type"].partition(";")[0]
-    content = {name.partition(";")[0]: one for name, one in listed["content"].items()}
-    assert content.keys() & {media_type, "*/*"}
-    if media_type.endswith("json"):
-        validate(response.json(), content[media_type]["schema"], document)
-    return listed
 
 
 @pytest.mark.parametrize(("method", "path", "target", "body", "status"), CALLS)
@@ -311,14 +294,15 @@ CHANGE_CASES = [
 ]
 
 
-def test_every_route_has_a_successful_call():
+def test_every_write_route_has_a_successful_call():
+    """`test_read_sweep.py` validates the responses of every read route."""
     calls = [
         *CALLS,
         *CHANGES,
         *((verb, LEDGER + path, *rest) for verb, path, *rest in ACCOUNT_CALLS),
     ]
     called = {(method, path) for method, path, _, _, status in calls if status < 300}
-    assert {(route.method, route.path) for route in ROUTES} == called
+    assert {(route.method, route.path) for route in ROUTES if route.method != "GET"} <= called
 
 
 @pytest.mark.parametrize(("method", "path", "target", "body", "fault", "status"), CHANGE_CASES)

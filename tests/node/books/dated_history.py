@@ -103,7 +103,7 @@ async def check_reads(node, chance, count=3):
             query = EntryQuery(name, index, 23, step < 0, *bounds, by_date=True)
             assert (opening, closing, rows[::step]) == await _statement(books, query)
             dates = DatedPeriod(first, last, None)
-            query = StatementQuery(name, index + 1, None, None, balance_only=False, dates=dates)
+            query = StatementQuery(name, index + 1, scope=None, dates=dates)
             proof = await read_period(books, query, None, 1000)
             assert (opening, closing) == (proof.opening, proof.closing)
             assert [(one[1], *one[3:]) for one in rows] == [one[1:] for one in proof.entries]
@@ -134,7 +134,7 @@ async def _check_holds(books, name, index, entries):
     for key, _, change, hold in entries:
         reserved[uuid_text(hold)] += change if key[1] <= index else 0
     while True:
-        holds, before = await books.holds.outgoing(name, index, before=before, limit=3)
+        holds, before = await books.holds.outgoing(name, index, before=before, limit=3, scope=None)
         listed += [msgspec.json.decode(one)["id"] for one in holds]
         if before is None:
             assert list(+reserved)[::-1] == listed
@@ -145,7 +145,7 @@ async def _check_incoming(books, name, index, bookings):
     held = {uuid_text(key): one.remaining for key, one in bookings.items() if one.status == "held"}
     listed, after = [], None
     while True:
-        holds, after = await books.holds.incoming(name, index, after=after, limit=3)
+        holds, after = await books.holds.incoming(name, index, after=after, limit=3, scope=None)
         listed += [msgspec.json.decode(one)["id"] for one in holds]
         if after is None:
             assert sorted(key for key in held if held[key].get(name, 0) > 0) == sorted(listed)

@@ -110,7 +110,12 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
         found, before = [], Place(node.applied_index + 1, 0)
         while before:
             page, before = await node.books.transfers.latest(
-                before, TransferFilter(), limit=limit, is_declined=True, accounts=accounts
+                before,
+                TransferFilter(),
+                limit=limit,
+                scope=None,
+                is_declined=True,
+                accounts=accounts,
             )
             found += map(msgspec.json.decode, page)
         return found

@@ -18,7 +18,6 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.api.http.server import HttpServer
-from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.books import read_budget
 from bitnexus.node.books.account_tree import AccountTree
 from bitnexus.node.books.booking_dates import DateOrders
@@ -27,13 +26,12 @@ from bitnexus.node.config import load_config
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.sorted_runs.runs import RunReader
-from tests.node.api.route_cases import Case, Subjects, build_request, read_cases, send
+from tests.node.api.route_cases import READS, Case, Subjects, build_request, read_cases, send
 from tests.node.books.dated_history import wait_saved
 from tools.bench import old_ledger
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-READS = [route for route in ROUTES if route.method == "GET"]
 PAYMENTS = 700, 4_200
 LIMIT = 10
 SLACK = 25

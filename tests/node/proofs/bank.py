@@ -121,7 +121,7 @@ class Bank:
 
     def statement(self, account, *, limit=100, size=None, by="node2", **period):
         """Return the pages of a statement proof."""
-        query = StatementQuery(account, size or len(self.blocks), **period)
+        query = StatementQuery(account, size or len(self.blocks), **{"scope": None} | period)
         places = self.places(account, size)
         earlier = sum(time_of(place.index) < query.start_us for place in places)
         places, pages = places[max(earlier - 1, 0) :], []

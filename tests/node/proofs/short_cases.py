@@ -54,7 +54,8 @@ def short(bank, first, last, *, lock=None, limit=100, by="node2", lie=(), **quer
     period = replace(true_period(bank, first, last, **query), **dict(lie))
     receipt = lock and bank.receipt(lock)
     dates = DatedPeriod(first, last, receipt and Place(receipt.index, receipt.position))
-    wanted, parts = StatementQuery("ada", dates=dates, **{"size": len(bank.blocks)} | query), []
+    query = {"size": len(bank.blocks), "scope": None} | query
+    wanted, parts = StatementQuery("ada", dates=dates, **query), []
     while len(period.entries) > limit:
         parts.append(period.through(period.entries[limit - 1].cursor))
         period = replace(period, entries=period.entries[limit:], after=parts[-1].next)

@@ -13,11 +13,14 @@ import pytest
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import RIGHTS
+from tests.node.api.route_rights import PUBLIC, rights_of
 from tests.node.http_cases import CASES, Case
 from tests.node.http_transcript import Client, serving, status_of
 
 CORPUS = Path(__file__).with_name("http_corpus.txt")
 METHODS = ("GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE")
+HANDLED = {"200", "400", "404", "409", "415"}
+"""The statuses of a permitted request without a body, for a subject that does not exist."""
 _BEGIN = "\n=== "
 
 
@@ -47,40 +50,36 @@ async def test_responses_match_the_corpus(case, tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_every_route_takes_the_methods_of_the_corpus(tmp_path):
-    assert read_corpus()["methods"] == await methods_table(tmp_path)
+async def test_every_path_accepts_exactly_the_methods_of_its_routes(tmp_path):
+    async with serving(Case("methods", ()), tmp_path) as server:
+        for path in dict.fromkeys(route.path for route in ROUTES):
+            own = {route.method for route in ROUTES if route.path == path}
+            own |= {"HEAD"} if "GET" in own else set()
+            allow = ",".join(sorted(own))
+            for method in METHODS:
+                status = await status_of(server, method, target_of(path))
+                if method in own:
+                    assert status in HANDLED, (method, path)
+                elif path.endswith("/transfers/batch") and method in {"GET", "HEAD"}:
+                    assert "404" == status  # no transfer has the id "batch"
+                else:
+                    assert f"{200 if method == 'OPTIONS' else 405} {allow}" == status, path
 
 
 @pytest.mark.asyncio
-async def test_every_route_needs_the_rights_of_the_corpus(tmp_path):
-    assert read_corpus()["rights"] == await rights_table(tmp_path)
-
-
-async def methods_table(folder):
-    """Return the response of each path to each method."""
-    lines = []
-    async with serving(Case("methods", ()), folder) as server:
-        for path in dict.fromkeys(route.path for route in ROUTES):
-            target = path.format(user_id="alice", id="%FF", index="x", name="x", account="x")
-            found = [f"{one} {await status_of(server, one, target)}" for one in METHODS]
-            lines.append(f"{path}: {'; '.join(found)}")
-    return "\n".join(lines)
-
-
-async def rights_table(folder):
-    """Return each call's response without a token, with an unknown token, and with each right."""
-    lines = []
-    async with serving(Case("rights", (), token=""), folder) as server:
+async def test_every_route_needs_a_token_with_one_of_its_rights(tmp_path):
+    tokens = [(None, ""), (None, "unknown"), *zip(Right, RIGHTS, strict=True)]
+    async with serving(Case("rights", (), token=""), tmp_path) as server:
         for route in ROUTES:
-            target = route.path.format(user_id="alice", id="%FF", index="x", name="x", account="x")
-            shown = {"nobody": "", "unknown": "another"}
-            shown |= dict(zip(Right, RIGHTS, strict=True))
-            found = [
-                f"{who} {(await status_of(server, route.method, target, token))[:3]}"
-                for who, token in shown.items()
-            ]
-            lines.append(f"{route.method} {route.path}: {', '.join(found)}")
-    return "\n".join(lines)
+            for right, token in tokens:
+                status = await status_of(server, route.method, target_of(route.path), token)
+                is_allowed = route.operation_id in PUBLIC or right in rights_of(route)
+                expected = HANDLED if is_allowed else {"403" if right else "401"}
+                assert status[:3] in expected, (route.operation_id, right)
+
+
+def target_of(path):
+    return path.format(user_id="alice", id="%FF", index="x", name="x", account="x")
 
 
 async def _write():
@@ -88,8 +87,6 @@ async def _write():
     with tempfile.TemporaryDirectory() as folder:
         for case in CASES:
             corpus[case.name] = await play(case, Path(folder))
-        corpus["methods"] = await methods_table(Path(folder))
-        corpus["rights"] = await rights_table(Path(folder))
     text = "".join(f"{_BEGIN}{name}\n{transcript}\n" for name, transcript in corpus.items())
     CORPUS.write_text(text.lstrip("\n"), encoding="utf-8")
 
