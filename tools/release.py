@@ -44,12 +44,9 @@ PRODUCT: Final = (
 PROGRAMS: Final = (
     "cc chromium-headless-shell curl docker-compose eslint etcd fish hadolint haproxy hledger ip "
     "jq kubernetes-validate nft nginx node npm pgbouncer promtool strace systemd-analyze weed wrk "
-    "uwsgi_python3 zsh pdftotext soffice"
+    "uwsgi_python3 zsh pdftotext soffice go javac openapi-generator-cli"
 )
-NODE_MODULES: Final = (
-    "@eslint/js @msgpack/msgpack @types/node globals openapi-fetch openapi-typescript typescript "
-    "zeromq"
-)
+NODE_MODULES: Final = "@eslint/js @msgpack/msgpack @types/node globals typescript zeromq"
 VERSION_LINES: Final = {
     "pyproject.toml": '^version = "%s"',
     "tools/client/pyproject.toml": '^version = "%s"',

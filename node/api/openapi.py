@@ -156,6 +156,7 @@ def _list_known_values(components: dict[str, Any]) -> None:
 def _webhook(schema: dict[str, Any]) -> dict[str, Any]:
     operation = {
         "description": "`bitnexus relay` sends this request, signed as a Standard Webhook.",
+        "tags": ["webhooks"],  # OpenAPI Generator would overwrite the file of the untagged routes
         "security": [],
         "requestBody": {"required": True, "content": {JSON.decode("ascii"): {"schema": schema}}},
         "responses": {"2XX": {"description": "The relay continues with the next webhook"}},

@@ -243,6 +243,8 @@ class Service:
         call, sender = head.call, head.sender
         route, client = call.route, sender.client
         assert route is not None
+        if not route.is_body_required and body.strip() == b"null":
+            body = b""  # generated Go clients encode an omitted body in this way
         is_batchable = not sender.has_key and len(body) <= MAX_AT_ONCE_BYTES
         if is_batchable and route.payment is not None:
             source = self._source(connection, sender)
