@@ -7,6 +7,7 @@ and its outcome is final for its id, even if it is a decline.
 from __future__ import annotations
 
 from functools import partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -92,6 +93,9 @@ async def record_operations(api: ApiContext, request: ApiRequest) -> Reply:
         results = await call.render(members, await call.record(members, is_group=True))
     else:
         results = await call.record_each(members, read.groups)
+    request.trace.has_denied_item = any(
+        not isinstance(one, bytes) and one.status == HTTPStatus.FORBIDDEN for one in results
+    )
     members = [one for run in (members, *read.groups) for one in run]
     return _list_reply(members, results, b',"dry_run":' + encode_exact(read.is_dry_run))
 

@@ -15,13 +15,12 @@ import structlog
 
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input.uuid7 import uuid_text
+from bitnexus.node.system.limits.line_limiter import LineLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 SLOW_REQUEST_S: Final = 1.0
-MAX_SLOW_LINES: Final = 10
-SLOW_LINES_PERIOD_S: Final = 10.0
 
 Phase = Literal["receive", "queue", "leader", "commit", "work"]
 
@@ -49,6 +48,8 @@ class RequestTrace(msgspec.Struct, gc=False):
     transaction: bytes = b""
     """The first transaction that the request has submitted."""
     open_submits: int = 0
+    has_denied_item: bool = False
+    """True if the response is a list in which an item has the status 403."""
 
     @property
     def ids(self) -> dict[str, str]:
@@ -112,9 +113,7 @@ class SlowRequestLog:
         """`leader_since_s` returns `Node.leader_since_s`."""
         self.threshold_s = SLOW_REQUEST_S
         self._leader_since_s = leader_since_s
-        self._period_end_s = 0.0
-        self._lines = 0
-        self._suppressed = 0
+        self._limiter = LineLimiter()
 
     def is_slow(self, trace: RequestTrace) -> bool:
         """Return True if a request that ends now is slow."""
@@ -123,10 +122,7 @@ class SlowRequestLog:
     def add(self, trace: RequestTrace, *, is_write: bool, **fields: object) -> None:
         """Log a request that has just ended, or count it for the next line."""
         now_s = time.monotonic()
-        if now_s >= self._period_end_s:
-            self._period_end_s, self._lines = now_s + SLOW_LINES_PERIOD_S, 0
-        if self._lines == MAX_SLOW_LINES:
-            self._suppressed += 1
+        if (suppressed := self._limiter.admit(now_s)) is None:
             return
         if trace.transaction:
             fields["id"] = uuid_text(transaction_id(trace.transaction))
@@ -134,5 +130,4 @@ class SlowRequestLog:
         durations = trace.durations_s(now_s, self._leader_since_s() if is_write else 0.0)
         for name, seconds in (("total", now_s - trace.began_s), *durations.items()):
             fields[f"{name}_ms"] = round(seconds * 1000)
-        _log.warning("slow_request", **trace.ids, **fields, suppressed=self._suppressed)
-        self._lines, self._suppressed = self._lines + 1, 0
+        _log.warning("slow_request", **trace.ids, **fields, suppressed=suppressed)

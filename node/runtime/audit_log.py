@@ -1,4 +1,4 @@
-"""Logs which client submitted a write, and the outcome. `docs/audit-log.md` lists the events.
+"""Logs clients' writes and denied requests. `docs/audit-log.md` lists the events.
 
 A write is logged before it is submitted, because it can commit after its request has ended. The
 lines bypass structlog, which is too slow for the 4,000 lines of a full batch.
@@ -127,6 +127,12 @@ def audited_places(node: Node, count: int, writes: Sequence[Write]) -> Sequence[
     )
     is_logged = places and (current_queue() or _embedded_log.isEnabledFor(logging.INFO))
     return places if is_logged else ()
+
+
+def log_denial(fields: Mapping[str, object]) -> None:
+    """Log a request that lacked a valid token or a right. Fields that are None are omitted."""
+    pairs = (f"{name}={_quoted(str(value))}" for name, value in fields.items() if value is not None)
+    _log([" ".join(["event=access_denied", *pairs])])
 
 
 def _outcome_line(outcome: Outcome, subject: str, applied_index: int) -> str:

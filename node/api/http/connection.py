@@ -426,9 +426,12 @@ class HttpConnection(asyncio.Protocol):
                 self.transport.write_eof()
 
     def _end_trace(self, status: int | str) -> bytes:
-        """Log the current request if it was slow. Return its id, which is empty if it has none."""
+        """Log the current request if it was denied or slow. Return its id, which can be empty."""
         head, trace, log = self._traced_head, self.trace, self._service.slow_requests
         self._traced_head, self.trace = None, _NO_TRACE
+        if head is not None and (status in {401, 403} or trace.has_denied_item):
+            denial = 403 if trace.has_denied_item else int(status)
+            self._service.report_denial(self.host, head, trace, denial)
         if head is not None and log.is_slow(trace):
             route = head.call.route
             log.add(

@@ -7,6 +7,8 @@ cached by their raw bytes, because clients repeat them.
 from __future__ import annotations
 
 import asyncio
+import time
+from collections import defaultdict
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -66,8 +68,10 @@ from bitnexus.node.protocol.problem_kinds import (
     INCARNATION_HEADER,
     INCARNATIONS_HEADER,
 )
+from bitnexus.node.runtime.audit_log import log_denial
 from bitnexus.node.system.limits.buffer_limits import ByteBudget
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit
+from bitnexus.node.system.limits.line_limiter import LineLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -196,6 +200,7 @@ class Service:
         self.slow_requests = SlowRequestLog(lambda: node.leader_since_s)
         self.sources = sources or SourceResolver()
         self._authentication = authentication
+        self._denials: defaultdict[str | None, LineLimiter] = defaultdict(LineLimiter)
         self._cors = Cors(cors_origins)
         self._scheme = scheme
         self._on_fault = on_fault
@@ -299,6 +304,23 @@ class Service:
             _log.error(_FAILED, **ids, traceback_in=first["request_id"])
         if self._on_fault is not None:
             self._on_fault(fault)
+
+    def report_denial(self, host: str, head: RequestHead, trace: RequestTrace, status: int) -> None:
+        """Log a 401 or a 403. The line omits the URL, into which a client may have put its token.
+
+        Each client has its own rate limit, so that a flood cannot hide another client's denials.
+        """
+        sender, route = head.sender, head.call.route
+        if (suppressed := self._denials[sender.name].admit(time.monotonic())) is None:
+            return
+        forwarded = b",".join(sender.fields.values(b"x-forwarded-for"))
+        fields = {
+            "status": status,
+            "client": sender.name,
+            "address": self.sources.source(host, forwarded),
+            "route": route and route.operation_id,
+        }
+        log_denial({**fields, **trace.ids, "suppressed": suppressed})
 
     def _source(self, connection: Requester, sender: RequestContext) -> str:
         """Return a request's scheduling key: the client name if authenticated, or the address."""

@@ -88,12 +88,13 @@ async def test_only_the_first_sender_made_a_refund(books, logged):
     ):
         await books.post(f"transfers/{paid}/reverse", body, token=token)
     assert [
+        "access_denied ada",
         "write_made pay r1",
         "write_replayed teller r1",
         "write_refused admin r1 conflict",
         "write_declined pay r2 already_reversed",
         "write_refused pay r3 invalid-signature",
-    ] == logged("event client text_id reason")[1::2]
+    ] == logged("event client text_id reason")[::2]
 
 
 @pytest.mark.parametrize("form", ["batch", "atomic", "groups", "dry_run"])

@@ -1,0 +1,61 @@
+"""The audit log names denied requests at a limited rate, and never their tokens."""
+
+import logging
+from types import SimpleNamespace
+
+import pytest
+import pytest_asyncio
+
+from bitnexus.node.api.http import service
+from tests.node.access_stage import bearer
+from tests.node.books_stage import pay, served_books
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def books(tmp_path_factory):
+    async with served_books(tmp_path_factory.mktemp("books")) as served:
+        yield served
+
+
+@pytest.fixture
+def denials(caplog):
+    caplog.set_level(logging.INFO, "bitnexus.audit")
+    return lambda: [
+        dict(field.split("=") for field in line.split())
+        for line in caplog.messages
+        if "access_denied" in line
+    ]
+
+
+async def test_every_kind_of_denial_is_logged_without_the_token(books, denials, caplog):
+    _, ada, shop = await books.open()
+    token, foreign = books.tokens["ada"], pay(shop, ada, "1")
+    await books.read(f"accounts/{ada}", token="ada")
+    await books.post("operations", {"operations": [{"transfer": pay(ada, shop, "1")}]}, token="ada")
+    responses = [
+        await books.http.get(f"accounts/{token}?token={token}", headers=bearer(f"{token}x")),
+        await books.get("blocks", token="ada"),
+        await books.post("transfers", foreign, token="ada"),
+        await books.post("operations", {"operations": [{"transfer": foreign}]}, token="ada"),
+    ]
+    assert [
+        ("401", None, "readAccount"),
+        ("403", "ada", "listBlocks"),
+        ("403", "ada", "transfer"),
+        ("403", "ada", "recordOperations"),
+    ] == [(one["status"], one.get("client"), one["route"]) for one in denials()]
+    for response, line in zip(responses, denials(), strict=True):
+        assert response.headers["x-request-id"] == line["request_id"]
+        assert "127.0.0.1" == line["address"]
+    assert token not in caplog.text
+
+
+async def test_a_flood_is_counted_and_hides_no_other_client(books, denials, monkeypatch):
+    for now_s, token, count in ((1, "eve", 25), (1, "shop", 1), (11, "eve", 2)):
+        monkeypatch.setattr(service, "time", SimpleNamespace(monotonic=lambda now_s=now_s: now_s))
+        for _ in range(count):
+            await books.get("blocks", token=token)
+    expected = [("eve", "0")] * 10 + [("shop", "0"), ("eve", "15"), ("eve", "0")]
+    assert expected == [(one["client"], one["suppressed"]) for one in denials()]
