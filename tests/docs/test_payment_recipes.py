@@ -1,4 +1,4 @@
-"""The recipes of docs/payments.md are safe if they are repeated, declined, interrupted or raced."""
+"""The recipes of docs/payment-recipes.md are safe if repeated, declined, interrupted or raced."""
 
 import re
 from contextlib import suppress
@@ -12,10 +12,11 @@ from bitnexus import ClusterMismatchError, ConflictError, DeclinedError, Ledger,
 from bitnexus.testing import MemoryLedger
 from tests.cluster.test_real_up import up
 from tests.cluster.up_stage import DEADLINE_S, descendants_of, wait_for_ends
-from tests.docs.test_payments_page import PAGE
+from tests.docs.test_payments_page import DOCS
 
-RULES, _, RECIPE_TEXT = PAGE.partition("## Recipes")
-RECIPES = dict(re.findall(r"### ([\w ]+)\n.*?```python\n(.*?)```", RECIPE_TEXT, re.DOTALL))
+PAGE = (DOCS / "payment-recipes.md").read_text(encoding="utf-8")
+SETUP = re.search(r"(?s)```python\n(.*?)```", PAGE)[1]
+RECIPES = dict(re.findall(r"## ([\w ]+)\n.*?```python\n(.*?)```", PAGE, re.DOTALL))
 FREEZES = {
     "Payout": ("hotel", "debits"),
     "Percentage split": ("shop", "debits"),
@@ -36,9 +37,8 @@ class Application:
 
     def __init__(self, ledger, name):
         self.ledger, self._code = ledger, RECIPES[name]
-        rules = "".join(re.findall(r"```python\n(.*?)```", RULES, re.DOTALL))
         earlier = "".join(RECIPES[one] for one in NAMES[: NAMES.index(name)])
-        code = rules.replace('Ledger("http://127.0.0.1:8001")', "ledger") + earlier
+        code = SETUP.replace('Ledger("http://127.0.0.1:8001")', "ledger") + earlier
         self._globals = {"ledger": Intercepted(ledger)}
         exec(code, self._globals)  # noqa: S102 - our own page
 
@@ -229,7 +229,7 @@ def test_a_conditional_update_of_a_busy_account_is_declined(memory_ledger):
 
 @pytest.mark.cluster
 def test_a_new_staging_ledger_rejects_old_clients_and_resumes(tmp_path, memory_ledger):
-    *options, _, directory = re.search(r"```sh\nbitnexus up (.*)", RECIPE_TEXT)[1].split()
+    *options, _, directory = re.search(r"```sh\nbitnexus up (.*)", PAGE)[1].split()
     start = partial(up, tmp_path / directory, *options, "--http-port", "0", "--postgres", "none")
     for _ in range(2):  # the second run follows a crash
         with start() as cluster:

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/proofs.md against a real cluster, and checks the signing vectors."""
+"""Runs the examples of docs/proofs.md and docs/signatures.md, and checks the signing vectors."""
 
 import json
 import re
@@ -21,6 +21,7 @@ __all__ = ["served"]
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/proofs.md").read_text(encoding="utf-8")
+SIGNATURES = (ROOT / "docs/signatures.md").read_text(encoding="utf-8")
 VECTORS = json.loads((ROOT / "tests/vectors/signatures.json").read_text(encoding="utf-8"))
 CODES = {"# declined": ExitCode.DECLINED, "# refused": ExitCode.REFUSED}
 
@@ -55,8 +56,7 @@ def run_line(line):
     return result.stdout
 
 
-def examples(language, heading):
-    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+def examples(language, section):
     return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
 
 
@@ -73,11 +73,11 @@ def ledger(served, tmp_path, monkeypatch):
 @pytest.mark.cluster
 def test_the_signing_examples(ledger, tmp_path):
     shutil.copy(ROOT / "docs/examples/sign.mjs", tmp_path)
-    *guide, javascript = examples("sh", "Signatures")
+    *guide, javascript = examples("sh", SIGNATURES)
     for line in "".join(guide).replace("\\\n", "").splitlines():
         run_line(line)
     ada, bob = (run_line(f"bitnexus key show {name}.pem").strip() for name in ("ada", "bob"))
-    (python,) = examples("python", "Signatures")
+    (python,) = examples("python", SIGNATURES)
     assert run_program(sys.executable, "-c", python).endswith(f"{sorted([ada, bob])}\n")
     assert 35 == ledger.account("ada").balance
     require_program("node")
@@ -91,9 +91,11 @@ def test_the_verification_examples(served, ledger, heading):
     ledger.open_account("payer", currency="EUR", floor=None)
     ledger.open_account("shop", currency="EUR")
     ledger.transfer("payer", "shop", "19.99", "EUR", id="order-17")
-    (example,) = examples("sh", heading)
+    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    example = "".join(examples("sh", section))
+    assert example
     example = example.replace("HEX", ledger.cluster().cluster_id)
     for line in example.replace("http://127.0.0.1:8001", served.url).splitlines():
         run_line(line)
-    for python in examples("python", heading):
+    for python in examples("python", section):
         assert run_program(sys.executable, "-c", python).endswith("19.99 19.99 {}\n")
