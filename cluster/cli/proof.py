@@ -5,6 +5,7 @@ The membership is verified starting from the cluster id, so no node has to be tr
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from difflib import get_close_matches
 from hashlib import sha256
@@ -33,6 +34,7 @@ from bitnexus.cluster.cli.proof_report import (
     AllowOption,
     allowed_outcomes,
     conclude,
+    disclosure_text,
     print_trust,
     report_decision,
     report_statement,
@@ -55,6 +57,7 @@ from bitnexus.node.proofs.statements import verify_statement
 from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
 from bitnexus.node.protocol.public_keys import to_public_key
 from bitnexus.node.system.files.text import decode_text
+from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
     from bitnexus.cluster.cli.proof_report import OnEntry
@@ -64,6 +67,23 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.verify import ProvedTransaction
 
 _GET: Final = "get"
+AccountOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME",
+        help="The account whose resulting balance to disclose. Fails if the transfer does not "
+        "affect it. Default: the payer, which is the first debited account in the token's "
+        "scope. A refund has the payer of its original.",
+    ),
+]
+NoBalanceOption = Annotated[
+    bool,
+    typer.Option(
+        "--no-balance",
+        help="Disclose no account's state, for a top-up or a third party. The amounts of a "
+        "transfer with --up-to or several sources can still reveal a balance.",
+    ),
+]
 head_app = typer.Typer(
     cls=OneLineGroup,
     no_args_is_help=True,
@@ -158,14 +178,8 @@ def get(
         typer.Argument(metavar="ID", help="The transaction's UUID or text id, such as order-17."),
     ],
     *,
-    account: Annotated[
-        str | None,
-        typer.Option(
-            metavar="NAME",
-            help="The account whose resulting balance to show. Fails if the transfer does not "
-            "affect it. Default: the payer.",
-        ),
-    ] = None,
+    account: AccountOption = None,
+    no_balance: NoBalanceOption = False,
     out: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="Save the proof to a new file, for `proof verify`."),
@@ -179,13 +193,20 @@ def get(
     Exits with code 31 if it proves a decline or a hold. --json prints the proof itself, in the same
     format as --out. `bitnexus proof ID` is short for `bitnexus proof get ID`.
     """
+    if account is not None and no_balance:
+        raise CommandError("specify only one of --account and --no-balance", ExitCode.USAGE)
     wanted = parse_id(transaction_id, "ID")
     (known, policy), allowed = trust.read(), allowed_outcomes(allow)
 
     async def fetch(ledger: LedgerClient) -> ProvedDecision | ProvedTransaction:
         try:
             return await ledger.decision_proof(
-                wanted, account=account, allow=OUTCOMES, cluster_id=known, policy=policy
+                wanted,
+                account=account,
+                balance=not no_balance,
+                allow=OUTCOMES,
+                cluster_id=known,
+                policy=policy,
             )
         except PaymentError as error:
             raise CommandError(error.detail, ExitCode.NOT_A_PAYMENT) from error
@@ -201,14 +222,7 @@ def get(
     proved = nodes.call(fetch)
     if out is not None:
         keep_file(out, proved.document)
-    if nodes.as_json:
-        print_line(proved.document.decode())
-        for message in proved.warnings.values() if isinstance(proved, ProvedDecision) else ():
-            warn(message)
-    elif isinstance(proved, ProvedDecision):
-        report_decision(proved, is_known=known is not None, as_json=False)
-    else:
-        _show(proved, is_known=known is not None)
+    _print_fetched(proved, is_known=known is not None, as_json=nodes.as_json)
     if isinstance(proved, ProvedDecision):
         require_outcome(proved, allowed)
 
@@ -293,6 +307,21 @@ def checker(
         write_json({"file": str(file), "bytes": len(page), "sha256": digest})
     else:
         print_fields([("file", str(file)), ("sha256", digest)])
+
+
+def _print_fetched(
+    proved: ProvedDecision | ProvedTransaction, *, is_known: bool, as_json: bool
+) -> None:
+    if as_json:
+        print_line(proved.document.decode())
+        if isinstance(proved, ProvedDecision):
+            sys.stderr.write(f"{printable(disclosure_text(proved))}\n")
+            for message in proved.warnings.values():
+                warn(message)
+    elif isinstance(proved, ProvedDecision):
+        report_decision(proved, is_known=is_known, as_json=False)
+    else:
+        _show(proved, is_known=is_known)
 
 
 def _read_proof(file: Path) -> tuple[bytes, bool]:

@@ -95,6 +95,7 @@ def report_decision(
             "facts": proved.facts,
             "operation": proved.operation,
             "state": state,
+            "discloses": proved.discloses,
             "warnings": proved.warnings,
         }
         parts |= {"net_amounts": proved.net_amounts, "signed_by": proved.signed_by}
@@ -120,12 +121,26 @@ def report_decision(
         signed = {"signed_by": proved.signed_by}
         hidden = {"withheld": " and ".join(withheld) or None}
         _print_rows(summary, proved.facts, operation, signed, state or {}, hidden, place)
+        print_line("")
+        print_line(disclosure_text(proved))
         is_reversal = proved.outcome == "posted" and operation.get("type") == "reverse"
         usual = _REVERSED if is_reversal else _CONCLUSIONS[proved.outcome]
         conclude(
             (conclusion or usual) + _GROUPED * ("group" in operation), proved, is_known=is_known
         )
         _print_warnings(proved.warnings)
+
+
+def disclosure_text(proved: ProvedDecision) -> str:
+    """Describe whose balance the proof of a decision discloses."""
+    text, operation = "This proof discloses no account's balance.", proved.operation or {}
+    if proved.state or "available" in proved.facts:
+        text = f"This proof discloses the balance of {proved.discloses}."
+    if "sources" in operation:
+        text += " The amounts of a transfer from sources or up to a bound can reveal a balance."
+    if names := ", ".join(operation.get("if_available", ())):
+        text += f" Its conditions reveal bounds on the balance of {names}."
+    return text
 
 
 def require_outcome(proved: ProvedDecision, allowed: Collection[str]) -> None:

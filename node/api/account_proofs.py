@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.operations import Capture, FollowUp, Movement
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.api.account_reads import (
     match_cursor,
@@ -41,6 +42,7 @@ from bitnexus.node.api.reads import (
 )
 from bitnexus.node.api.witnessed import choose_head
 from bitnexus.node.books.period_reads import dated_period, read_period
+from bitnexus.node.proofs.decisions import net_amounts_of
 from bitnexus.node.proofs.disclosure import owner_of
 from bitnexus.node.proofs.make import StatementQuery, WithheldDateError
 from bitnexus.node.proofs.period_note import Cursor
@@ -48,6 +50,7 @@ from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, period
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
+    from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
     from bitnexus.node.api.reply import Reply
@@ -59,8 +62,8 @@ _SHORT_CURSOR: Final = re.compile(CURSOR_PATTERN)
 DECISION_PARAMETERS: Final = (
     TextParam(
         "account",
-        "The account whose result to disclose. Defaults to the first account of the decision that"
-        " is in the token's scope",
+        "The account whose result to disclose. Defaults to the payer: the first debited account in"
+        " the token's scope, if there is one. A reversal has the payer of its original",
     ),
     *PROOF_PARAMETERS,
 )
@@ -106,14 +109,31 @@ async def _disclosed_account(
 ) -> str | None:
     decision = decode_decision((await node.lookup(operation_id)).decision or b"")
     owners = [name for name in map(owner_of, decision.results) if name is not None]
+    if not allowed:
+        is_transfer = isinstance(decision.operation.terms, Movement)
+        names = await _payers(node, decision) if is_transfer else owners
+        return next((name for name in names if scope is None or name in scope), None)
     named = [*owners, *(posting.account for posting in decision.postings)]
-    account = next((name for name in owners if scope is None or name in scope), None)
-    if allowed:
-        named += await node.books.transfers.parties(decision)
-        if (account := next((name for name in allowed if name in named), None)) is None:
-            detail = f"{allowed[0]!r:.300} is not an account of this operation"
-            raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
+    named += await node.books.transfers.parties(decision)
+    if (account := next((name for name in allowed if name in named), None)) is None:
+        detail = f"{allowed[0]!r:.300} is not an account of this operation"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
     return account
+
+
+async def _payers(node: Node, decision: Decision) -> list[str]:
+    """Return the accounts that a transfer, a hold or a capture debits after netting, in order.
+
+    Any other follow-up has the payers of its original, because a refund debits the payee.
+    """
+    terms = decision.operation.terms
+    if isinstance(terms, FollowUp) and not (isinstance(terms, Capture) and decision.reason is None):
+        if not (original := (await node.lookup(terms.original)).decision):
+            return []
+        decision = decode_decision(original)
+    draw = decision.operation.terms.options.draw
+    debited = [one.account for one in net_amounts_of(decision.postings) if one.amount < 0]
+    return [*debited, *(draw.sources if draw else ())]
 
 
 async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:

@@ -51,6 +51,7 @@ class ProofCalls(HttpCalls):
         operation_id: IdLike,
         *,
         account: str | None = None,
+        balance: bool = True,
         allow: Collection[Outcome] = (),
         size: int | None = None,
         cluster_id: HashLike | None = None,
@@ -58,8 +59,9 @@ class ProofCalls(HttpCalls):
     ) -> ProvedDecision:
         """Fetch and verify the proof of a transfer or of another operation.
 
-        The proof discloses the resulting state of `account` only. The default is the operation's
-        first account in the token's scope, which is the payer of a simple transfer.
+        The proof discloses the resulting state of `account` only. The default is the payer: the
+        first debited account in the token's scope, or the original's payer for a refund. With
+        `balance=False`, it discloses no account's state. See the result's `discloses`.
 
         Raises:
             OutcomeError: the outcome is a decline or a hold, and `allow` does not contain it.
@@ -68,15 +70,22 @@ class ProofCalls(HttpCalls):
             NotProvedError: the node returned an invalid proof.
         """
         from bitnexus.node.proofs.anchor import ProofError
-        from bitnexus.node.proofs.decisions import OutcomeError, require_effect, verify_decision
+        from bitnexus.node.proofs.decisions import (
+            OutcomeError,
+            require_effect,
+            verify_decision,
+            without_balance,
+        )
 
+        if account is not None and not balance:
+            raise UsageError("specify only one of `account` and `balance=False`")
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
         parameters = query_of(account=account, size=size) | policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_decision(
-                response.content,
+                response.content if balance else without_balance(response.content),
                 cluster_id=expected or self._pin.cluster_id,
                 allow=allow,
                 policy=policy,
@@ -85,7 +94,7 @@ class ProofCalls(HttpCalls):
             raise
         except ProofError as error:
             raise not_proved(response.host, error) from error
-        shown = proved.state.account if proved.state else account
+        shown = proved.discloses or account
         if (
             proved.id != wanted
             or account not in {None, shown}

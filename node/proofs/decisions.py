@@ -261,6 +261,11 @@ class ProvedDecision:
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
     """Messages by code: `future_transfer` and `recorded_late`."""
 
+    @property
+    def discloses(self) -> str | None:
+        """The account whose state or decline facts are in `document`, if there is one."""
+        return self.state.account if self.state else self.facts.get("account")
+
 
 def verify_decision(
     raw: bytes | str,
@@ -322,6 +327,20 @@ def verify_decision(
         requested_up_to=_bound_of(disclosed),
         warnings=decision_warnings((terms or {}).get("date"), block.timestamp_us),
     )
+
+
+def without_balance(raw: bytes) -> bytes:
+    """Remove account states and decline facts from a decision's proof. Raises ProofError."""
+    proof, field = decode_proof(raw, DecisionProof), "decision.results"
+    try:
+        proof.decision.results[:] = [
+            text
+            for text in proof.decision.results
+            if not isinstance(read_result(from_hex(field, text)), AccountState | DeclineFacts)
+        ]
+    except InvalidTransactionError as error:
+        raise ProofError(field, str(error)) from None
+    return msgspec.json.encode(proof)
 
 
 def _bound_of(disclosed: Disclosed) -> str | None:

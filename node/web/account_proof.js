@@ -20,6 +20,8 @@ const DATED_FORMAT = "bitnexus-statement/2";
 const SHORT_FORMAT = "bitnexus-statement/3";
 const STATEMENT_FORMATS = [STATEMENT_FORMAT, DATED_FORMAT, SHORT_FORMAT];
 const SALT_BYTES = 16;
+/** Matches a result of type 1 or 3 in hex: the salt, the array's header and the type. */
+const ACCOUNT_RESULT = /^.{32}9.0[13]/;
 const SIGNATURE_TAG = encode("bitnexus-transaction/1\n");
 const MAX_SIGNATURES = 32;
 const MAX_DECIMALS = 18;
@@ -120,6 +122,25 @@ export async function checkStatement(given, clusterId, { policy } = {}) {
     if (described.by === "date") await step(title, () => [lockText(described)]);
     return { summary: summaryOf(described), warnings, statement: described, head: { ...describeHead(statement.head), signer: statement.signer } };
   });
+}
+
+/** Remove account states and decline facts from the text of a decision's proof. A valid proof stays valid. */
+export function withoutBalance(text) {
+  const proof = JSON.parse(text);
+  proof.decision.results = proof.decision.results.filter((part) => !ACCOUNT_RESULT.test(part));
+  return JSON.stringify(proof);
+}
+
+/** Describe whose balance a decision's proof discloses. This verifies nothing, so it also works without Web Crypto. */
+export function disclosureOf(given) {
+  const { operation, results } = readProof(given, DECISION).decision;
+  const own = results.map((part) => decode("decision.results", part.subarray(SALT_BYTES), RESULT)).find((one) => one.name ?? one.available);
+  const { draw, if_available: bounds } = (operation && decodeOperation("decision.operation", operation.subarray(SALT_BYTES)).terms.options) ?? {};
+  return [
+    own ? `This proof discloses the balance of ${own.name ?? own.account}.` : "This proof discloses no account's balance.",
+    draw && "The amounts of a transfer from sources or up to a bound can reveal a balance.",
+    bounds && `Its conditions reveal bounds on the balance of ${bounds.map(({ account }) => account).join(", ")}.`,
+  ].filter(Boolean).join(" ");
 }
 
 function readPage(line) {
@@ -440,6 +461,7 @@ function describeDecision(read) {
     fields: shown && [...toFields(shown), ...postings],
     signed_by: signedBy(read),
     state: read.state && describeState(read.state),
+    discloses: read.state?.name ?? facts?.account ?? null,
     withheld_results: withheld,
   };
 }

@@ -1,5 +1,6 @@
 // The proofs of the things that the explorer shows: how to fetch each proof, and how to compare it with the page.
 
+import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { writeJson } from "./api.js";
 import { accountPath, fetchFreshText } from "./history.js";
@@ -33,16 +34,18 @@ export function RecordProof({ transaction, receipt, cluster }) {
 
 export function TransferProof({ transfer, cluster }) {
   const { id, kind, postings } = transfer;
+  const [choice, setChoice] = useState("payer");
+  const accounts = [...new Set(postings.filter(({ balance }) => balance !== null).map(({ account }) => account))];
   const recordedAs = transfer.status === "declined" ? "declined" : { hold: "held", increase: "held", void: "voided", expire: "expired" }[kind] ?? "posted";
   const compare = ({ decision, block }) => {
     const { operation, state } = decision ?? {};
     if (!operation) return { ok: false, detail: "The proof withholds the operation, so it cannot be compared with this page." };
     const texts = provedTexts(operation);
-    // Without listed postings, a proof discloses the result of only one account.
+    // Without listed postings, a proof discloses the result of at most one account.
     const listed = provedPostings(decision);
-    const isPartial = !listed && recordedAs === "posted";
+    const isPartial = !listed && recordedAs === "posted" && state !== null;
     const hasPostings = isPartial
-      ? state !== null && postings.filter(({ account }) => account === state.account).map((one) => isSamePosting(one, state)).join() === "true"
+      ? postings.filter(({ account }) => account === state.account).map((one) => isSamePosting(one, state)).join() === "true"
       : !listed || isSameList(listed, postings, isSamePosting);
     const ok = hasPostings && decision.id === id && (decision.outcome === "empty" ? "posted" : decision.outcome) === recordedAs && decision.reason === transfer.reason
       && operation.type === (kind === "hold" ? "transfer" : kind) && isSamePlace(block, transfer) && dateOf(operation, block.time) === transfer.date
@@ -57,8 +60,16 @@ export function TransferProof({ transfer, cluster }) {
     ];
     return comparison(ok, listOf(compared), `this request was recorded as ${recordedAs}. The proof does not cover ${listOf(uncovered)}`);
   };
-  const read = (query) => fetchFreshText(`${proofPath(id)}/decision`, query);
-  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
+  const read = async (query) => {
+    const proof = await fetchFreshText(`${proofPath(id)}/decision`, { ...query, account: accounts[choice] });
+    return choice === "none" ? { ...proof, text: (await import("./account_proof.js")).withoutBalance(proof.text) } : proof;
+  };
+  const describe = async (text) => (await import("./account_proof.js")).disclosureOf(text);
+  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} describe=${describe} cluster=${cluster} variant=${choice}>
+    <p class="disclose"><label for="disclosed">Disclose the balance of</label>
+      <select id="disclosed" value=${choice} onChange=${(event) => setChoice(event.target.value)}>
+        <option value="payer">The payer</option><option value="none">No account</option>
+        ${accounts.map((name, place) => html`<option value=${place}>${name}</option>`)}</select></p><//>`;
 }
 
 /** Return the postings that a proof binds and that a page shows for its transfer, or null. */
@@ -77,7 +88,8 @@ export function BalanceProof({ account, cluster }) {
       && isSameList(statement.closing.keys, account.keys, Object.is);
     return comparison(ok, "balance, held amount, limits, freeze, keys and version", `the balance was ${showAmount(account.balance, "")} ${currency} as of block ${number(index)}`);
   };
-  return html`<${ProofCheck} noun="balance" file="balance-${fileName(name)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
+  const describe = () => `This proof discloses the balance of ${name}.`;
+  return html`<${ProofCheck} noun="balance" file="balance-${fileName(name)}.proof" describe=${describe} read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
 }
 
 /**
@@ -112,7 +124,8 @@ export function StatementProof({ statement, period, cluster, onVerified }) {
       : `no entry is missing or changed as of block ${number(index)}.${proved?.by === "date" ? datedText(proved) : ""} The proof does not cover status tags such as “Refunded”${marked}`;
     return comparison(ok, byDate ? "period, lock, balances and rows" : "period, balances and rows", summary);
   };
-  return html`<${ProofCheck} noun="statement" file="statement-${fileName(account)}.proof" read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
+  const describe = () => `This proof discloses the balances and the entries of ${account}.`;
+  return html`<${ProofCheck} noun="statement" file="statement-${fileName(account)}.proof" describe=${describe} read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
 }
 
 const datedText = ({ recorded_balance: recorded, currency, lock, locked, attestation = "" }) => ` ${attestation} The recorded balance at that block was ${showAmount(recorded, "")} ${currency}. ${locked

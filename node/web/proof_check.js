@@ -9,7 +9,7 @@ import { moment } from "./format.js";
 
 const STORAGE_KEY = "bitnexus-ledger-id";
 /** A page shows the outcome itself, so its proof need not be the proof of a payment. */
-const ANY_OUTCOME = ["declined", "held", "voided", "expired", "empty"];
+const ANY_OUTCOME = ["declined", "held", "voided", "expired", "empty", "undisclosed"];
 const CLUSTER_ID = /^[0-9a-f]{64}$/;
 
 /**
@@ -17,11 +17,15 @@ const CLUSTER_ID = /^[0-9a-f]{64}$/;
  *
  * `read` takes extra query parameters, and resolves like `fetchFreshText`. The displayed data came from a separate request, so `compare` receives the
  * verified proof and returns `{ok, detail, summary}`. With `startsAtOnce`, a saved cluster id is used without a click.
+ * `describe` takes the text of a proof, and resolves to a sentence about the balance that it discloses.
+ * `children` are controls that select another proof, and `variant` is their value.
  */
-export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = false }) {
+export function ProofCheck({ noun, file, read, compare, describe, cluster, startsAtOnce = false, variant, children }) {
   const known = loadClusterId();
   const [clusterId, setClusterId] = useState(known?.id ?? "");
-  const [result, setResult] = useState(null);
+  const [latest, setResult] = useState(null);
+  const result = latest?.variant === variant ? latest : null;
+  const [saved, setSaved] = useState(null);
   const [needsMajority, setNeedsMajority] = useState(known?.needsMajority ?? false);
   const [accepted, setAccepted] = useState(known?.accepted ?? "");
   const recoveries = accepted.match(/[^\s,]+/g) ?? [];
@@ -37,16 +41,20 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
     setResult(null);
     const [{ checkFile }, { text, isStale }] = await Promise.all([import("./account_proof.js"), fetchProof()]);
     const checked = await checkFile(text, wanted, { allow: ANY_OUTCOME, policy });
-    if (!checked.ok) return setResult(checked);
+    if (!checked.ok) return setResult({ ...checked, variant });
     saveTrust(wanted, { needsMajority, accepted });
     const { ok, detail, summary } = compare(checked);
     const warnings = Object.values(checked.warnings ?? {});
-    return setResult({ ok, summary, warnings, isStale, recoveries: checked.head.recoveries, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
+    return setResult({ variant, disclosure: await describe?.(text), ok, summary, warnings, isStale, recoveries: checked.head.recoveries, steps: [...checked.steps, { title: `The ${noun} on this page matches the proof`, detail, ok }] });
   });
   useEffect(() => {
     if (startsAtOnce && known && canCheck) check();
   }, []);
-  const [save, , saveProblem] = useAction(async () => saveFile(file, (await fetchProof()).text, "application/json"));
+  const [save, , saveProblem] = useAction(async () => {
+    const { text } = await fetchProof();
+    setSaved({ variant, disclosure: await describe?.(text) });
+    saveFile(file, text, "application/json");
+  });
   const submit = (event) => {
     event.preventDefault();
     check();
@@ -56,6 +64,7 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
     <section class="card proof" aria-labelledby="proof-title"><h2 id="proof-title">Proof</h2>
       <p>A proof uses hashes and signatures to show that this ${noun} is in the ledger and has not been modified.
         It is verified against the cluster id. Get that id from a source other than this node, such as a contract or a colleague.</p>
+      ${children}
       ${canCheck ? html`
         <form class="check" onSubmit=${submit}>
           <label for="cluster-id">Cluster id</label>
@@ -77,6 +86,7 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
       ${result && html`<${Steps} key=${result} result=${result}
         good="The proof is valid: ${result.summary}."
         bad="The proof is invalid. Do not rely on this ${noun} until you have verified it on another node." />`}
+      ${result?.disclosure && html`<p>${result.disclosure}</p>`}
       ${result?.recoveries?.map(({ index, member }) => html`<p class="note warn" key=${index}><${StatusIcon} tone="warn" /><span>Block ${index} is a forced
         recovery, which left only ${member}. Transactions that were acknowledged before that block may be missing.</span></p>`)}
       ${result?.isStale && html`<p class="soft">No majority of the nodes is reachable, so this node made the proof from its own blocks. Newer blocks may exist.</p>`}
@@ -85,6 +95,7 @@ export function ProofCheck({ noun, file, read, compare, cluster, startsAtOnce = 
           checker, a standalone HTML file that you open from your own disk.</p>
         <p class="take-away"><button type="button" onClick=${save}>Download proof</button>
           <a class="button" href="checker.html" download="bitnexus-checker.html">Download checker</a></p>
+        ${saved?.disclosure && saved.variant === variant && html`<p role="status"><b>${saved.disclosure}</b></p>`}
         ${saveProblem && html`<${ErrorNote} problem=${saveProblem} />`}
         <div class="source"><${Copy} text=${command} what="the command" /><pre tabindex="0">${command}</pre></div>
       </details>

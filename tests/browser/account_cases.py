@@ -180,7 +180,7 @@ def python_verdict(text):
 
 def javascript_verdict(result):
     if "decision" in result:
-        names = ("outcome", "reason", "facts", "signed_by", "state", *AMOUNTS)
+        names = ("outcome", "reason", "facts", "signed_by", "state", "discloses", *AMOUNTS)
         shown = {name: result["decision"][name] for name in names}
         operation = json.loads(result["decision"]["operation_json"])
         return shown | {"ok": result["ok"], "operation": operation, "warnings": result["warnings"]}
@@ -209,6 +209,7 @@ def _decision(text):
     shown = {name: getattr(proved, name) for name in ("outcome", "reason", "facts", "operation")}
     return shown | {
         "ok": ok,
+        "discloses": proved.discloses,
         "warnings": proved.warnings,
         **{name: json.loads(encode_exact(getattr(proved, name))) for name in AMOUNTS},
         "signed_by": list(proved.signed_by),

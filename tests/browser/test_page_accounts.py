@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 from playwright.sync_api import expect
 
+from bitnexus import verify_decision
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
 from tests.browser.proof_cases import encode
@@ -136,6 +137,26 @@ def test_hold_capture_and_reversal_link_to_each_other(page, books):
     expect(page.get_by_text("The proof is invalid")).to_be_visible()
     page.evaluate("(name) => location.hash = `#account/${name}`", shop)
     expect(page.get_by_role("alert")).to_contain_text("no access to this account")
+
+
+@pytest.mark.parametrize("token", ["admin", "shop"])
+def test_downloaded_proof_discloses_the_balance_that_the_page_names(page, books, token):
+    _, ada, shop = books.run(books.open())
+    hold = books.run(books.node.transfer(postings=[(shop, 5, "EUR"), (ada, -5, "EUR")], hold_s=600))
+    visit(page, books, f"transfer/{books.run(books.node.capture(hold.id)).id}", token)
+    page.get_by_role("button", name="Use the id reported by this node").click()
+    page.get_by_text("Verify offline").click()
+    payer = ada if token == "admin" else None
+    for label, account in {"The payer": payer, shop: shop, "No account": None}.items():
+        page.get_by_label("Disclose the balance of").select_option(label=label)
+        expect(page.get_by_text("This proof discloses")).to_have_count(0)
+        with page.expect_download() as saved:
+            page.get_by_role("button", name="Download proof").click()
+        assert account == verify_decision(saved.value.path().read_bytes()).discloses
+        page.get_by_role("button", name="Verify proof").click()
+        expect(page.get_by_text("valid: this request was recorded as posted")).to_be_visible()
+        text = f"the balance of {account}" if account else "no account's balance"
+        expect(page.get_by_text(f"This proof discloses {text}.")).to_have_count(2)
 
 
 def test_postings_are_shown_net_and_text_is_escaped(page, books):

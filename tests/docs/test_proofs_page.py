@@ -86,16 +86,19 @@ def test_the_signing_examples(ledger, tmp_path):
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("heading", ["Checking a proof", "Proving a month", "Policies", "Auditing"])
+@pytest.mark.parametrize(
+    "heading",
+    ["Checking a proof", "Giving a proof to a customer", "Proving a month", "Policies", "Auditing"],
+)
 def test_the_verification_examples(served, ledger, heading):
-    ledger.open_account("payer", currency="EUR", floor=None)
+    ledger.open_account("ada", currency="EUR", floor=None)
     ledger.open_account("shop", currency="EUR")
-    ledger.transfer("payer", "shop", "19.99", "EUR", id="order-17")
+    ledger.transfer("ada", "shop", "19.99", "EUR", id="order-17")
     section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     example = "".join(examples("sh", section))
     assert example
     example = example.replace("HEX", ledger.cluster().cluster_id)
     for line in example.replace("http://127.0.0.1:8001", served.url).splitlines():
-        run_line(line)
+        assert "".join(re.findall(r"# (This proof.*)", line)) in run_line(line)
     for python in examples("python", section):
         assert run_program(sys.executable, "-c", python).endswith("19.99 19.99 {}\n")

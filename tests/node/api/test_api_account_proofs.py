@@ -99,7 +99,8 @@ async def test_scoped_token_gets_nothing_about_another_account(books):
     _, ada, shop = await books.open(deposit="7654.32")
     paid = await books.node.transfer(ada, shop, "1", "EUR", if_version={ada: 2})
     path = f"proofs/{paid.id}/decision"
-    proof = await books.read(path, token="shop")
+    assert [] == (await books.read(path, token="shop"))["decision"]["results"]
+    proof = await books.read(path, token="shop", account=shop)
     proved = verify_decision(json.dumps(proof))
     assert (shop, None, "posted") == (proved.state.account, proved.operation, proved.outcome)
     statement = await books.read(f"accounts/{shop}/proof", token="shop")
