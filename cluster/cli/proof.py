@@ -110,7 +110,7 @@ class PaymentOptions:
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="With --reference: the proof of the hold whose reference a capture inherits.",
+            help="With --paid: the proof of a capture's hold, which has its payee and reference.",
         ),
     ] = None
 
@@ -118,8 +118,8 @@ class PaymentOptions:
         """Raise CommandError for options that would have no effect."""
         if self.paid is None and self.reference is not None:
             raise CommandError("--reference needs --paid", ExitCode.USAGE)
-        if self.reference is None and self.hold is not None:
-            raise CommandError("--hold needs --reference", ExitCode.USAGE)
+        if self.paid is None and self.hold is not None:
+            raise CommandError("--hold needs --paid", ExitCode.USAGE)
         if self.paid is not None and allow:
             raise CommandError("specify only one of --paid and --allow", ExitCode.USAGE)
 

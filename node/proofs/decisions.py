@@ -177,9 +177,14 @@ class Disclosed:
         return next((one.postings for one in self.results if isinstance(one, Amounts)), None)
 
     @property
+    def status_change(self) -> StatusChange | None:
+        """The state of this hold or of this follow-up's original, if it is disclosed."""
+        return next((one for one in self.results if isinstance(one, StatusChange)), None)
+
+    @property
     def remaining(self) -> tuple[Posting, ...]:
         """The remainder that a follow-up leaves of its original, if it is disclosed."""
-        change = next((one for one in self.results if isinstance(one, StatusChange)), None)
+        change = self.status_change
         return change.remainder.postings if change and change.remainder else ()
 
     @property
@@ -260,6 +265,10 @@ class ProvedDecision:
     """The bound of a transfer "up to" an amount, or "all". It is not the amount that moved."""
     warnings: dict[str, str] = dataclass_field(default_factory=dict)
     """Messages by code: `future_transfer` and `recorded_late`."""
+    verdict: str | None = None
+    """`accepted`, `itemized`, or the reason for a decline."""
+    deadline_us: int | None = None
+    """The deadline of this hold or of this follow-up's hold, if that result is disclosed."""
 
     @property
     def discloses(self) -> str | None:
@@ -326,6 +335,8 @@ def verify_decision(
         remaining=net_amounts_of(disclosed.remaining),
         requested_up_to=_bound_of(disclosed),
         warnings=decision_warnings((terms or {}).get("date"), block.timestamp_us),
+        verdict=disclosed.verdict,
+        deadline_us=change.deadline_us if (change := disclosed.status_change) else None,
     )
 
 

@@ -1,11 +1,16 @@
-"""Verifies offline that the proof of a decision shows one specific payment."""
+"""Verifies offline that the proof of a decision shows one specific payment.
+
+`tools/client/typescript/src/payments.ts` applies the same rules in the same order.
+"""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.operations import check_currency
+from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, ProofError
@@ -16,7 +21,7 @@ from bitnexus.node.protocol.input.operations import amount_text
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from bitnexus.node.proofs.decisions import ProvedDecision
+    from bitnexus.node.proofs.decisions import NetAmount, ProvedDecision
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.protocol.input.identifiers import HashLike
     from bitnexus.node.protocol.input.operations import AmountLike
@@ -50,8 +55,8 @@ def verify_payment(
     their own. The proof cannot show a later reversal. Store the result's `id`, so that the same
     payment is not accepted twice.
 
-    A capture without its own reference has the reference of its hold. To check that `reference`,
-    pass the proof of the hold as `hold`. Other payments do not use `hold`.
+    For a capture, pass the proof of its hold as `hold`. That proof shows the payee, and the
+    reference that the capture inherits. Other payments do not use `hold`.
 
     Raises:
         PaymentError: the proof does not show this payment.
@@ -74,6 +79,13 @@ def verify_payment(
         raw, cluster_id=cluster_id, allow=OUTCOMES, policy=policy, signed_by=signed_by
     )
     _require_payment(proved)
+    assert proved.operation is not None
+    is_listed = any(one.account == account for one in proved.net_amounts)
+    if proved.operation["type"] == "capture" and proved.verdict == ACCEPTED and not is_listed:
+        if hold is None:
+            detail = f"this proof of a capture does not show {account!r}. {_hold_advice(proved)}"
+            raise PaymentError("account", detail)
+        proved = replace(proved, net_amounts=_captured(proved, _verify_hold(proved, hold, policy)))
     _require_credit(proved, account, expected, currency)
     if reference is not None:
         found = _reference_of(proved, hold, policy)
@@ -97,12 +109,28 @@ def _require_payment(proved: ProvedDecision) -> None:
         raise PaymentError("operation", f"is a reversal, which returned the money of {original}")
 
 
+def _captured(capture: ProvedDecision, hold: ProvedDecision) -> tuple[NetAmount, ...]:
+    """Return the amounts of a capture that is not itemized.
+
+    Such a capture is its hold's only accepted follow-up. It posts the whole hold, or its `amount`
+    if the hold has two postings (`is_plain` in `consensus/accounts/follow_ups.py`).
+    """
+    assert capture.operation is not None
+    # After a forced recovery, another hold can reuse the id of a lost hold whose proof stays valid.
+    if capture.deadline_us is None or capture.deadline_us != hold.deadline_us:
+        detail = "does not show the same deadline as the capture, so it may be another hold"
+        raise PaymentError("hold", f"{detail}. Get both proofs again")
+    if (amount := capture.operation.get("amount")) is None:
+        return hold.held_amounts
+    try:
+        part = Decimal(amount_text("amount", amount))
+    except InvalidTransactionError as error:
+        raise ProofError("decision.operation", str(error)) from None
+    return tuple(replace(one, amount=part.copy_sign(one.amount)) for one in hold.held_amounts)
+
+
 def _require_credit(proved: ProvedDecision, account: str, amount: Decimal, currency: str) -> None:
-    assert proved.operation is not None
     net = next((one for one in proved.net_amounts if one.account == account), None)
-    if net is None and proved.operation["type"] == "capture" and len(proved.net_amounts) <= 1:
-        detail = f"this proof of a capture does not show {account!r}. Get the proof for the payee"
-        raise PaymentError("account", f"{detail} with --account, or with `account` in Python")
     if net is None:
         raise PaymentError("account", f"the transfer does not affect {account!r}")
     if (net.amount, net.currency) != (amount, currency):
@@ -120,8 +148,21 @@ def _reference_of(
         return own
     if hold is None:
         detail = "the capture has none of its own, and this proof does not contain its hold"
-        advice = f"Pass the proof of {hold_id} with --hold, or as `hold` in Python"
-        raise PaymentError("reference", f"{detail}. {advice}")
+        raise PaymentError("reference", f"{detail}. {_hold_advice(proved)}")
+    return (_verify_hold(proved, hold, policy).operation or {}).get("reference")
+
+
+def _hold_advice(capture: ProvedDecision) -> str:
+    assert capture.operation is not None
+    return f"Pass the proof of {capture.operation['original']} with --hold, or as `hold` in Python"
+
+
+def _verify_hold(
+    proved: ProvedDecision, hold: bytes | str, policy: Policy | None
+) -> ProvedDecision:
+    """Verify that `hold` proves a capture's original, and discloses its operation."""
+    assert proved.operation is not None
+    hold_id = proved.operation["original"]
     try:
         held = verify_decision(hold, cluster_id=proved.cluster_id, allow=OUTCOMES, policy=policy)
     except ProofError as error:
@@ -130,4 +171,4 @@ def _reference_of(
         raise PaymentError("hold", f"is the proof of {held.id}, but the capture ends {hold_id}")
     if held.operation is None:
         raise PaymentError("hold", "its operation is withheld. Get a proof that discloses it")
-    return held.operation.get("reference")
+    return held

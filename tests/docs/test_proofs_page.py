@@ -88,12 +88,21 @@ def test_the_signing_examples(ledger, tmp_path):
 @pytest.mark.cluster
 @pytest.mark.parametrize(
     "heading",
-    ["Checking a proof", "Giving a proof to a customer", "Proving a month", "Policies", "Auditing"],
+    [
+        "Checking a proof",
+        "Giving a proof to a customer",
+        "Proving a card payment",
+        "Proving a month",
+        "Policies",
+        "Auditing",
+    ],
 )
 def test_the_verification_examples(served, ledger, heading):
     ledger.open_account("ada", currency="EUR", floor=None)
     ledger.open_account("shop", currency="EUR")
     ledger.transfer("ada", "shop", "19.99", "EUR", id="order-17")
+    ledger.transfer("ada", "shop", "50.00", "EUR", hold_s=600, id="card-5")
+    ledger.capture("card-5", amount="40.00", id="card-5:capture")
     section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     example = "".join(examples("sh", section))
     assert example
@@ -101,4 +110,4 @@ def test_the_verification_examples(served, ledger, heading):
     for line in example.replace("http://127.0.0.1:8001", served.url).splitlines():
         assert "".join(re.findall(r"# (This proof.*)", line)) in run_line(line)
     for python in examples("python", section):
-        assert run_program(sys.executable, "-c", python).endswith("19.99 19.99 {}\n")
+        assert run_program(sys.executable, "-c", python).endswith("59.99 59.99 {}\n")

@@ -45,7 +45,7 @@ CASES = {
     "capture of less than the hold": (CAPTURE, "shop 50 EUR", "changed by 20 EUR"),
     "reference of the hold": (CAPTURE, "shop 20 EUR order-3", "does not contain its hold"),
     "reference of the capture": (SHOP.decision("named", "shop"), "shop 1 EUR order-4", None),
-    "capture for the payer": (SHOP.decision("capture", "eve"), "shop 20 EUR", "with --account"),
+    "capture for the payer": (SHOP.decision("capture", "eve"), "shop 20 EUR", "with --hold"),
     "reversal": (REVERSAL, "shop 5 EUR order-5", "is a reversal"),
     "reversal without its operation": (
         edited(REVERSAL, "decision.operation", None),
@@ -125,7 +125,7 @@ def test_payment_needs_the_trusted_cluster(tmp_path, monkeypatch):
         "--paid shop 19.90 eur",
         "--paid shop 19.90 EUR --allow held",
         "--reference order-1",
-        "--paid shop 19.90 EUR --hold hold.json",
+        "--hold hold.json",
     ],
 )
 def test_invalid_payment_options_are_usage_errors(tmp_path, options):

@@ -1,0 +1,74 @@
+"""Generates holds with follow-ups, and true and false claims about them, for both verifiers."""
+
+import json
+from contextlib import suppress
+from itertools import product
+from random import Random
+
+from bitnexus import DeclinedError
+from bitnexus.node.proofs.decisions import OUTCOMES
+from bitnexus.testing import MemoryLedger
+from tests.node.proofs.tampering import edited
+
+SHAPES = [
+    [("ada", -1), ("shop", 1)],
+    [("ada", -3), ("shop", 2), ("fees", 1)],
+    [("ada", -1), ("promo", -1), ("shop", 2)],
+    [("ada", -1), ("shop", 3), ("shop", -2)],
+]
+"""The postings of a hold, in multiples of its size."""
+
+
+def generated_claims(seed):
+    """Yield arguments of `verify_payment`, whether they are true, and whether they must pass."""
+    random = Random(seed)
+    with MemoryLedger() as ledger:
+        for name in ("ada", "promo", "shop", "fees"):
+            ledger.open_account(name, currency="EUR", floor=None)
+        common = {"account": "shop", "currency": "EUR", "cluster_id": ledger.cluster().cluster_id}
+        stranger = _proofs(ledger, ledger.transfer("ada", "shop", 99, "EUR", hold_s=600).id)[0]
+        for shape, count in product(SHAPES, (0, 2)):
+            postings = random.sample(shape, len(shape))
+            hold = ledger.transfer(postings=_scaled(postings, 50), hold_s=600)
+            held = _proofs(ledger, hold.id)
+            whole = sum(50 * amount for name, amount in shape if name == "shop")
+            others = [None, stranger, *held[2:]]
+            for name, received in _follow_ups(ledger, random, hold.id, postings, count):
+                proofs = _proofs(ledger, name)
+                pairs = [(proof, random.choice(held[:2])) for proof in proofs]
+                pairs += [(random.choice(proofs), other) for other in others]
+                for (proof, other), amount in product(pairs, sorted({received, whole, 99} - {0})):
+                    claim = common | {"raw": proof, "hold": other, "amount": str(amount)}
+                    is_true = amount == received
+                    yield claim, is_true, is_true and proof in proofs[:2] and other in held[:2]
+                others.append(proofs[0])
+
+
+def _follow_ups(ledger, random, hold_id, postings, count):
+    """Yield the ids of `count` follow-ups and a capture, each with the shop's actual gain."""
+    actions = [*random.choices(["increase", "void", "capture"], k=count), "capture"]
+    for number, action in enumerate(actions):
+        size, name = random.choice([1, 20, 49]), f"{hold_id}:{number}"
+        parts = [{"amount": size}, {"postings": _scaled(postings, size)}]
+        options = random.choice(parts + [{}, {}] * (number == count))
+        if action == "capture":
+            options["final"] = number == count
+        before = ledger.account("shop").balance
+        with suppress(DeclinedError):
+            getattr(ledger, action)(hold_id, id=name, **options)
+        yield name, ledger.account("shop").balance - before
+
+
+def _proofs(ledger, name):
+    """Return the payer's proof, a proof without a balance, and a proof without its last result."""
+    own, bare = (
+        ledger.decision_proof(name, balance=balance, allow=OUTCOMES).document.decode()
+        for balance in (True, False)
+    )
+    proof = json.loads(own)
+    cut = edited(proof, "decision.results", proof["decision"]["results"][:-1])
+    return [own, bare, json.dumps(cut)]
+
+
+def _scaled(postings, size):
+    return [(name, amount * size, "EUR") for name, amount in postings]

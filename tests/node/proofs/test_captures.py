@@ -1,0 +1,78 @@
+"""A payer proves a capture with the proof of its hold, but never more than the payee received."""
+
+import json
+
+import pytest
+
+from bitnexus import PaymentError, verify_payment
+from bitnexus.node.protocol.input.operations import open_operation
+from tests.node.cli_stage import run
+from tests.node.proofs.bank import Bank, pay
+from tests.node.proofs.capture_cases import generated_claims
+from tests.node.proofs.payments_bank import follow
+from tests.node.proofs.tampering import edited
+
+
+def story(held, *, void=None, amount=None, delay=0):
+    """Return Ada's proofs of a capture and its hold. All stories have the same ids and cluster."""
+    bank = Bank((3,))
+    for name in ("ada", "shop", *["other"] * delay):
+        bank.decide(opening=open_operation(name, currency="EUR", floor=None, key="k"))
+    bank.decide(hold=pay("hold", "ada", "shop", held, hold_s=600))
+    if void:
+        bank.decide(void=follow(bank, "void", "hold", amount=void))
+    bank.decide(capture=follow(bank, "capture", "hold", amount=amount))
+    return bank.decision("capture", "ada"), bank.decision("hold", "ada")
+
+
+(WHOLE, HOLD), PART, REST = story("50"), story("50", amount="40"), story("50", void="49")
+UNITEMIZED = edited(REST[0], "decision.results", REST[0]["decision"]["results"][:-1])
+LATER = story("1", delay=1)[0]
+CAPTURES = {
+    "whole": (WHOLE, HOLD, "shop 50 EUR", None),
+    "part": (*PART, "shop 40 EUR", None),
+    "part as the whole": (*PART, "shop 50 EUR", "changed by 40 EUR"),
+    "payer": (*PART, "ada 40 EUR", "changed by -40 EUR"),
+    "stranger": (*PART, "eve 40 EUR", "does not affect 'eve'"),
+    "other currency": (*PART, "shop 40 USD", "not by 40 USD"),
+    "rest": (*REST, "shop 1 EUR", None),
+    "rest as the whole": (*REST, "shop 50 EUR", "changed by 1 EUR"),
+    "rest without its amounts": (UNITEMIZED, HOLD, "shop 50 EUR", "withholds the amounts"),
+    "capture as its own hold": (WHOLE, WHOLE, "shop 50 EUR", "but the capture ends"),
+    "withheld hold": (WHOLE, edited(HOLD, "decision.operation", None), "shop 50 EUR", "withheld"),
+    "hold that a recovery rolled back": (LATER, HOLD, "shop 50 EUR", "same deadline"),
+    "the same without deadlines": (
+        *(edited(one, "decision.results", []) for one in (LATER, HOLD)),
+        "shop 50 EUR",
+        "same deadline",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", CAPTURES)
+def test_capture_with_the_proof_of_its_hold(tmp_path, name):
+    capture, hold, paid, refusal = CAPTURES[name]
+    files = tmp_path / "capture.json", tmp_path / "hold.json"
+    for file, proof in zip(files, (capture, hold), strict=True):
+        file.write_text(json.dumps(proof))
+    options = ("--paid", *paid.split(), "--hold", files[1], "--cluster-id", hold["cluster_id"])
+    result = run("proof", "verify", files[0], *options)
+    assert (31 if refusal else 0) == result.code
+    assert (refusal or f"{paid.removeprefix('shop ')} shop") in result.stdout + result.stderr
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 20))]
+)
+def test_no_combination_of_proofs_shows_another_amount_than_the_payee_received(seed):
+    passed = 0
+    for claim, is_true, must_pass in generated_claims(seed):
+        try:
+            proved = verify_payment(**claim)
+        except PaymentError:
+            assert not must_pass, claim
+        else:
+            assert is_true, claim
+            assert proved.discloses != "shop"
+            passed += 1
+    assert passed
