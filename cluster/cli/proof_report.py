@@ -184,7 +184,7 @@ def report_statement(
 def _statement_fields(proved: ProvedStatement) -> dict[str, object]:
     # By booking date, the version and the controls are not those of the end of the period.
     closing = _state_fields(proved.closing if proved.by == "time" else None) or {}
-    recorded = proved.recorded_balance
+    recorded, at_end = proved.recorded_balance, proved.recorded_closing_balance
     return {
         "account": proved.account,
         "currency": proved.currency,
@@ -195,6 +195,7 @@ def _statement_fields(proved: ProvedStatement) -> dict[str, object]:
         "opening_balance": None if proved.balance_only else f"{proved.opening_balance:f}",
         "opening_held": None if proved.balance_only else f"{proved.opening_held:f}",
         "closing_balance": f"{proved.closing_balance:f}",
+        "recorded_closing_balance": None if at_end is None else f"{at_end:f}",
         "recorded_balance": None if recorded is None else f"{recorded:f}",
         "held": f"{proved.closing_held:f}" if proved.closing or proved.short else None,
         **{
@@ -261,11 +262,18 @@ def _statement_conclusion(proved: ProvedStatement) -> str:
     if proved.starts_after_head:
         end += " The statement's period starts later, so nothing is proved about that period."
     if proved.by == "date":
-        recorded = f"{proved.recorded_balance:f} {proved.currency}"
-        end = f" The recorded balance at that time was {recorded}.{end}"
-        end += f" {_lock_text(proved)} {_basis_text(proved)}"
+        end = f" {_recorded_text(proved)}{end} {_lock_text(proved)} {_basis_text(proved)}"
     verdict = "authentic, but read the warnings below" if proved.warnings else "valid"
     return f"The proof is {verdict}: {claim} {_time_text(proved.through_us)}.{end}"
+
+
+def _recorded_text(proved: ProvedStatement) -> str:
+    newest = f"{proved.recorded_balance:f} {proved.currency} at the proof's last block"
+    end = f"at the end of {proved.to_date} (UTC)"
+    if (at_end := proved.recorded_closing_balance) is not None:
+        return f"The recorded balance was {at_end:f} {proved.currency} {end}, and {newest}."
+    unknown = f" The proof does not show the recorded balance {end}." * bool(proved.to_date)
+    return f"The recorded balance was {newest}.{unknown}"
 
 
 def _basis_text(proved: ProvedStatement) -> str:

@@ -24,6 +24,7 @@ from bitnexus.node.proofs.shapes import DAY_PATTERN
 
 if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import AccountState
+    from bitnexus.consensus.block import Block
     from bitnexus.node.proofs.anchor import Anchor
     from bitnexus.node.proofs.decisions import Disclosed
     from bitnexus.node.proofs.shapes import BookingPeriod, LockBlock
@@ -60,14 +61,16 @@ class BookingOrder:
         self._last = period.to_date or _LAST_DAY
         self.lowest = self.highest = self.highest_held = 0
         """The range of the recorded balances, and the highest recorded held amount."""
-        self._recorded_held = 0
+        self._recorded_held = self._recorded_closing = 0
         self._opening_balance = 0
         self._opening_holds: Counter[bytes] = Counter()
         self._within: list[Booked] = []
         self._last_place = (0, 0)
         """The place of the newest entry that is booked in or before the period."""
 
-    def add(self, field: str, disclosed: Disclosed, date: str | None, at: tuple[int, int]) -> bool:
+    def add(
+        self, field: str, disclosed: Disclosed, date: str | None, block: Block, position: int
+    ) -> bool:
         """Add the next version, and return True if it is in the period. Raises ProofError."""
         state, operation = disclosed.state, disclosed.operation
         assert state is not None, "an entry discloses its state"
@@ -76,6 +79,8 @@ class BookingOrder:
             max(self.highest, state.balance),
         )
         self.highest_held = max(self.highest_held, state.held)
+        if day_of(block.timestamp_us) <= self._last:
+            self._recorded_closing = state.balance
         change, self._recorded_held = state.held - self._recorded_held, state.held
         if not (state.amount or change):
             return False
@@ -83,7 +88,7 @@ class BookingOrder:
             raise ProofError(field, f"version {state.version} does not disclose its booking date")
         if date > self._last:
             return False
-        self._last_place = at
+        self._last_place = block.index, position
         terms = operation.terms
         hold_id = terms.original if isinstance(terms, FollowUp) else operation.id
         if date >= self._first:
@@ -108,6 +113,10 @@ class BookingOrder:
             balance += state.amount
             states.append(replace(state, balance=balance, held=held))
         return [*states, replace(newest, amount=0, balance=balance, held=held)]
+
+    def recorded_closing_balance(self, through_us: int) -> int | None:
+        """Return the actual balance at the period's end, if the period ended by `through_us`."""
+        return self._recorded_closing if day_of(through_us) > self._last else None
 
     def is_locked_by(self, lock: ProvedLock | None) -> bool:
         """Return True if the lock covers the period, and no later entry has changed the period."""

@@ -147,6 +147,9 @@ class ProvedStatement:
     """The members that signed a short proof's note. Of several notes, the weakest counts."""
     member_count: int | None = None
     """In a short proof, the number of members at the head, plus any former member that attests."""
+    recorded_closing_balance: Decimal | None = None
+    """In a whole-history proof, the account's actual balance at the end of `to_date` in UTC. None
+    in other proofs, and if the head's last block is not later than that day."""
 
 
 def verify_statement(
@@ -348,6 +351,7 @@ class StatementVerifier:
         warnings |= held_warning(max(one.held for one in dated), self._order.highest_held, *unit)
         warnings |= period_warning(page.booking.to_date or page.booking.from_date, self._last_us)
         opening, *states, closing = map(ProvedBalance.of, dated)
+        at_end = self._order.recorded_closing_balance(self._last_us)
         for state in states:
             self._on_entry(replace(self._unsorted.pop(state.version), state=state))
         return replace(
@@ -363,6 +367,9 @@ class StatementVerifier:
             lock=self._lock,
             locked=self._order.is_locked_by(self._lock),
             recorded_balance=ProvedBalance.of(newest).balance,
+            recorded_closing_balance=None
+            if at_end is None
+            else Decimal(format_units(at_end, newest.decimals)),
             warnings=warnings | proved.warnings | self._late.warning(),
         )
 
@@ -399,7 +406,7 @@ class StatementVerifier:
             self._place(field, entry, page)
         elif is_first and entry.state.version != 1:
             raise ProofError(field, "a proof by booking date must start at version 1")
-        elif self._order.add(field, disclosed, entry.date, (block.index, position)):
+        elif self._order.add(field, disclosed, entry.date, block, position):
             self._unsorted[state.version] = entry
 
     def _follow(self, field: str, state: AccountState, entry: ProvedEntry) -> None:

@@ -307,6 +307,7 @@ class Statement {
       lock: null,
       locked: false,
       recorded_balance: null,
+      recorded_closing_balance: null,
       short: false,
       attesters: [],
       member_count: null,
@@ -325,7 +326,7 @@ class Statement {
     const attested = `Attested by ${attesters.length} of ${count} member${count === 1 ? "" : "s"} (${attesters.join(", ")}): the balances, the held amounts, the lock in force`;
     return [`${list(attesters)} signed them as of block ${this.head.size - 1n}.${isBalance ? "" : " The entries lead from the opening to the closing balance."}`, {
       account, currency, from, to, entries, attesters, ...Object.fromEntries(amounts),
-      by: "date", short: true, balance_only: isBalance, starts_after_head: false, closing: null, through: isoOf(time),
+      by: "date", short: true, balance_only: isBalance, starts_after_head: false, closing: null, recorded_closing_balance: null, through: isoOf(time),
       attested_by: attesters[0],
       member_count: count,
       attestation: isBalance
@@ -348,6 +349,7 @@ class Statement {
     const [opening, closing] = [states.opening, states.closing].map(describeState);
     const { balance, currency, decimals } = this.previous.state;
     const show = (units) => `${formatUnits(units, decimals)} ${currency}`;
+    const atEnd = this.order.recordedClosingBalance(this.noteTime);
     const dated = [states.opening.balance, ...entries.map(({ state }) => state.balance)];
     return {
       by: "date", from: booking.from_date, to: booking.to_date, closing,
@@ -356,6 +358,7 @@ class Statement {
       lock: describeLock(lock),
       locked: this.order.isLockedBy(lock),
       recorded_balance: formatUnits(balance, decimals),
+      recorded_closing_balance: atEnd === null ? null : formatUnits(atEnd, decimals),
       warnings: {
         ...balanceWarning(dated, this.order.recordedRange, show),
         ...heldWarning(entries.map(({ state }) => state.held).reduce(larger, states.opening.held), this.order.highestHeld, show),

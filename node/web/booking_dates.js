@@ -16,7 +16,7 @@ class BookingOrder {
   constructor({ from_date: first, to_date: last }, isBalanceOnly) {
     this.first = isBalanceOnly ? "~" : first ?? "";
     this.last = last ?? LAST_DAY;
-    this.recordedHeld = this.highestHeld = this.openingBalance = 0n;
+    this.recordedHeld = this.recordedClosing = this.highestHeld = this.openingBalance = 0n;
     this.openingHolds = new Map();
     this.within = [];
     this.recordedRange = [0n, 0n];
@@ -31,6 +31,7 @@ class BookingOrder {
     this.recordedHeld = state.held;
     this.highestHeld = larger(this.highestHeld, state.held);
     this.recordedRange = rangeOf([...this.recordedRange, state.balance]);
+    if (dayOf(entry.timestamp) <= this.last) this.recordedClosing = state.balance;
     if (!state.amount && !change) return;
     if (!isDay(date)) fail(field, `Version ${state.version} does not disclose its booking date.`);
     if (date > this.last) return;
@@ -61,6 +62,11 @@ class BookingOrder {
       return { ...entry, state: { ...entry.state, balance, held } };
     });
     return { opening, entries, closing: { ...opening, balance, held } };
+  }
+
+  /** Return the actual balance at the period's end if the period ended by the time `through`, and otherwise null. */
+  recordedClosingBalance(through) {
+    return dayOf(through) > this.last ? this.recordedClosing : null;
   }
 
   /** Return true if the lock covers the period, and no later entry has changed the period. */

@@ -128,7 +128,7 @@ export function StatementProof({ statement, period, cluster, onVerified }) {
   return html`<${ProofCheck} noun="statement" file="statement-${fileName(account)}.proof" describe=${describe} read=${read} compare=${compare} cluster=${cluster} startsAtOnce />`;
 }
 
-const datedText = ({ recorded_balance: recorded, currency, lock, locked, attestation = "" }) => ` ${attestation} The recorded balance at that block was ${showAmount(recorded, "")} ${currency}. ${locked
+const datedText = ({ recorded_balance: recorded, currency, lock, locked, attestation = "" }) => ` ${attestation} The recorded balance at the proof's last block was ${showAmount(recorded, "")} ${currency}. ${locked
   ? `The period was closed: block ${number(lock.index)} locked it. It can change only if that lock is lifted.`
   : "The period can still change, because no lock covers it."}`;
 

@@ -189,7 +189,7 @@ def javascript_verdict(result):
     statement = result["statement"]
     names = ("account", "opening_balance", "closing_balance", "through", "attested_by")
     names += ("opening_held", "closing_held", "by", "locked", "closing", "recorded_balance")
-    names += ("short", "attesters", "member_count")
+    names += ("short", "attesters", "member_count", "recorded_closing_balance")
     entries = [
         [one["outcome"], one["operation"], one["signed_by"], one["state"], one["date"]]
         for one in statement["entries"]
@@ -219,6 +219,7 @@ def _decision(text):
 
 def _statement(text):
     proved = verify_statement(text, cluster_id=BANK.cluster_id)
+    at_end = proved.recorded_closing_balance
     return {
         "account": proved.account,
         "opening_balance": str(proved.opening_balance),
@@ -231,6 +232,7 @@ def _statement(text):
         "member_count": proved.member_count,
         "warnings": proved.warnings,
         "recorded_balance": None if proved.by == "time" else str(proved.recorded_balance),
+        "recorded_closing_balance": None if at_end is None else str(at_end),
         "locked": proved.locked,
         "closing": proved.closing and _state(proved.closing),
         "through": time_text(proved.through_us),

@@ -282,6 +282,7 @@ def test_balance_that_the_account_never_held_is_not_green(checker, prove):
     give(checker, json.dumps(INFLATED.decision("back0")), INFLATED.cluster_id.hex())
     expect(heading(checker, "Decision")).to_be_visible()
     expect(checker.locator(".verdict.warn")).to_contain_text("A transfer is dated 2099-01-01")
+    expect(checker.locator(".verdict.warn")).to_contain_text("discloses no account's balance")
 
 
 @pytest.mark.parametrize("prove", [by_date, short])
@@ -291,4 +292,6 @@ def test_month_that_was_recorded_later_is_not_green(checker, prove):
     expect(checker.get_by_role("row", name="2025-03-28 2025-12-17")).to_contain_text("Salary")
     give(checker, lines(prove(BACKDATED, "2025-11-02", "2025-11-30")), BACKDATED.cluster_id.hex())
     expect(checker.locator(".verdict.good")).to_be_visible()
+    at_end = "not show the recorded balance" if prove is short else "recorded balance was 0.00 EUR"
+    expect(checker.locator(".verdict")).to_contain_text(f"{at_end} at the end of 2025-11-30")
     assert (prove is short) == ("may be backdated" in checker.locator(".verdict").inner_text())

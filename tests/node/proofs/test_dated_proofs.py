@@ -1,10 +1,13 @@
 """Statement and balance proofs by booking date."""
 
 import json
+from datetime import date, timedelta
+from random import Random
 
 import pytest
 
 from bitnexus import PaymentError, ProofError, verify_decision, verify_payment, verify_statement
+from tests.node.cli_stage import run
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.tampering import DATED, INFLATED, NOVEMBER, edited, tampered_dated_statements
@@ -93,3 +96,44 @@ def test_payment_that_is_dated_after_its_block_causes_a_warning():
     proofs = [json.dumps(INFLATED.decision(name)) for name in ("forth0", "rest", "back0")]
     assert [[], [], ["future_transfer"]] == [list(verify_decision(one).warnings) for one in proofs]
     assert ["future_transfer"] == list(verified(INFLATED.statement("ada")).warnings)
+
+
+def misdated_days(ledger):
+    """Record a week of randomly dated transfers to Ada, and return the days around that week."""
+    random = Random(1)
+    for name in ("bank", "ada"):
+        ledger.open_account(name, currency="EUR", floor=None)
+    today = date.fromisoformat(ledger.transfer("bank", "ada", "0.01", "EUR").date)
+    days = [str(today + timedelta(offset)) for offset in range(-1, 9)]
+    for _ in range(10):
+        ledger.advance(seconds=random.randrange(100_000))
+        parties = random.sample(["bank", "ada"], 2)
+        ledger.transfer(*parties, random.randrange(1, 500), "EUR", date=random.choice(days))
+    return days
+
+
+def test_recorded_closing_balance_equals_the_balance_by_recording_time(memory_ledger):
+    found = set()
+    for day in misdated_days(memory_ledger):
+        actual = memory_ledger.balance_proof("ada", at=day)
+        expected = None if actual.to_us is None else actual.closing_balance
+        balance = memory_ledger.balance_proof("ada", at=day, by="date")
+        statement = memory_ledger.statement_proof("ada", since=day, until=day, by="date")
+        assert expected == balance.recorded_closing_balance == statement.recorded_closing_balance
+        found.add(expected)
+    assert {0, None} < found
+
+
+@pytest.mark.parametrize(
+    ("day", "balance", "text"),
+    [
+        ("2025-12-16", "0.00", "was 0.00 EUR at the end of 2025-12-16 (UTC), and 1647.00 EUR at"),
+        ("2025-12-17", None, "does not show the recorded balance at the end of 2025-12-17"),
+        (None, None, "was 1647.00 EUR at the proof's last block. Blocks after"),
+    ],
+)
+def test_command_shows_the_recorded_closing_balance(tmp_path, day, balance, text):
+    file = tmp_path / "proof.jsonl"
+    file.write_text(lines(by_date(DATED, None, day, balance_only=True)))
+    assert text in run("proof", "verify", file).stdout
+    assert balance == run("proof", "verify", file, "--json").document["recorded_closing_balance"]
