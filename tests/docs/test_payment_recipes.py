@@ -2,6 +2,7 @@
 
 import re
 from contextlib import suppress
+from decimal import Decimal
 from functools import cache, partial
 from itertools import count
 from unittest.mock import Mock
@@ -12,9 +13,9 @@ from bitnexus import ClusterMismatchError, ConflictError, DeclinedError, Ledger,
 from bitnexus.testing import MemoryLedger
 from tests.cluster.test_real_up import up
 from tests.cluster.up_stage import DEADLINE_S, descendants_of, wait_for_ends
-from tests.docs.test_payments_page import DOCS
+from tests.docs.test_payments_page import read_page
 
-PAGE = (DOCS / "payment-recipes.md").read_text(encoding="utf-8")
+PAGE = read_page("payment-recipes.md")
 SETUP = re.search(r"(?s)```python\n(.*?)```", PAGE)[1]
 RECIPES = dict(re.findall(r"## ([\w ]+)\n.*?```python\n(.*?)```", PAGE, re.DOTALL))
 FREEZES = {
@@ -25,19 +26,24 @@ FREEZES = {
     "Rolling spending limit": ("ada:wallet", "debits"),
     "Conditional account update": ("guard:from", "debits"),
     "Forced reversal": ("ada:wallet", "all"),
+    "Currency exchange": ("ada:wallet", "debits"),
+    "Capture with a tip": ("hotel", "all"),
+    "Capture after expiry": ("hotel", "all"),
 }
-"""For each recipe, a freeze that declines its last write."""
+"""For each recipe, a freeze that declines it."""
 NAMES = list(FREEZES)
-WRITES = {"open_account", "transfer", "reverse", "atomic"}
+WRITES = {"open_account", "transfer", "capture", "void", "reverse", "atomic"}
 DAY_S = 86_400
 
 
 class Application:
-    """Runs the page's code on its own ledger, up to the recipe `name`."""
+    """Runs the page's code on its own ledger, as far as the recipe `name` depends on it."""
 
     def __init__(self, ledger, name):
         self.ledger, self._code = ledger, RECIPES[name]
-        earlier = "".join(RECIPES[one] for one in NAMES[: NAMES.index(name)])
+        earlier = "".join(
+            RECIPES[one] for one in NAMES[: NAMES.index(name)] if name == "Forced reversal"
+        )
         code = SETUP.replace('Ledger("http://127.0.0.1:8001")', "ledger") + earlier
         self._globals = {"ledger": Intercepted(ledger)}
         exec(code, self._globals)  # noqa: S102 - our own page
@@ -187,6 +193,61 @@ def test_a_rolling_limit_frees_each_payment_after_a_day(memory_ledger):
     assert books == application.books()
     assert "insufficient_funds" == reason_of(pay, "20.01")
     pay("20.00")
+
+
+@pytest.mark.parametrize("hold_s", [None, 60, 7 * DAY_S])
+@pytest.mark.parametrize("wait_s", [120, DAY_S + 1])
+def test_a_cancellation_returns_the_money_and_the_limit_at_any_time(memory_ledger, hold_s, wait_s):
+    recipe = Application(memory_ledger, "Rolling spending limit").run()
+    recipe["cancel"]("order-19")
+    before = memory_ledger.account("ada:wallet").available
+    recipe["pay_within_limit"]("cancelled", "50.00", hold_s)
+    memory_ledger.advance(seconds=wait_s)
+    recipe["cancel"]("cancelled")
+    assert before == memory_ledger.account("ada:wallet").available
+    recipe["pay_within_limit"]("next", "50.00")
+    recipe["cancel"]("cancelled")
+    assert "insufficient_funds" == reason_of(recipe["pay_within_limit"], "excess", "0.01")
+
+
+def test_a_declined_cancellation_keeps_the_limit_in_use(memory_ledger):
+    recipe = Application(memory_ledger, "Rolling spending limit").run()
+    recipe["pay_within_limit"]("card", "30.00", 600)
+    memory_ledger.capture("card")
+    assert "not_held" == reason_of(recipe["cancel"], "card")
+    assert 50 == memory_ledger.account("ada:daily").held
+
+
+def test_an_exchange_moves_both_currencies_or_neither(memory_ledger):
+    application = Application(memory_ledger, "Currency exchange")
+    exchange, books = application.run()["exchange"], application.books()
+    assert "insufficient_funds" == reason_of(exchange, "quote-9", Decimal(100), Decimal("1.1"))
+    with pytest.raises(ConflictError):
+        exchange("quote-8", Decimal(100), Decimal("1.1"))
+    assert books == application.books()
+    assert "ada:wallet" == memory_ledger.decision_proof("quote-8").discloses
+
+
+def test_a_tip_that_the_wallet_lacks_leaves_the_bill_reserved(memory_ledger):
+    application = Application(memory_ledger, "Capture with a tip")
+    spend = partial(memory_ledger.transfer, "ada:wallet", "bank", currency="EUR", up_to="all")
+    assert "insufficient_funds" == reason_of(application.run, 0, spend, {"atomic"})
+    assert 40 == memory_ledger.capture("dinner-2").postings[-1].amount
+
+
+def test_a_late_settlement_lends_what_the_wallet_lacks_and_only_for_an_expired_hold(memory_ledger):
+    settle = Application(memory_ledger, "Capture after expiry").run()["settle"]
+    for name in ("timely", "voided", "partial", "late"):
+        memory_ledger.transfer("ada:wallet", "hotel", "10.00", "EUR", hold_s=600, id=name)
+    memory_ledger.void("voided")
+    memory_ledger.capture("partial", amount="1.00", final=False)
+    captured = settle("timely", "10.00")
+    memory_ledger.advance(seconds=600)
+    spent = memory_ledger.account("ada:wallet").balance - 4
+    memory_ledger.transfer("ada:wallet", "bank", spent, "EUR")
+    assert ("capture", captured.id) == (captured.kind, settle("timely", "10.00").id)
+    assert {"not_held"} == {reason_of(settle, name, "9.00") for name in ("voided", "partial")}
+    assert [-4, -6, 10] == [one.amount for one in settle("late", "10.00").postings]
 
 
 def test_a_forced_reversal_restores_the_floor(memory_ledger):

@@ -10,9 +10,14 @@ from bitnexus.testing import MemoryLedger
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
+def read_page(name):
+    """Return a page whose code advances the ledger's clock instead of sleeping."""
+    return (DOCS / name).read_text("utf-8").replace("time.sleep(", "ledger.advance(seconds=")
+
+
 @pytest.mark.parametrize("page", ["payments.md", "payment-recipes.md"])
 def test_the_program_prints_its_comments_and_a_second_run_moves_nothing(capsys, page):
-    program = "".join(re.findall(r"(?s)```python\n(.*?)```", (DOCS / page).read_text("utf-8")))
+    program = "".join(re.findall(r"(?s)```python\n(.*?)```", read_page(page)))
     code = program.replace('Ledger("http://127.0.0.1:8001")', "memory")
     with MemoryLedger() as ledger:
         exec(code, {"memory": ledger})  # noqa: S102 - our own page
