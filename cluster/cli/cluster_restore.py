@@ -26,12 +26,13 @@ from bitnexus.cluster.cli.init import SETTINGS_NOT_RESTORED
 from bitnexus.cluster.cli.node_options import (
     DeferAuditOption,
     IgnorePostgresOption,
+    IgnoreRepositoryOption,
     InsistOption,
     JsonOption,
     ReplaceProductionOption,
     with_options,
 )
-from bitnexus.cluster.cli.output import print_line, warn, write_json
+from bitnexus.cluster.cli.output import print_line, write_json
 from bitnexus.cluster.cli.recover import (
     RecoveryRequest,
     load_recovery_key,
@@ -39,6 +40,7 @@ from bitnexus.cluster.cli.recover import (
     recovery_document,
     run_recovery,
 )
+from bitnexus.cluster.cli.recover_copies import unreadable_repository
 from bitnexus.cluster.cli.repository import LOCATION, UntilOption
 from bitnexus.cluster.cli.restore import (
     BackupSource,
@@ -88,6 +90,7 @@ class RestoredCluster:
     ] = None
     postgres: PostgresOption = None
     ignore_postgres: IgnorePostgresOption = False
+    ignore_repository: IgnoreRepositoryOption = False
     defer_audit: DeferAuditOption = False
     insist: InsistOption = False
     replace_production: ReplaceProductionOption = False
@@ -118,7 +121,7 @@ def restore(*, options: RestoredCluster) -> None:
     backups = backup_settings(options.backup_repository)
     source = open_source(options.from_backup, options.until)
     refuse_other_cluster(source, options.cluster_id)
-    if backups:
+    if backups and not options.ignore_repository:
         may_grow = options.postgres is not None and not options.ignore_postgres
         _check_repository(backups["backup_repository"], source, may_grow=may_grow)
     genesis = _genesis_in(source)
@@ -130,6 +133,7 @@ def restore(*, options: RestoredCluster) -> None:
         backup=options.from_backup,
         until=options.until,
         ignores_postgres=options.ignore_postgres,
+        ignores_repository=options.ignore_repository,
         recovery_key=options.recovery_key,
     )
     results: list[RecoveryResult] = []
@@ -170,9 +174,8 @@ def _check_repository(
             return
         first = next(repository.starts(), None)
         end = -1 if first is None else repository.last_of(first).index
-    except RepositoryUnavailableError as error:  # perhaps only the nodes can reach it
-        warn(f"--backup-repository was not checked: {error}")
-        return
+    except RepositoryUnavailableError as error:
+        raise unreadable_repository(error) from error
     if manifest.cluster_id != head.cluster_id.hex():
         detail = f"{location} belongs to cluster {manifest.cluster_id}. Use another repository"
         raise CommandError(f"--backup-repository: {detail}", ExitCode.OTHER_CLUSTER)

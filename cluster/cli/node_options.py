@@ -93,6 +93,14 @@ IgnorePostgresOption = Annotated[
         help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
     ),
 ]
+IgnoreRepositoryOption = Annotated[
+    bool,
+    typer.Option(
+        "--ignore-repository",
+        help="Recover even if all or part of the backup repository is unreadable, and discard the "
+        "newer blocks that cannot be appended.",
+    ),
+]
 
 
 def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callable[..., Value]]:

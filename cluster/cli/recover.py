@@ -19,12 +19,13 @@ from bitnexus.cluster.cli.files import naming
 from bitnexus.cluster.cli.node_options import (
     DeferAuditOption,
     IgnorePostgresOption,
+    IgnoreRepositoryOption,
     InsistOption,
     JsonOption,
     ReplaceProductionOption,
 )
 from bitnexus.cluster.cli.output import print_line, progress_bar, warn, write_json
-from bitnexus.cluster.cli.recover_copies import compare_copies, span_text, take_latest
+from bitnexus.cluster.cli.recover_copies import compare_copies, span_text
 from bitnexus.cluster.cli.repository import LOCATION, UntilOption
 from bitnexus.cluster.cli.restore import (
     BackupSource,
@@ -37,7 +38,6 @@ from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import (
     RecoveryRefusedError,
-    SoleVoterError,
     plan_recovery,
     recover,
     responding_members,
@@ -102,6 +102,8 @@ class RecoveryRequest:
     """The block or time at which the restore of a repository ends."""
     ignores_postgres: bool = False
     """True to skip the newer blocks in the configured PostgreSQL."""
+    ignores_repository: bool = False
+    """True to continue without the unreadable part of the backup repository."""
     recovery_key: Path | None = None
     """The file with the recovery key, for a node that is not a member."""
     replaces_production: bool = False
@@ -136,6 +138,7 @@ def recover_command(  # noqa: PLR0913 - one argument per option
     insist: InsistOption = False,
     replace_production: ReplaceProductionOption = False,
     ignore_postgres: IgnorePostgresOption = False,
+    ignore_repository: IgnoreRepositoryOption = False,
     defer_audit: DeferAuditOption = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -158,6 +161,7 @@ def recover_command(  # noqa: PLR0913 - one argument per option
         replaces_production=replace_production,
         backup=from_backup,
         ignores_postgres=ignore_postgres,
+        ignores_repository=ignore_repository,
         until=until,
         recovery_key=recovery_key,
     )
@@ -329,17 +333,22 @@ def _verify(
     """Compare the chain with its copies, spool their newer blocks, and audit the chain."""
     defers = request.defers_audit
     audit = partial(_trust, chain) if defers else partial(_audit, chain, genesis)
-    tail, cut_short = Tail(chain, spool, audit), None
+    tail, restored, cut_short = Tail(chain, spool, audit), None, None
     if isinstance(source, RepositorySource):
         if request.until is not None:
             cut_short = source.repository
         elif not request.ignores_responding:  # in a drill, production keeps the newer blocks
-            take_latest(source.repository, tail)
+            restored = source.repository
     copies = compare_copies(
-        tail, config, ignores_postgres=request.ignores_postgres, cut_short=cut_short
+        tail,
+        config,
+        ignores_postgres=request.ignores_postgres,
+        ignores_repository=request.ignores_repository,
+        restored=restored,
+        cut_short=cut_short,
     )
     if copies.is_repository_empty and source is None:
-        warn(f"{config.backup_repository} has no blocks. Check that it is the right repository")
+        warn(f"{config.backup_repository} has no blocks. Check its location and its mount")
     if copies.refusal is not None:
         if request.is_confirmed:
             raise CommandError(f"{copies.refusal}. Nothing was changed", ExitCode.OTHER_CLUSTER)
@@ -386,24 +395,15 @@ def _plan(
     for block in newer:
         roster.append(block)
     known = KnownMembership(roster, chain.hard_state.commit_index, roster.incarnations)
-    try:
-        recovery = plan_recovery(
-            chain,
-            recovery_key or bootstrap.identity,
-            is_own=is_own and copies.refusal is None,  # even a sole voter has then lost blocks
-            newer=newer,
-            newcomer=None if recovery_key is None else bootstrap.member(known),
-            is_read_replica=config.read_replica,
-        )
-    except SoleVoterError as error:
-        if config.backup_repository is None or copies.repository is not None:
-            raise
-        raise CommandError(
-            f"this node is the only voter, but {config.backup_repository} was not compared. If "
-            "the node comes from a snapshot, do not start it, because its history could fork. Make "
-            "the repository readable, and run the command again",
-            ExitCode.REPOSITORY_UNAVAILABLE,
-        ) from error
+    may_lack_blocks = copies.refusal is not None or copies.repository_error is not None
+    recovery = plan_recovery(
+        chain,
+        recovery_key or bootstrap.identity,
+        is_own=is_own and not may_lack_blocks,  # otherwise even a sole voter needs the recovery
+        newer=newer,
+        newcomer=None if recovery_key is None else bootstrap.member(known),
+        is_read_replica=config.read_replica,
+    )
     asked = {member.public_key: member for member in recovery.before.members} | bootstrap.seeds
     if is_own:
         asked.pop(own, None)
@@ -489,6 +489,7 @@ def recovery_document(result: RecoveryResult) -> dict[str, object]:
         "postgres_transactions": copies.postgres and copies.postgres.transactions,
         "repository_blocks": copies.repository and copies.repository.blocks,
         "repository_transactions": copies.repository and copies.repository.transactions,
+        "repository_error": copies.repository_error,
         "discarded": [
             {"option": option, "blocks": loss.blocks, "transactions": loss.transactions}
             for option, loss in copies.discarded.items()
@@ -512,7 +513,12 @@ def _print_copies(result: RecoveryResult, request: RecoveryRequest) -> None:
         print_line("  repository      DIFFERS from the chain, so --yes will be refused")
         return
     if result.repository is not None and request.until is None:
-        print_line(f"  repository      {summary(copies.repository, 'NOT COMPARED: unreadable')}")
+        found = summary(copies.repository, "NOT COMPARED: unreadable")
+        if copies.repository is not None and copies.repository_error is not None:
+            found = f"PARTLY UNREADABLE: the readable part {found}"
+        print_line(f"  repository      {'IS EMPTY' if copies.is_repository_empty else found}")
+    if copies.repository_error is not None:
+        print_line("                  Keep it, and set backup_repository to a new location")
     skipped = "not compared, because node.toml has no postgres_dsn"
     if request.ignores_postgres:
         skipped = "NOT COMPARED: it may hold the only copy of newer blocks, so keep its data"
@@ -542,7 +548,7 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
     if tail:
         blocks = f"blocks {recovery.commit_index + 1} to {last}" if tail > 1 else f"block {last}"
         print_line(f"  force-committed {blocks}, even if never replicated to a majority")
-    losers = "any node" if backup is not None else given_up
+    losers = given_up if given_up and backup is None else "any node"
     print_line(f"  lost            anything that {losers} recorded after block {last},")
     print_line("                  even if a client has a receipt for it")
     if given_up:
@@ -566,6 +572,8 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
     if request.until is not None:
         print_line(f"  backups         if {backup} has later blocks, it rejects the new branch.")
         print_line("                  Keep it, and set backup_repository to a new location")
+    if (block := result.block) is not None:
+        print_line(f"Done: block {block.index} begins the incarnation {block.hash.hex()}")
 
 
 def _print_next_step(result: RecoveryResult, data_dir: Path, request: RecoveryRequest) -> None:
@@ -573,6 +581,7 @@ def _print_next_step(result: RecoveryResult, data_dir: Path, request: RecoveryRe
     source = "" if backup is None else f" --from-backup {shlex.quote(backup)}"
     source += "" if request.until is None else f" --until {result.recovery.last_index}"
     source += " --ignore-postgres" if request.ignores_postgres else ""
+    source += " --ignore-repository" if request.ignores_repository else ""
     source += " --defer-audit" if request.defers_audit else ""
     source += "" if key is None else f" --recovery-key {shlex.quote(str(key))}"
     if result.copies.refusal is not None:
@@ -592,5 +601,4 @@ def _print_next_step(result: RecoveryResult, data_dir: Path, request: RecoveryRe
         print_line("Nothing was changed. If the other members are permanently lost, run:")
         print_line(f"  bitnexus node recover --unsafe --yes --data-dir {data_dir}{source}")
         return
-    print_line(f"Done: block {block.index}, {block.hash.hex()}")
     print_line(f"next: bitnexus node run --data-dir {data_dir}")

@@ -1,7 +1,7 @@
 """Compares a forced recovery with the backup repository and with PostgreSQL.
 
 A recovery takes every block of these copies that continues its chain. It refuses to discard any
-other block, unless `--until` or `--ignore-postgres` has accepted the loss of that copy's blocks.
+other block, or to continue with an unreadable copy, unless an option has accepted that loss.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import shlex
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.cli.output import counted, warn
@@ -43,6 +44,10 @@ _FROM_POSTGRES: Final = (
 )
 
 
+class _GapError(RepositoryError):
+    """A missing or damaged segment precedes readable blocks."""
+
+
 @dataclass(slots=True)
 class Copies:
     """What a recovery takes from each copy, and what it discards."""
@@ -51,6 +56,8 @@ class Copies:
     repository: Span | None = None
     """The newer blocks that each copy adds, or None if that copy was not compared."""
     is_repository_empty: bool = False
+    repository_error: str | None = None
+    """The failure to read the repository that `--ignore-repository` has accepted."""
     discarded: dict[str, Span] = field(default_factory=dict)
     """The known losses that an option has accepted, by the name of that option."""
     refusal: str | None = None
@@ -58,15 +65,28 @@ class Copies:
 
 
 def compare_copies(
-    tail: Tail, config: NodeConfig, *, ignores_postgres: bool, cut_short: Repository | None
+    tail: Tail,
+    config: NodeConfig,
+    *,
+    ignores_postgres: bool,
+    ignores_repository: bool,
+    restored: Repository | None,
+    cut_short: Repository | None,
 ) -> Copies:
     """Add the newer blocks of the configured copies to `tail`. Raises CommandError.
 
-    `cut_short` is the repository that was restored with `--until`. No block is added after that.
+    `restored` is a repository that may have received blocks during its restore. `cut_short` is the
+    repository that was restored with `--until`. No block is added after that.
     """
-    copies, location = Copies(), config.backup_repository
+    copies, location, repository = Copies(), config.backup_repository, None
     dsn = None if ignores_postgres else config.postgres_dsn
-    repository = None if location is None else _compare_repository(location, tail, copies)
+    reading = partial(_accepted_failures, copies) if ignores_repository else _repository_refusals
+    if restored is not None:
+        with reading():
+            _extend(RepositoryTail(restored, tail))
+    if location is not None:
+        with reading():
+            repository = _compare_repository(location, tail, copies, retries=not ignores_repository)
     if copies.refusal is not None:
         return copies
     if cut_short is not None:
@@ -77,25 +97,33 @@ def compare_copies(
         _compare_postgres(dsn, tail)  # before the first new block starts a long audit
         if repository is not None:
             # Segments are faster to read than rows, but PostgreSQL may have a lost segment.
-            with _repository_refusals(location), suppress(DamagedRepositoryError):
-                repository.extend()
+            with reading():
+                _extend(repository, may_have_gap=True)
             _compare_postgres(dsn, tail)
         first = tail.last_index + 1
         with _postgres_refusals():
             extend_from_postgres(dsn, tail)
         copies.postgres = tail.span_from(first)
     if repository is not None:
-        _take_rest(repository, location, tail, copies)
+        with reading():
+            _take_rest(repository, copies)
+        _count_repository(repository, tail, copies)
     ignored = config.postgres_dsn if ignores_postgres else None
     if ignored is not None and (loss := loss_in_postgres(ignored, tail)) is not None:
         copies.discarded["--ignore-postgres"] = loss
     return copies
 
 
-def take_latest(source: Repository, tail: Tail) -> None:
-    """Add the blocks that a repository has received during its restore. Raises CommandError."""
-    with _repository_refusals(source.location):
-        _extend(RepositoryTail(source, tail))
+def unreadable_repository(error: RepositoryError) -> CommandError:
+    """Return the refusal of a recovery whose backup repository cannot be read."""
+    return CommandError(
+        f"the backup repository cannot be read: {error}. Nothing was changed. It may hold the only "
+        "copy of acknowledged transactions, so do not start the node. Check the location, the "
+        "mount and this shell's AWS_* variables, and run the command again "
+        "(docs/forced-recovery.md#the-backup-repository). To discard those transactions, pass "
+        "--ignore-repository",
+        ExitCode.REPOSITORY_UNAVAILABLE,
+    )
 
 
 def span_text(span: Span, block: str = "block") -> str:
@@ -116,47 +144,61 @@ def _loss_after_until(
     return max(losses, key=lambda loss: (loss.transactions, loss.blocks), default=None)
 
 
-def _compare_repository(location: str, tail: Tail, copies: Copies) -> RepositoryTail | None:
-    """Return the repository, or None after a warning if it cannot be listed."""
-    try:
-        repository = RepositoryTail(open_repository(location), tail)
-    except RepositoryError as error:
-        warn(f"the backup repository was not compared, and may have newer blocks: {error}")
-        return None
-    try:
-        fork = repository.find_fork()
-    except RepositoryUnavailableError as error:  # the other segments may have newer blocks
-        raise CommandError(
-            f"{location} can be listed, but not compared: {error}. Nothing was changed. Make its "
-            "segments readable, and run the command again. To discard any newer blocks instead, "
-            "keep the repository, and remove backup_repository from node.toml",
-            ExitCode.REPOSITORY_UNAVAILABLE,
-        ) from error
+def _compare_repository(
+    location: str, tail: Tail, copies: Copies, *, retries: bool
+) -> RepositoryTail:
+    """Open the repository, and record whether it is empty or differs. Raises RepositoryError."""
+    opened = open_repository(location)
+    if not retries and opened.objects.is_unreachable():
+        raise RepositoryUnavailableError(f"{location} accepts no connection")
+    repository = RepositoryTail(opened, tail)
     copies.is_repository_empty = repository.is_empty
-    if fork is not None:
+    if (fork := repository.find_fork()) is not None:
         copies.refusal = _repository_fork_text(location, fork)
     return repository
 
 
-def _take_rest(
-    repository: RepositoryTail, location: str | None, tail: Tail, copies: Copies
-) -> None:
+def _take_rest(repository: RepositoryTail, copies: Copies) -> None:
     """Add the repository's remaining blocks, which may follow blocks from PostgreSQL."""
-    from_postgres = copies.postgres or Span()
-    with _repository_refusals(location):
-        if from_postgres.blocks and (fork := repository.find_fork()) is not None:
-            copies.refusal = _repository_fork_text(str(location), fork)
-        else:
-            _extend(repository)
-    added = tail.span_from(tail.first_index)
+    if copies.postgres and copies.postgres.blocks and (fork := repository.find_fork()) is not None:
+        copies.refusal = _repository_fork_text(repository.location, fork)
+    else:
+        _extend(repository)
+
+
+def _count_repository(repository: RepositoryTail, tail: Tail, copies: Copies) -> None:
+    """Record the blocks that the repository has added, and its readable blocks that are lost."""
+    added, from_postgres = tail.span_from(tail.first_index), copies.postgres or Span()
     copies.repository = Span(
         added.blocks - from_postgres.blocks, added.transactions - from_postgres.transactions
     )
+    if copies.repository_error is not None:
+        with suppress(RepositoryError):
+            if (loss := repository.span_from(tail.last_index + 1)).blocks:
+                copies.discarded["--ignore-repository"] = loss
 
 
-def _extend(repository: RepositoryTail) -> None:
-    if (damage := repository.extend()) is not None:
-        warn(f"the newest segment is unreadable, and may have newer blocks: {damage}")
+def _extend(repository: RepositoryTail, *, may_have_gap: bool = False) -> None:
+    """Add the repository's newer blocks. Raises RepositoryError or CommandError."""
+    try:
+        repository.extend()
+    except DamagedRepositoryError as error:
+        if not may_have_gap:
+            raise _GapError(_not_appended(repository, error)) from error
+    except ChainRefusedError as error:
+        raise CommandError(
+            f"{_not_appended(repository, error)}. Nothing was changed. Restore that segment. To "
+            "discard the blocks from there on, move their segments out of the repository, and keep "
+            "them",
+            ExitCode.VERIFY_FAILED,
+        ) from error
+
+
+def _not_appended(
+    repository: RepositoryTail, error: ChainRefusedError | DamagedRepositoryError
+) -> str:
+    detail = f"block {error.index} cannot be appended: {error.what}"
+    return f"{repository.location} has newer blocks, but {detail}"
 
 
 def _repository_fork_text(location: str, fork: Fork) -> str:
@@ -191,20 +233,29 @@ def _compare_postgres(dsn: str, tail: Tail) -> None:
 
 
 @contextmanager
-def _repository_refusals(location: str | None) -> Iterator[None]:
+def _repository_refusals() -> Iterator[None]:
     """Explain why a repository whose newer blocks cannot be taken stops the recovery."""
     try:
         yield
-    except RepositoryUnavailableError as error:
-        detail = f"{error}. Nothing was changed. Run the command again"
-        raise CommandError(detail, ExitCode.REPOSITORY_UNAVAILABLE) from error
-    except (ChainRefusedError, DamagedRepositoryError) as error:
+    except _GapError as error:
         raise CommandError(
-            f"{location} has newer blocks, but block {error.index} cannot be appended: "
-            f"{error.what}. Nothing was changed. Restore that segment. To discard the blocks from "
-            "there on, move their segments out of the repository, and keep them",
+            f"{error}. Nothing was changed. Restore that segment. To discard the blocks from there "
+            "on, pass --ignore-repository",
             ExitCode.VERIFY_FAILED,
         ) from error
+    except RepositoryError as error:
+        raise unreadable_repository(error) from error
+
+
+@contextmanager
+def _accepted_failures(copies: Copies) -> Iterator[None]:
+    """Record a failure to read the repository, and warn about it once."""
+    try:
+        yield
+    except RepositoryError as error:
+        if copies.repository_error is None:
+            copies.repository_error = str(error)
+            warn(f"--ignore-repository may discard acknowledged transactions: {error}")
 
 
 @contextmanager

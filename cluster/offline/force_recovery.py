@@ -56,10 +56,6 @@ class RecoveryRefusedError(Exception):
     """Forced recovery is unsafe or unnecessary on this node. Nothing was changed."""
 
 
-class SoleVoterError(RecoveryRefusedError):
-    """The node needs no recovery, because it is the only voter and lacks no known block."""
-
-
 @dataclass(frozen=True, slots=True)
 class RecoveryPlan:
     """The state of a chain before a forced recovery, and the term that the recovery will use."""
@@ -126,7 +122,7 @@ def plan_recovery(
         member = newcomer
         _check_recovery_key(roster, identity, newcomer)
     if membership.voters == {member.public_key} and is_own and not newer:
-        raise SoleVoterError(f"{member.name} is already the only voter; start it normally")
+        raise RecoveryRefusedError(f"{member.name} is already the only voter; start it normally")
     last = newer[-1] if newer else chain.block(chain.last_index)
     hard_state = chain.hard_state
     changes = [(index, chain.header(index).hash) for index in (0, *chain.change_indexes())]

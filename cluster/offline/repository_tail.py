@@ -15,8 +15,9 @@ from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
     NotARepositoryError,
     OtherChainError,
+    RepositoryUnavailableError,
 )
-from bitnexus.node.recovery.repository.repository import SEGMENTS, Listing
+from bitnexus.node.recovery.repository.repository import Listing
 
 if TYPE_CHECKING:
     from bitnexus.cluster.offline.tail import Tail
@@ -30,11 +31,12 @@ class RepositoryTail:
         try:
             manifest = repository.manifest()
         except NotARepositoryError:
-            if next(repository.objects.names(SEGMENTS), None) is None:
+            if next(Listing(repository.objects).starts(), None) is None:
                 raise
             manifest = None  # it is missing or damaged, but the segments may still be readable
         if manifest is not None and manifest.cluster_id != tail.cluster_id.hex():
             raise OtherChainError(f"{repository.location} belongs to cluster {manifest.cluster_id}")
+        self.location = repository.location
         self._repository = repository
         self._tail = tail
         self._listing = Listing(repository.objects)
@@ -51,17 +53,22 @@ class RepositoryTail:
         first = first_difference(self._repository, self._listing, tail.hash_at, tail.last_index)
         if first > tail.last_index:
             return None
-        return Fork(first, self.span_from(first), tail.span_from(first))
+        in_copy = self.span_from(first)
+        if not in_copy.transactions:  # that is certain only if the whole branch is readable
+            for _ in self._repository.blocks_from(first, self._listing):
+                pass
+        return Fork(first, in_copy, tail.span_from(first))
 
-    def extend(self) -> DamagedRepositoryError | None:
-        """Add the newer blocks to the tail, and return the damage of the newest segment, if any.
+    def extend(self) -> None:
+        """Add the newer blocks to the tail.
 
         Raises:
+            RepositoryUnavailableError: the storage fails, or the newest segment is damaged.
             DamagedRepositoryError: a missing or damaged segment precedes another segment.
             ChainRefusedError: a block fails verification.
         """
         if self._newest is None:
-            return None
+            return
         first = self._tail.last_index + 1
         try:
             with closing(self._repository.blocks_from(first, self._listing)) as blocks:
@@ -70,8 +77,8 @@ class RepositoryTail:
         except DamagedRepositoryError as error:
             if error.index < self._newest or self._is_readable(self._newest):
                 raise
-            return error
-        return None
+            detail = f"{self.location}: the newest segment {error.what}"
+            raise RepositoryUnavailableError(detail) from error
 
     def span_from(self, first: int) -> Span:
         """Count the readable blocks from index `first` on."""

@@ -175,8 +175,10 @@ def test_a_repository_with_later_blocks_or_of_another_cluster_is_refused(lost, t
 
     same = restore(lost, new, lost.key, "--backup-repository", lost.repository)
     assert (0, "", False) == (same.code, same.stderr, "backups are off" in same.stdout)
-    remote = restore(lost, tmp_path / "b", lost.key, "--backup-repository", tmp_path / "nfs" / "r")
-    assert (0, True) == (remote.code, "was not checked" in remote.stderr)
+    unmounted = (lost, tmp_path / "b", lost.key, "--backup-repository", tmp_path / "nfs" / "r")
+    assert (30, []) == (restore(*unmounted).code, list(tmp_path.glob("b*")))
+    accepted = restore(*unmounted, "--ignore-repository")
+    assert (0, True) == (accepted.code, "NOT COMPARED" in accepted.stdout)
 
 
 def test_a_relative_repository_and_a_mistyped_backup_are_refused(lost, tmp_path):

@@ -59,12 +59,16 @@ class DirectoryObjects:
             try:
                 entries = sorted(names_in(self._root / directory))
             except FileNotFoundError:
+                if (self._root / directory).is_symlink():  # its volume may not be mounted
+                    raise
                 return
             for entry in entries:
                 name = f"{directory}/{entry}".removeprefix("/")
                 if name <= after and not after.startswith(f"{name}/"):
                     continue
-                if (self._root / name).is_dir():
+                path = self._root / name
+                # An entry that cannot be inspected may be a directory, whose listing then fails.
+                if path.is_dir() or not (path.suffix or path.is_file()):
                     yield from self.names(name, after)
                 elif not entry.endswith(PARTIAL_SUFFIX):
                     yield name
