@@ -55,6 +55,7 @@ from bitnexus.node.recovery.repository.errors import NotInRepositoryError
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
+from bitnexus.node.system.files.recovery_marker import save_marker
 from bitnexus.node.system.files.saved_alarms import ALARMS_DIRECTORY, clear_alarms, load_alarms
 from bitnexus.node.system.files.staged import require_empty_directory, staged_directory
 from bitnexus.storage.chain.salvage import KnownMembership
@@ -110,6 +111,15 @@ class RecoveryRequest:
     """True to recover although the backup repository will stop the members that respond."""
     defers_audit: bool = False
     """True to leave the checks of signatures and decisions to the running node."""
+
+    @property
+    def required_copies(self) -> list[str]:
+        """The settings of the copies whose loss no option accepts."""
+        accepted = {
+            "backup_repository": self.ignores_repository or self.until is not None,
+            "postgres_dsn": self.ignores_postgres or self.until is not None,
+        }
+        return [setting for setting, is_accepted in accepted.items() if not is_accepted]
 
 
 @cleaning_up()
@@ -204,6 +214,7 @@ def run_recovery(
                 _refuse_if_answering(alive, request, config)
                 if source is None and request.defers_audit:
                     _defer_audit(config.data_dir, chain, tail, bootstrap.identity)
+                save_marker(config.data_dir, tail.last_index + 1, request.required_copies)
                 tail.save()
                 block = _begin_incarnation(chain, key or bootstrap.identity, recovery)
         if is_confirmed:

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.consensus.block import HASH_BYTES, decode_block
-from bitnexus.consensus.membership.changes import is_roster_change
+from bitnexus.consensus.membership.changes import change_kind, is_roster_change
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.sealers import is_signed
 
@@ -83,11 +83,18 @@ class Tail:
         return bytes(self._hashes[start : start + HASH_BYTES])
 
     def span_from(self, first: int) -> Span:
-        """Count the blocks of the chain and the tail from index `first` on."""
+        """Count the blocks of the chain and the tail from index `first` on.
+
+        The chain's own recoveries do not count as transactions, because no client depends on them.
+        """
+        changes = (self._chain.block(at) for at in self._chain.change_indexes() if at >= first)
+        recoveries = sum(
+            kind is not None and kind.is_recovery for kind in map(change_kind, changes)
+        )
         headers = map(self._chain.header, range(first, self.first_index))
         saved = sum(stored.header.transaction_count for stored in headers)
         spooled = sum(self._counts[max(0, first - self.first_index) :])
-        return Span(self.last_index + 1 - first, saved + spooled)
+        return Span(self.last_index + 1 - first, saved - recoveries + spooled)
 
     def add(self, block: Block) -> None:
         """Verify and spool the next block. Raises ChainRefusedError or OSError."""

@@ -410,6 +410,7 @@ class Components:
 
     async def _open_history(self) -> None:
         """Create the history monitor, and stay out of consensus if the node was stopped before."""
+        self.rollbacks = RollbackMonitor(self.loop, self.raft, self.chain, self.config.data_dir)
         self.history = HistoryMonitor(
             self.config,
             self.bootstrap,
@@ -417,6 +418,7 @@ class Components:
             self.chain,
             halt=self.loop.halt,
             health=lambda: self.watch.health(),  # noqa: PLW0108 - set with the transport
+            doubts_recovery=lambda: self.rollbacks.doubts_recovery,
         )
         await self.history.check_files()
 
@@ -462,16 +464,17 @@ class Components:
         opened.push_async_callback(self.transport.close)
 
     def _start_copies(self, opened: AsyncExitStack) -> None:
-        """Start the continuous backup and the PostgreSQL copy, if they are configured."""
-        self.rollbacks = RollbackMonitor(self.loop, self.raft, self.chain)
+        """Start the configured copies. A copy's comparison must start before its writer."""
         if self.config.backup_repository is not None:
             self.backup = ContinuousBackup(
                 self.config,
-                is_leader=lambda: self.raft.leadership is not None,
+                is_leader=lambda: (
+                    self.raft.leadership is not None and not self.rollbacks.doubts_recovery
+                ),
                 applied_index=lambda: self.replica.applied_index,
             )
-            self._run_task(opened, self.backup.run())
             self._run_task(opened, self.rollbacks.run(self.backup))
+            self._run_task(opened, self.backup.run())
         dsn = self.config.postgres_dsn
         if dsn is not None:
             from bitnexus.node.runtime.checkpointer import Checkpointer  # noqa: PLC0415 - see `node.recovery.startup_repair.from_postgres`
@@ -488,9 +491,9 @@ class Components:
                 cluster_id=self.chain.cluster_id,
                 random=self._random,
             )
-            self._run_task(opened, self.checkpointer.run())
             comparison = PostgresComparison(dsn, self.checkpointer, self.raft, self.chain)
             self._run_task(opened, self.rollbacks.run(comparison))
+            self._run_task(opened, self.rollbacks.run_writer(self.checkpointer.run))
         if dsn is not None or self.backup is not None:
             self._run_task(opened, self.repairs.ask_archive())
 
@@ -580,6 +583,7 @@ class Components:
             self.dates.alarm,
             self.audit.alarm,
             self.history.alarm,
+            *self.rollbacks.alarms.values(),
             *access,
             backup,
             *self._node.witnessing.alarms,

@@ -24,7 +24,7 @@ from bitnexus.consensus.membership.changes import change_kind
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.node.recovery.repository.errors import RepositoryError
 from bitnexus.node.recovery.repository.repository import Listing
-from bitnexus.storage.errors import StorageError
+from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -106,6 +106,31 @@ def repository_divergence(repository: Repository, chain: ChainStore) -> Divergen
         return None if _is_harmless(repository, listing, branch, indexes) else found
     except (RepositoryError, StorageError):  # the backup run reports the failure
         return None
+
+
+def has_harmless_branch(repository: Repository, chain: ChainStore) -> bool:
+    """Return True if the repository differs from the chain, but only in empty blocks.
+
+    Raises RepositoryError or StorageError.
+    """
+    listing = Listing(repository.objects)
+    if (end := repository.block_near(_NO_END, listing)) is None:
+        return False
+    first = first_difference(
+        repository, listing, lambda at: chain.header(at).hash, chain.last_index
+    )
+    return 0 < first <= end.index and _is_harmless(
+        repository, listing, EmptyBranch(chain, first), range(first, end.index + 1)
+    )
+
+
+def has_transactions(chain: ChainStore, first: int, last: int) -> bool:
+    """Return True unless the blocks from `first` to `last` are saved and empty. May block."""
+    headers = map(chain.header, range(first, last + 1))
+    try:
+        return any(stored.header.transaction_count for stored in headers)
+    except (BlockNotFoundError, DamagedBlockError):
+        return True
 
 
 def first_difference(

@@ -18,9 +18,17 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.recovery.repository.check import RepositoryCheck
 from bitnexus.node.recovery.repository.divergence import repository_divergence
-from bitnexus.node.recovery.repository.errors import RepositoryError, RepositoryUnavailableError
+from bitnexus.node.recovery.repository.errors import (
+    OtherChainError,
+    RepositoryError,
+    RepositoryUnavailableError,
+)
 from bitnexus.node.recovery.repository.messages import Checked, Diverges, Reached, Unreachable
-from bitnexus.node.recovery.repository.recoveries import collect_recoveries, publish_recovery
+from bitnexus.node.recovery.repository.recoveries import (
+    collect_recoveries,
+    overrides_branch,
+    publish_recovery,
+)
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.node.system.children import send_to_parent
@@ -43,7 +51,12 @@ def main(
         send_to_parent(Unreachable())
     with closing(ChainStore.open(chain_dir, readonly=True)) as chain:
         defect = collect_recoveries(repository, chain, chain_dir.parent)
-        last = _compare_end(repository, chain, through)
+        try:
+            last = _compare_end(repository, chain, through)
+        except OtherChainError:
+            if may_write and overrides_branch(repository, chain, chain_dir.parent, through):
+                publish_recovery(repository, chain, through)
+            raise
         _report(last)
         if may_write:
             for written in append_blocks(repository, chain, after=last, through=through):

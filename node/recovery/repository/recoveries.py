@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence, encode_evidence
+from bitnexus.node.recovery.repository.divergence import has_harmless_branch, has_transactions
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE
 from bitnexus.node.system.files.directory_sync import sync_directory
+from bitnexus.node.system.files.recovery_marker import marked_copies
 from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.recoveries import OtherRecovery
     from bitnexus.node.recovery.repository.repository import Repository
     from bitnexus.storage.chain.contract import Chain
+    from bitnexus.storage.chain.store import ChainStore
 
 RECOVERIES: Final = "recoveries"
 _NAME: Final = re.compile(rf"{RECOVERIES}/[0-9a-f]{{64}}\.json")
@@ -86,14 +89,33 @@ def collect_recoveries(repository: Repository, chain: Chain, data_dir: Path) -> 
 def publish_recovery(repository: Repository, chain: Chain, through: int) -> None:
     """Add the evidence of the chain's latest recovery, if it is at or before block `through`.
 
-    The repository must contain the chain up to `through`. A restored copy that could not continue
-    the repository therefore never stops the cluster that does. Raises RepositoryError or
-    StorageError.
+    The repository must contain the chain up to `through`, unless `overrides_branch` is true. A
+    restored copy that lacks the repository's transactions therefore never stops the cluster that
+    has them. Raises RepositoryError or StorageError.
     """
     own = OwnHistory(chain)
     name = evidence_name(own.roster.incarnation)
     if 0 < own.recovery_index <= through and repository.objects.read(name) is None:
         repository.objects.create(name, _content(own))
+
+
+def overrides_branch(
+    repository: Repository, chain: ChainStore, data_dir: Path, through: int
+) -> bool:
+    """Return True if a recovery must be published in a repository that it cannot continue.
+
+    An old site that has returned before this node's start adds the empty block of its election.
+    It may be stopped only after this node's first transaction, because this node can halt until
+    then. Of two rival recoveries, only the first is published, or each would stop the other.
+    """
+    own = OwnHistory(chain)
+    earlier = set(map(evidence_name, own.roster.incarnations[:-1]))
+    return (
+        "backup_repository" in marked_copies(data_dir, own.recovery_index)
+        and has_transactions(chain, own.recovery_index + 1, through)
+        and earlier.issuperset(filter(_NAME.fullmatch, repository.objects.names(RECOVERIES)))
+        and has_harmless_branch(repository, chain)
+    )
 
 
 def _content(own: OwnHistory) -> bytes:

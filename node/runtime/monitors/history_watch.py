@@ -66,8 +66,10 @@ class HistoryMonitor:
         *,
         halt: Callable[[str], None],
         health: Callable[[], Mapping[MemberId, MemberHealth]],
+        doubts_recovery: Callable[[], bool],
     ) -> None:
-        """`halt` stops the node with an alarm."""
+        """`halt` stops the node with an alarm. `doubts_recovery` withholds its own evidence."""
+        self._doubts_recovery = doubts_recovery
         self._config = config
         self._raft_log = raft.log
         self._roster = raft.log.roster
@@ -116,9 +118,10 @@ class HistoryMonitor:
         roster = self._roster
         is_known = member in roster.latest.keys or member in roster.former(roster.latest_index)
         is_member = is_known and is_valid_signature(member, self._request_text, signature)
+        is_withheld = self._superseded_by is None and self._doubts_recovery()
         return ClusterHistory(
             incarnations=[one.hex() for one in self.incarnations],
-            changes=list(self._evidence) if is_member else [],
+            changes=list(self._evidence) if is_member and not is_withheld else [],
         )
 
     async def check_first(self, backup_read: asyncio.Event | None) -> None:

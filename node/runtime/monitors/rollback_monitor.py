@@ -7,6 +7,10 @@ that was committed earlier. The node seals nothing in the meantime, which does n
 cluster, because its current leader lacks no committed block.
 
 A copy does not report a branch of valid, empty blocks, because the cluster has lost nothing then.
+
+After a forced recovery, a copy can also have a branch of the old site. That branch halts the node
+only if the recovery has marked the copy, and only until the node's first transaction. Otherwise it
+raises SPLITBRAIN, because the old site may have stopped, and a halt would leave no site in service.
 """
 
 from __future__ import annotations
@@ -16,10 +20,17 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+import structlog
+
+from bitnexus.node.peers.history_probe import SPLIT_BRAIN
+from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.system.aio.futures import resolver, uninterrupted
-from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
+from bitnexus.node.system.files.recovery_marker import marked_copies
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from pathlib import Path
+
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.recovery.repository.divergence import Divergence
     from bitnexus.node.runtime.loop import MemberLoop
@@ -30,6 +41,8 @@ READ_S: Final = {"backup_repository": 5.0, "postgres_dsn": 1.0}
 """How long sealing waits for a read of each copy. A backup run must first start a process."""
 _MAX_READS: Final = 3
 """The reads per comparison. The second result can still predate the node's catch-up."""
+
+_log = structlog.get_logger("node")
 
 
 class ChainCopy(Protocol):
@@ -51,12 +64,28 @@ class ChainCopy(Protocol):
 class RollbackMonitor:
     """Compares one node's chain with its copies. Use it from one asyncio loop only."""
 
-    def __init__(self, loop: MemberLoop, raft: Raft, chain: ChainStore) -> None:
+    def __init__(self, loop: MemberLoop, raft: Raft, chain: ChainStore, data_dir: Path) -> None:
         self._loop = loop
         self._raft = raft
         self._chain = chain
         self._pausing: set[ChainCopy] = set()
         self._resumed = asyncio.Event()
+        self.alarms: dict[str, str] = {}
+        """The SPLITBRAIN alarm of each copy that has transactions of the old site."""
+        self._marked = marked_copies(data_dir, self._recovered_at)
+        """The copies that can halt this recovered node. Empty once a transaction is found."""
+        if self._marked and has_transactions(chain, self._recovered_at + 1, chain.last_index):
+            self._marked = ()
+
+    @property
+    def doubts_chain(self) -> bool:
+        """True if the node has halted, or if a comparison that may halt it pauses sealing."""
+        return bool(self._pausing) or self._raft.alarm is not None
+
+    @property
+    def doubts_recovery(self) -> bool:
+        """True if this recovered node must neither stop the old site nor write to a copy."""
+        return bool(self._marked) and self.doubts_chain
 
     @property
     def is_starting(self) -> bool:
@@ -69,6 +98,12 @@ class RollbackMonitor:
             timeout_s = max(READ_S[copy.setting] for copy in self._pausing)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._resumed.wait(), timeout_s)
+
+    async def run_writer(self, write: Callable[[], Awaitable[None]]) -> None:
+        """Run the writer of a copy as soon as the recovery is not in doubt."""
+        while self.doubts_recovery:  # noqa: ASYNC110 - it depends on several components
+            await asyncio.sleep(POLL_S)
+        await write()
 
     async def run(self, copy: ChainCopy) -> None:
         """Compare a copy now and whenever it may have diverged, until the node halts."""
@@ -86,14 +121,14 @@ class RollbackMonitor:
         """
         for _ in range(_MAX_READS):
             found = await self._read(copy)
+            if found is not None and await self._is_of_old_site(found):
+                await self._note_old_site(copy, found)
+                return
             if found is None or not self._is_of_members(found):
                 return
-            self._pause(copy, is_paused=True)
-            confirmed: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-            self._loop.read(resolver(confirmed))
-            await confirmed
+            await self._pause_and_confirm(copy)
             if await self._is_lost(found):
-                is_fork = await uninterrupted(partial(self._has_transactions, found.index))
+                is_fork = await self._has_transactions(found.index, self._chain.last_index)
                 self._loop.halt(_fork_alarm(copy, found) if is_fork else _alarm(copy, found))
                 return
             was_behind = await self._applied_hash(found.index) == found.hash
@@ -109,11 +144,45 @@ class RollbackMonitor:
         finally:
             timer.cancel()
 
+    async def _pause_and_confirm(self, copy: ChainCopy) -> None:
+        """Pause sealing, and wait for a linearizable read."""
+        self._pause(copy, is_paused=True)
+        confirmed: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._loop.read(resolver(confirmed))
+        await confirmed
+
+    @property
+    def _recovered_at(self) -> int:
+        return max((index for index, _, _ in self._raft.log.roster.recoveries), default=0)
+
+    async def _is_of_old_site(self, found: Divergence) -> bool:
+        """Return True if a member of its time sealed the block, and a recovery has dropped it."""
+        roster, index, hash_at = self._raft.log.roster, found.index, self._chain.expected_hash
+        return (
+            0 < index <= self._recovered_at <= self._chain.last_index
+            and found.sealer in roster.electors(index).union(roster.at(index - 1).keys)
+            and await uninterrupted(partial(hash_at, index - 1)) == found.previous_hash
+            and await uninterrupted(partial(hash_at, index)) not in {None, found.hash}
+        )
+
+    async def _note_old_site(self, copy: ChainCopy, found: Divergence) -> None:
+        """Halt the node if it has not used its recovery yet. Otherwise raise SPLITBRAIN."""
+        log = self._raft.log
+        if copy.setting in self._marked:
+            await self._pause_and_confirm(copy)
+            if not await self._has_transactions(self._recovered_at + 1, log.last_index):
+                self._loop.halt(_outdated_recovery_alarm(copy, found, log.roster.incarnation))
+                return
+            self._marked = ()
+        if copy.setting not in self.alarms:
+            self.alarms[copy.setting] = _split_brain_alarm(copy, found)
+            _log.error("other_history_in_copy", detail=self.alarms[copy.setting])
+
     def _is_of_members(self, found: Divergence) -> bool:
         """Return True if a current member sealed the block after the last recovery."""
-        roster = self._raft.log.roster
-        recovered_at = max((index for index, _, _ in roster.recoveries), default=0)
-        return found.index > recovered_at and found.sealer in roster.latest.keys
+        return (
+            found.index > self._recovered_at and found.sealer in self._raft.log.roster.latest.keys
+        )
 
     async def _is_lost(self, found: Divergence) -> bool:
         """Return True if the block continues an applied block, but is not applied itself."""
@@ -123,13 +192,8 @@ class RollbackMonitor:
             and await self._applied_hash(found.index) not in {None, found.hash}
         )
 
-    def _has_transactions(self, first: int) -> bool:
-        """Return True unless the saved blocks from `first` on are known to be empty. May block."""
-        headers = map(self._chain.header, range(first, self._chain.last_index + 1))
-        try:
-            return any(stored.header.transaction_count for stored in headers)
-        except (BlockNotFoundError, DamagedBlockError):
-            return True
+    async def _has_transactions(self, first: int, last: int) -> bool:
+        return await uninterrupted(partial(has_transactions, self._chain, first, last))
 
     async def _applied_hash(self, index: int) -> bytes | None:
         """Return a block's hash, which is empty if it is not applied, and None if it is damaged."""
@@ -151,6 +215,27 @@ def _alarm(copy: ChainCopy, found: Divergence) -> str:
         "This node has recorded no transaction since, and accepts no writes. Stop all nodes. "
         "Unless another node has newer transactions, recover the cluster from that copy "
         "(docs/forced-recovery.md#a-rolled-back-cluster)"
+    )
+
+
+def _outdated_recovery_alarm(copy: ChainCopy, found: Divergence, incarnation: bytes) -> str:
+    return (
+        f"ROLLEDBACK: the recovery of this node lacks blocks {found.index} to {found.end_index} of "
+        f"the copy at {copy.setting}, which another site has recorded. This node has recorded no "
+        "transaction since, and accepts no writes. If the other site still accepts payments, keep "
+        "that site, and shut this node down permanently. Otherwise stop all nodes of both sites, "
+        f'add ignored_recoveries = ["{incarnation.hex()}"] to this node\'s node.toml, and repeat '
+        "the recovery (docs/forced-recovery.md#an-outdated-recovery)"
+    )
+
+
+def _split_brain_alarm(copy: ChainCopy, found: Divergence) -> str:
+    return (
+        f"{SPLIT_BRAIN}: the copy at {copy.setting} has transactions of the old site, from block "
+        f"{found.index} on, which this recovered cluster lacks. This node stays in service, and "
+        "the old site may accept payments too. Shut down the old nodes. Keep the copy, set "
+        f"{copy.setting} to an empty location, and restart this cluster's nodes. Then reconcile "
+        "the old site's transactions (docs/forced-recovery.md#both-sites-have-paid)"
     )
 
 

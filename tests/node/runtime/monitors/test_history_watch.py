@@ -33,6 +33,7 @@ async def test_new_member_is_not_stopped_by_a_recovery_that_it_has_not_saved_yet
         Bootstrap(identity, None, invitation, None),
         SimpleNamespace(log=log),
         disk,
+        doubts_recovery=lambda: False,
         halt=alarms.append,
         health=dict,
     )

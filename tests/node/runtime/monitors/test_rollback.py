@@ -109,16 +109,6 @@ async def test_recovery_from_the_copy_restores_the_lost_write(tmp_path, copy):
         assert (receipt.block_hash, []) == ((await node.block(receipt.index)).hash, codes(node))
 
 
-async def test_blocks_that_a_recovery_discarded_stop_nothing(tmp_path, copy):
-    config, other = cluster_folders(tmp_path, 2)
-    await lose_a_write([config, other], copy)
-    (config.data_dir / "node.toml").write_text('name = "node1"\nhttp_port = 0\n')
-    await command("node", "recover", "--unsafe", "--yes", "--data-dir", config.data_dir)
-    async with Node(replace(config, **copy)) as node:
-        await record(node)
-        assert None is node.obstacle
-
-
 async def test_no_successive_leader_of_a_rolled_back_cluster_seals_a_waiting_write(tmp_path, copy):
     configs = cluster_folders(tmp_path, 3)
     await lose_a_write(configs, copy)
