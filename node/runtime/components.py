@@ -141,6 +141,8 @@ class Components:
         if self.raft.voters == {self.raft.member}:
             await self.rollbacks.wait_compared()  # refuse early writes instead of timing out
         self._run_task(opened, self.history.run())
+        if self.config.witnesses:  # only now has a superseded node halted
+            self._run_task(opened, self._node.witnessing.run(self._random))
 
     async def _open_stores(self, opened: AsyncExitStack) -> None:
         """Open the chain and the index, and index all blocks known to be committed."""
@@ -293,8 +295,6 @@ class Components:
         self._run_task(opened, self.dates.run(secret, config.reserve_bytes + RESUME_BYTES))
         self._run_task(opened, self.approvals.run())
         self._run_task(opened, self._node.cosigning.run())
-        if config.witnesses:
-            self._run_task(opened, self._node.witnessing.run(self._random))
         self.alarm_monitor = AlarmMonitor(
             self.raft,
             certificate=config.tls_certificate,
@@ -362,6 +362,7 @@ class Components:
             applied_size=lambda: self.replica.applied_index + 1,
             interval_s=self.config.witness_interval_s,
             shared_key=self._log_key,
+            is_suspended=lambda: self.rollbacks.doubts_chain,
         )
 
     async def _open_snapshots(self, opened: AsyncExitStack) -> None:

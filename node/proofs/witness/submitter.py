@@ -92,9 +92,15 @@ class WitnessSubmitter:
         applied_size: Callable[[], int],
         interval_s: float,
         shared_key: FileSigner | None,
+        is_suspended: Callable[[], bool] = lambda: False,
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`shared_key` also signs each submitted head, for witnesses that accept only one key."""
+        """`shared_key` also signs each submitted head, for witnesses that accept only one key.
+
+        No head is submitted while `is_suspended` is true. A witness that cosigns an abandoned chain
+        refuses the real chain permanently.
+        """
+        self._is_suspended = is_suspended
         self._witnesses = {client.key.id.hex(): _Progress(client) for client in clients}
         self._proving = proving
         self._applied_size = applied_size
@@ -167,6 +173,8 @@ class WitnessSubmitter:
 
     def start_round(self, tasks: asyncio.TaskGroup) -> bool:
         """Submit the applied head to each witness that is due. Return False if none is due."""
+        if self._is_suspended():
+            return False
         size, now_s = self._applied_size(), self._clock_s()
         if size != self._current.size:
             self._current = WitnessedHead(size)
@@ -232,6 +240,8 @@ class WitnessSubmitter:
             note += signature_line(head.origin, shared_id + signature)
         path = (await self._proving.consistency(old_size, size)).path if old_size else []
         body = encode_submission(old_size, [bytes.fromhex(each) for each in path], note)
+        if self._is_suspended():
+            raise WitnessError("this node has suspended its submissions")
         return await one.client.add_checkpoint(body)
 
     async def _verified(self, one: _Progress, size: int, lines: str) -> str:

@@ -49,12 +49,14 @@ class Member:
 
     def __init__(self, *links, leaves=TRUE):
         self.leaves, self.size, self.now_s = leaves, 1, 0.0
+        self.is_halted = False
         self.submitter = WitnessSubmitter(
             links,
             self,
             applied_size=lambda: self.size,
             interval_s=5,
             shared_key=None,
+            is_suspended=lambda: self.is_halted,
             clock_s=lambda: self.now_s,
         )
 
@@ -283,3 +285,17 @@ def test_connection_that_is_reset_at_once_is_a_witness_error_under_uvloop(tmp_pa
         (client,) = clients(tmp_path, f"{VKEY} http://127.0.0.1:{listener.getsockname()[1]}")
         with pytest.raises(WitnessError, match="closed before"):
             uvloop.run(client.add_checkpoint(b"body"))
+
+
+@pytest.mark.asyncio
+async def test_a_halt_ends_a_submission_between_two_requests(link):
+    await Member(link).submit(3)
+    restarted, link.gate, link.requests = Member(link), asyncio.Event(), 0
+    restarted.size = 9
+    async with asyncio.TaskGroup() as tasks:
+        restarted.submitter.start_round(tasks)
+        await asyncio.sleep(0)
+        restarted.is_halted = True
+        link.gate.set()
+    assert not await restarted.submit(10, after_s=100)
+    assert (1, 3) == (link.requests, link.witness.latest[ORIGIN].head.size)

@@ -1,5 +1,6 @@
 """The old site writes to a copy after a recovery. Only a node that has not paid yet may halt."""
 
+import asyncio
 import shutil
 import tomllib
 from pathlib import Path
@@ -11,6 +12,8 @@ from msgspec.structs import replace
 from bitnexus.consensus.block import Sealer
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.peers.history_probe import request_text
+from bitnexus.node.proofs.cosignatures import VerifierKey
+from bitnexus.node.proofs.witness.client import WitnessClient
 from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.runtime.monitors import history_watch, rollback_monitor
 from bitnexus.node.runtime.node import Node
@@ -31,6 +34,7 @@ from tests.storage.builders import make_key
 __all__ = ["copy", "dead_store", "quick_polls_and_patient_reads"]
 
 pytestmark = pytest.mark.asyncio
+WITNESS = {"witnesses": (f"{VerifierKey('w', bytes(32))} http://127.0.0.1",)}
 
 
 class Sites:
@@ -68,6 +72,19 @@ def command(*arguments):
     result = run(*arguments)
     assert 0 == result.code, result
     return result
+
+
+@pytest.fixture
+def heads(monkeypatch):
+    """The submissions to `WITNESS`, which are recorded instead of sent."""
+    bodies = []
+
+    async def add_checkpoint(_client, body):
+        bodies.append(body)
+        return 503, ""
+
+    monkeypatch.setattr(WitnessClient, "add_checkpoint", add_checkpoint)
+    return bodies
 
 
 @pytest.fixture
@@ -159,11 +176,29 @@ async def test_a_running_node_ignores_forged_blocks_and_continues_after_its_firs
 
 
 @pytest.mark.postgres
-async def test_a_hanging_repository_does_not_stop_the_database(
-    sites, dead_store, database, monkeypatch
+async def test_a_hanging_repository_stops_neither_the_database_nor_the_witness(
+    sites, dead_store, database, heads, monkeypatch
 ):
     dead_store[0].listen()
     rollback_monitor.READ_S["backup_repository"] = 0.01
     monkeypatch.setattr(history_watch, "FIRST_BACKUP_S", 0.01)
     await sites.restore()
-    await write_session([sites.new], **dead_store[1] | {"postgres_dsn": database})
+    async with Node(
+        replace(sites.new, **dead_store[1] | {"postgres_dsn": database}, **WITNESS)
+    ) as node:
+        index = (await record(node)).index
+        await until(lambda: heads and node.metrics["checkpointed_index"] >= index)
+
+
+@pytest.mark.parametrize("code", ["SUPERSEDED", "ROLLEDBACK"])
+async def test_a_node_that_halts_at_its_start_submits_no_head(sites, heads, code):
+    await sites.restore()
+    first, second = (sites.new, sites.old) if code == "SUPERSEDED" else (sites.old, sites.new)
+    async with Node(replace(first, **sites.repository)) as node:
+        index = (await record(node)).index
+        await until(lambda: node.metrics["backup_index"] >= index)
+        await until(lambda: first is sites.old or sites.published)
+    async with Node(replace(second, **sites.repository, **WITNESS)) as node:
+        async with asyncio.TaskGroup() as tasks:
+            node.witnessing.start_round(tasks)
+        assert (True, []) == (code in codes(node), heads)
