@@ -91,6 +91,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a stalled disk, index or log: run `bitnexus status` for details"
           runbook_url: docs/metrics.md#stalls
+      - alert: LedgerMemberSlow
+        expr: bitnexus_alarm_active{code=~"SLOWDISK|SLOWCPU"} > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }} and is far slower than the other voters: check its I/O limits or its CPU quota"
+          runbook_url: docs/metrics.md#slow-members
       - alert: LedgerLogDrops
         expr: increase(bitnexus_log_lines_dropped_total[10m]) > 0
         labels: {severity: warning}

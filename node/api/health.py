@@ -40,8 +40,8 @@ _COUNTER_SUFFIX: Final = "_total"
 ALARM_CODES: Final = (
     *("ACCESS", "BACKUP", "CERTIFICATE", "CLOCK", "CLOCKBEHIND", "CLOCKSTEP", "COPY", "CORRUPT"),
     *("DAMAGED", "DATEINDEX", "DISKFAULT", "DISKFILLS", "FORMAT", "INDEXAHEAD", "LEADERLESS"),
-    *("NOSPACE", "REJECTED", "REMOVED", "ROLLEDBACK", "SILENT", "SPLITBRAIN", "STALLED"),
-    *("SUPERSEDED", "WITNESS"),
+    *("NOSPACE", "REJECTED", "REMOVED", "ROLLEDBACK", "SILENT", "SLOWCPU", "SLOWDISK"),
+    *("SPLITBRAIN", "STALLED", "SUPERSEDED", "WITNESS"),
 )
 """The labels of `alarm_active`. The list is fixed, because some alarms quote other programs."""
 _NO_CODE: Final = "OTHER"

@@ -33,9 +33,11 @@ class _Round(NamedTuple):
 
 
 class HeartbeatRepeater:
-    """Needs no lock, because the event loop only replaces `_last`, which is immutable."""
+    """Needs no lock, because the event loop only replaces immutable values."""
 
     def __init__(self, raft: Raft, now_us: Callable[[], int]) -> None:
+        self.max_stall_us = MAX_STALL_US
+        """The host lowers this after repeated stalls, so that the followers replace the leader."""
         self._raft = raft
         self._now_us = now_us
         self._last: _Round | None = None
@@ -60,7 +62,7 @@ class HeartbeatRepeater:
         last, now_us, pause_us = self._last, self._now_us(), self._raft.config.stall_us
         if last is None or last.leadership is None or last.leadership is not self._raft.leadership:
             return (), pause_us
-        if now_us - last.sent_us > MAX_STALL_US + pause_us:
+        if now_us - last.sent_us > self.max_stall_us + pause_us:
             return (), pause_us
         wait_us = max(last.sent_us, self._repeated_us) + pause_us - now_us
         if wait_us > 0:

@@ -20,6 +20,17 @@ MAX_TEXT: Final = 500
 """The character limit of one alarm, which keeps reports small."""
 
 
+class Delays(msgspec.Struct, frozen=True, array_like=True):
+    """How long a member currently waits for its own resources."""
+
+    disk_us: Count = 0
+    """The median wait for a durable write."""
+    loop_us: Count = 0
+    """The mean delay of the event loop, or 0 if the member's own work explains that delay."""
+    stalled_us: Count = 0
+    """The spent part of the member's stall budget."""
+
+
 class Report(Message, frozen=True):
     """The state of the sending member."""
 
@@ -50,6 +61,15 @@ class Report(Message, frozen=True):
     """The sender's settings that should be equal on all members, or None if it reports none."""
     index_donors: tuple[bytes, ...] = ()
     """The members whose index the sender has adopted and not yet audited."""
+    delays: Delays | None = None
+    cooldown_s: Count = 0
+    """How long slow leaders stay in office, because the sender was slow and has handed over."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if the sender has free space, and no stalled or slow resource."""
+        is_slow = any(alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in self.alarms)
+        return not (self.shortage or self.stalls or is_slow)
 
 
 _MAX_FIELDS_FOR_0_2: Final = 14

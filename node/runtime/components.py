@@ -25,7 +25,7 @@ from bitnexus.node.member.books import DiskReads
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.peers.disk_ids import KeyReuseGuard
-from bitnexus.node.peers.report import Report
+from bitnexus.node.peers.report import Delays, Report
 from bitnexus.node.peers.transport import Transport
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.proofs.witness.client import shared_signer, witnesses_of
@@ -47,12 +47,14 @@ from bitnexus.node.runtime.damage import DamageHandler
 from bitnexus.node.runtime.deferred_audit import DeferredAudit
 from bitnexus.node.runtime.loop import NANOS_PER_MICRO, MemberLoop
 from bitnexus.node.runtime.monitors.alarm_monitor import AlarmMonitor
+from bitnexus.node.runtime.monitors.delay_meter import DelayMeter
 from bitnexus.node.runtime.monitors.disk_space import RESUME_BYTES, ChainDiskSpace
 from bitnexus.node.runtime.monitors.halt_guard import HaltGuard
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 from bitnexus.node.runtime.monitors.reader_alarms import ReaderAlarms
 from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
+from bitnexus.node.runtime.monitors.slowness_monitor import SlownessMonitor
 from bitnexus.node.runtime.monitors.stall_monitor import Dependency, StallMonitor
 from bitnexus.node.runtime.promotion_guard import PromotionGuard
 from bitnexus.node.runtime.request_signatures import RequestSignatures
@@ -304,6 +306,7 @@ class Components:
         self._run_task(opened, self.alarm_monitor.run())
         self.watch.start()
         self._run_task(opened, self.stalls.run())
+        self._watch_slowness(opened)
         opened.push_async_callback(self.readers.start(on_failure=self._node.fail))
 
     async def _copy_then_audit(self) -> None:
@@ -460,6 +463,12 @@ class Components:
             last_report=self.watch.last_report,
             connected=lambda: self.transport.connected,
         )
+        self._slowness = SlownessMonitor(
+            own.name,
+            self.raft,
+            reports=self.watch.voter_reports,
+            transfer=self._transfer_if_running,
+        )
         self._connect_peers()
         await self.transport.start()
         opened.push_async_callback(self.transport.close)
@@ -516,6 +525,18 @@ class Components:
         return StallMonitor(
             dependencies, successors=self.watch.successors, transfer=self._transfer_if_running
         )
+
+    def _watch_slowness(self, opened: AsyncExitStack) -> None:
+        meter = DelayMeter(stall_us=self.raft.config.stall_us)
+
+        def limit_stall() -> None:
+            self.loop.limit_stall(self._slowness.max_stall_us(meter.stalled_us))
+
+        def measure() -> Delays:
+            return meter.measure(self.loop.save_waits_s, self.disk_space.sync_us)
+
+        self._run_task(opened, meter.run(self._random, limit_stall))
+        self._run_task(opened, self._slowness.run(measure))
 
     def _index_progress(self) -> tuple[str, int]:
         """Return the indexer's report count, or its last block if its backlog blocks sealing."""
@@ -579,6 +600,7 @@ class Components:
             *(alarm for alarm in self.halts.saved if alarm not in found),
             self.halts.alarm,
             *self.stalls.alarms,
+            *self._slowness.alarms,
             self.disk_space.alarm,
             self.clock.alarm,
             self.dates.alarm,
@@ -610,6 +632,8 @@ class Components:
             max_chain_format=self.config.max_chain_format,
             is_read_replica=self.config.read_replica,
             settings=self._settings,
+            delays=self._slowness.delays,
+            cooldown_s=self._slowness.cooldown_s,
         )
 
     def leave(self) -> None:

@@ -112,7 +112,7 @@ class MemberLoop:
             on_unrepaired=self._on_unrepaired,
             on_failure=self._fail,
         )
-        self.save_durations = self._saver.durations
+        self.save_durations, self.save_waits_s = self._saver.durations, self._saver.waits_s
         self._heartbeats = HeartbeatThread(self._driver.repeater, self.send, on_failure=self._fail)
         self._disk_space = DiskSpaceMonitor(
             lambda: probe_space(replica.raft.is_disk_full),
@@ -165,6 +165,10 @@ class MemberLoop:
     def transfer_leadership(self, target: MemberId | None) -> None:
         """Start a leadership transfer; see `Raft.transfer_leadership`. Raises ChangeError."""
         self._call(lambda: self._replica.raft.transfer_leadership(target))
+
+    def limit_stall(self, max_stall_us: int) -> None:
+        """Set how long heartbeats are repeated during the next stall of the event loop."""
+        self._driver.repeater.max_stall_us = max_stall_us
 
     def request_format(self, chain_format: int) -> None:
         """Ask the leader to switch the chain's format; see `FormatSwitch.request`."""

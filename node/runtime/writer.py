@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from collections import deque
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
@@ -53,6 +54,8 @@ class WriterThread:
         """
         self.durations = Histogram()
         """The time that each successful save took."""
+        self.waits_s: deque[float] = deque(maxlen=64)
+        """The durations of the latest saves, minus the CPU time that the process used meanwhile."""
         self._chain = chain
         self._on_saved = on_saved
         self._on_refused = on_refused
@@ -111,7 +114,7 @@ class WriterThread:
             except NoSpaceError as error:
                 return partial(self._on_unrepaired, wanted.index, error)
             return partial(self._on_repaired, wanted.index, is_repaired)
-        started_s = time.monotonic()
+        started_s, cpu_s = time.monotonic(), time.process_time()
         try:
             self._chain.save(
                 hard_state=wanted.hard_state,
@@ -120,5 +123,7 @@ class WriterThread:
             )
         except NoSpaceError as error:
             return partial(self._on_refused, wanted, error)
-        self.durations.observe(time.monotonic() - started_s)
+        took_s = time.monotonic() - started_s
+        self.durations.observe(took_s)
+        self.waits_s.append(took_s - (time.process_time() - cpu_s))
         return partial(self._on_saved, wanted)

@@ -84,3 +84,11 @@ async def test_leader_that_stays_stalled_is_replaced(tmp_path):
             stalled.cancel()
             await asyncio.gather(stalled, return_exceptions=True)
             await cluster.kill("node1")
+
+
+async def test_leader_that_keeps_stalling_is_replaced(tmp_path):
+    async with led_by_node1(tmp_path / "data") as cluster, asyncio.timeout(DEADLINE_S):
+        leader, follower, _ = cluster.urls
+        term = await metric(follower, "term")
+        while await metric(follower, "term") == term:
+            await stall(leader, 2)

@@ -62,6 +62,8 @@ _CONDITIONS: Final = {
     "NOSPACE": "has a full disk",
     "DISKFAULT": "has a disk fault",
     "STALLED": "has a stalled index or log",
+    "SLOWDISK": "has a slow disk",
+    "SLOWCPU": "has a slow processor",
 }
 """Alarms that the verdict mentions, because they explain why a member lags or is unavailable."""
 
@@ -172,7 +174,7 @@ class MemberMonitor:
             peer.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
             peer.stalled_s |= dict.fromkeys(report.stalls, self._checked_s or 0.0)
-            if peer.behind_blocks or report.shortage or report.stalls:
+            if peer.behind_blocks or not report.is_healthy:
                 peer.troubled_s = self._checked_s or 0.0
             now_us = self._clock_us()
             peer.clock_offset_us = report.sent_us - now_us if report.sent_us else None
@@ -197,6 +199,20 @@ class MemberMonitor:
             and not (peer.report is not None and peer.report.shortage)
             and {name for name, at_s in peer.stalled_s.items() if at_s >= since_s} < set(stalls)
         ]
+
+    def voter_reports(self) -> dict[Member, Report]:
+        """Return the last report of each other voter that can vote now, the nearest voter first."""
+        voters = self._raft.log.roster.latest.voters
+        found = [
+            (member, peer.report)
+            for member in self._members
+            if member.public_key in voters
+            and (peer := self._peers.get(member.public_key)) is not None
+            and peer.report is not None
+            and not self._absence(member.public_key)
+        ]
+        found.sort(key=lambda pair: self._peers[pair[0].public_key].least_round_trip_s)
+        return dict(found)
 
     @property
     def write_nodes(self) -> tuple[str, ...]:

@@ -67,6 +67,14 @@ def test_a_stall_does_not_delay_the_failover_after_another_fault(seed, fault):
     assert failover_us(world, leader, FAILOVER_US)
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_leader_without_a_stall_budget_is_replaced_like_a_paused_leader(seed):
+    world, leader = led_world(seed)
+    leader.driver.repeater.max_stall_us = 0
+    leader.stall(3 * SECOND_US)
+    assert failover_us(world, leader, RaftConfig().stall_us + FAILOVER_US)
+
+
 def test_a_leader_that_runs_repeats_nothing():
     world, leader = led_world(0)
     for _ in range(300):

@@ -216,6 +216,8 @@ def report(**fields):
         ("CORRUPT: block 4 differs", "node2 is CORRUPT"),
         ("NOSPACE: 0 bytes are free", "node2 has a full disk"),
         ("STALLED: the index process", "node2 has a stalled index or log"),
+        ("SLOWDISK: the disk of node2", "node2 has a slow disk"),
+        ("SLOWCPU: the event loop of node2", "node2 has a slow processor"),
     ],
 )
 def test_verdict_names_the_cause_for_which_a_member_is_behind(alarm, text):

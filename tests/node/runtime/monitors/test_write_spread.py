@@ -108,10 +108,12 @@ async def test_clients_return_to_the_leader_after_the_load(monkeypatch, offered)
         None,
         replace(REPORT, shortage="NOSPACE"),
         replace(REPORT, stalls=("index",)),
+        replace(REPORT, alarms=("SLOWDISK: the disk of node2",)),
+        replace(REPORT, alarms=("SLOWCPU: the event loop of node2",)),
         replace(REPORT, access_digest=b"b" * 32),
         replace(REPORT, version="0.2.9"),
     ],
-    ids=["silent", "full", "stalled", "other tokens", "other version"],
+    ids=["silent", "full", "stalled", "slow disk", "throttled", "other tokens", "other version"],
 )
 async def test_clients_leave_a_follower_with_a_problem(monkeypatch, report):
     cluster = Cluster(monkeypatch)

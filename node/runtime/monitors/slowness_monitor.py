@@ -1,0 +1,179 @@
+"""Detects that this voter is far slower than a majority, and transfers leadership away from it.
+
+Each voter compares its own `Delays` with the reports of the other voters, so slowness that they
+share has no effect. A member that is silent or reports no delays never counts as faster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from bitnexus.consensus.membership.changes import ChangeError
+from bitnexus.consensus.quorum import majority_of
+from bitnexus.node.member.heartbeat_repeater import MAX_STALL_US
+from bitnexus.node.peers.report import Delays
+from bitnexus.node.runtime.monitors.delay_meter import STALL_BUDGET_US, STALLING_US
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from bitnexus.consensus.membership.members import Member
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.consensus.raft import Raft
+    from bitnexus.node.peers.report import Report
+
+_log = structlog.get_logger("node")
+
+CHECK_INTERVAL_S: Final = 1.0
+SLOW_S: Final = 10.0
+"""How long a resource must be slow to raise its alarm, and normal to end that alarm."""
+COOLDOWN_S: Final = 600
+"""The time after a transfer in which no member transfers leadership because it is slow."""
+RETRY_S: Final = 10.0
+"""The pause after a transfer that did not complete. Each attempt briefly blocks writes."""
+
+_DISK_ALARM: Final = (
+    "SLOWDISK: the disk of {name} is far slower than the disks of the other voters, at {disk_ms} "
+    "ms per write. Check the volume's I/O limits and the system log"
+)
+_PROCESSOR_ALARM: Final = (
+    "SLOWCPU: the event loop of {name} runs {loop_ms} ms late, far later than on the other voters. "
+    "Check the CPU quota, other processes on the host, swapping and slow disk reads"
+)
+
+
+def _has_slower_disk(own: Delays, other: Delays) -> bool:
+    throttled_us = min(3 * own.loop_us, 100_000)  # a CPU quota also interrupts saves
+    return own.disk_us - throttled_us > 1.5 * other.disk_us + 30_000
+
+
+def _has_slower_processor(own: Delays, other: Delays) -> bool:
+    return own.loop_us > 3 * other.loop_us + 10_000
+
+
+@dataclass(slots=True)
+class _Resource:
+    name: str
+    is_slower: Callable[[Delays, Delays], bool]
+    template: str
+    slow_s: float = 0.0
+    """Rises to `SLOW_S` while the resource is slow, and otherwise falls to 0."""
+    alarm: str | None = None
+
+
+class SlownessMonitor:
+    """Raises the alarms SLOWDISK and SLOWCPU of one node, and decides when it stops leading."""
+
+    def __init__(
+        self,
+        name: str,
+        raft: Raft,
+        *,
+        reports: Callable[[], Mapping[Member, Report]],
+        transfer: Callable[[MemberId], None],
+    ) -> None:
+        """`reports` returns the reports of the other responsive voters, the nearest voter first.
+
+        `transfer` starts a leadership transfer or raises ChangeError.
+        """
+        self.delays: Delays | None = None
+        self._name = name
+        self._raft = raft
+        self._reports = reports
+        self._transfer = transfer
+        self._resources = (
+            _Resource("disk", _has_slower_disk, _DISK_ALARM),
+            _Resource("processor", _has_slower_processor, _PROCESSOR_ALARM),
+        )
+        self._now_s = 0.0
+        self._attempts = self._attempt_term = 0
+        self._retry_s = self._own_cooldown_end_s = self._cooldown_end_s = 0.0
+
+    @property
+    def alarms(self) -> tuple[str, ...]:
+        """One alarm for each slow resource."""
+        return tuple(one.alarm for one in self._resources if one.alarm is not None)
+
+    @property
+    def cooldown_s(self) -> int:
+        """The rest of the cooldown after this member's own transfer, or 0."""
+        return max(0, math.ceil(self._own_cooldown_end_s - self._now_s))
+
+    def max_stall_us(self, stalled_us: int) -> int:
+        """Return how long heartbeats are repeated in the next stall, given the spent budget.
+
+        The budget applies only if a majority does not stall. Otherwise an election cannot help.
+        """
+        left_us = STALL_BUDGET_US - stalled_us
+        if left_us >= MAX_STALL_US:
+            return MAX_STALL_US
+        others = (report.delays or Delays() for report in self._reports().values())
+        steady = sum(one.stalled_us < STALLING_US for one in others)
+        return left_us if self._is_majority(steady) else MAX_STALL_US
+
+    async def run(self, measure: Callable[[], Delays]) -> None:
+        """Check at regular intervals until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            self.check(asyncio.get_running_loop().time(), measure())
+
+    def check(self, now_s: float, own: Delays) -> None:
+        """Update the alarms, and transfer leadership if this leader is slow."""
+        if self._now_s < self._retry_s and self._raft.term > self._attempt_term:
+            self._own_cooldown_end_s, self._retry_s, self._attempts = now_s + COOLDOWN_S, 0.0, 0
+        # One long pause of the process is not lasting slowness.
+        passed_s = min(now_s - self._now_s, 2 * CHECK_INTERVAL_S)
+        self._now_s, self.delays = now_s, own
+        reports = self._reports()
+        cooldown_s = max([self.cooldown_s, *(one.cooldown_s for one in reports.values())])
+        self._cooldown_end_s = max(self._cooldown_end_s, now_s + min(cooldown_s, COOLDOWN_S))
+        for resource in self._resources:
+            faster = [
+                member
+                for member, report in reports.items()
+                if report.delays is not None and resource.is_slower(own, report.delays)
+            ]
+            if self._raft.member in self._raft.voters and self._is_majority(len(faster)):
+                self._note_slow(resource, own, passed_s)
+                if resource.alarm and now_s >= max(self._retry_s, self._cooldown_end_s):
+                    self._hand_over(resource, [one for one in faster if reports[one].is_healthy])
+            else:
+                self._note_normal(resource, passed_s)
+
+    def _is_majority(self, count: int) -> bool:
+        return count >= majority_of(len(self._raft.voters))
+
+    def _note_slow(self, resource: _Resource, own: Delays, passed_s: float) -> None:
+        resource.slow_s = min(resource.slow_s + passed_s, SLOW_S)
+        if resource.slow_s < SLOW_S:
+            return
+        alarm = resource.template.format(
+            name=self._name, disk_ms=own.disk_us // 1_000, loop_ms=own.loop_us // 1_000
+        )
+        if resource.alarm is None:
+            _log.warning("resource_slow", resource=resource.name, detail=alarm)
+        resource.alarm = alarm
+
+    def _note_normal(self, resource: _Resource, passed_s: float) -> None:
+        resource.slow_s = max(resource.slow_s - passed_s, 0.0)
+        if resource.alarm is not None and not resource.slow_s:
+            resource.alarm = None
+            _log.info("resource_recovered", resource=resource.name)
+
+    def _hand_over(self, resource: _Resource, successors: list[Member]) -> None:
+        """Transfer leadership to the nearest successor, or to the next after a failed attempt."""
+        if self._raft.leadership is None or not successors:
+            return
+        successor = successors[self._attempts % len(successors)]
+        self._attempts, self._attempt_term = self._attempts + 1, self._raft.term
+        try:
+            self._transfer(successor.public_key)
+        except ChangeError:  # the successor is too far behind, or a transfer is in progress
+            return
+        _log.warning("leadership_transfer_started", to=successor.name, slow=resource.name)
+        self._retry_s = self._now_s + RETRY_S
