@@ -36,6 +36,16 @@ class Clocks:
         if wall_us:
             self._ahead_us[member] = wall_us - now_us
 
+    def record_reply(self, member: MemberId, wall_us: int, *, sent_us: int, now_us: int) -> None:
+        """Record a reading that was taken at some time between `sent_us` and `now_us`.
+
+        The known offset changes only as far as the reading requires, so a reply that waited
+        during a stall does not make its sender's clock appear to be behind.
+        """
+        if wall_us:
+            known_us = self._ahead_us.get(member, _UNKNOWN)
+            self._ahead_us[member] = min(max(known_us, wall_us - now_us), wall_us - sent_us)
+
     def stamp_us(self, voters: Collection[MemberId], *, wall_us: int, now_us: int) -> int:
         """Return the local time, clamped to within `TOLERANCE_US` of the majority's time.
 

@@ -6,6 +6,7 @@ nothing leaks from one term into the next.
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, assert_never
 
@@ -116,6 +117,8 @@ class Leadership:
         self._sent_commit: dict[MemberId, int] = {}
         self._rounds: dict[MemberId, Round] = {}
         self._round = 0
+        self._periodic_rounds: deque[tuple[int, int]] = deque(maxlen=64)
+        """The number and the time of the latest periodic heartbeat rounds, newest first."""
         self.next_heartbeat_us = now_us
         """When the next heartbeat is due. The leader's periodic checks run at the same time."""
         self._waiting: list[Reader] = []
@@ -173,6 +176,13 @@ class Leadership:
 
     def _is_stalled(self, now_us: int) -> bool:
         return now_us - self.next_heartbeat_us >= self._config.stall_us
+
+    def round_sent_us(self, contact_round: int) -> int:
+        """Return the earliest time at which a heartbeat round can have been sent."""
+        for number, sent_us in self._periodic_rounds:
+            if number <= contact_round:
+                return sent_us
+        return _NEVER_US
 
     def accepted_formats(self, now_us: int) -> dict[MemberId, int]:
         """Return the newest chain format that each member accepts, or 0 if the member is silent.
@@ -409,6 +419,8 @@ class Leadership:
         if is_due or new_round:
             if not new_round:
                 self._round += 1
+            if is_due:
+                self._periodic_rounds.appendleft((self._round, now_us))
             out += [Outgoing(m, self._heartbeat(m, self._round, now_us)) for m in self.followers]
         else:
             out += self._commit_updates(appended, now_us)

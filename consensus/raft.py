@@ -762,7 +762,10 @@ class Raft:
         if self.leadership is not None and source in self.leadership.followers:
             self.leadership.step(source, message, self._now_us)
             if isinstance(message, HeartbeatReply):
-                self._clocks.record(source, message.wall_us, self._now_us)
+                sent_us = self.leadership.round_sent_us(message.round)
+                self._clocks.record_reply(
+                    source, message.wall_us, sent_us=sent_us, now_us=self._now_us
+                )
             elif isinstance(message, AppendReply):
                 self._advance_commit()
 

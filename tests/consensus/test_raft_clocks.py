@@ -88,3 +88,19 @@ def test_leader_reports_wrong_clocks():
     network.clock_errors_us = {}
     network.run(SECOND_US)
     assert {} == network["a"].wrong_clocks
+
+
+@pytest.mark.parametrize("stall_s", [2, 3_600])
+def test_replies_that_waited_during_a_stall_show_no_wrong_clock(stall_s):
+    network = lead_by(3, {})
+    network.settle()
+    network.now_us = network["a"].leadership.next_heartbeat_us
+    network.tick("a")
+    network.deliver("a")
+    network.now_us += stall_s * SECOND_US
+    network.advance("a")
+    for follower in "bc":
+        assert network.sent(follower, "a")
+        network.deliver(follower, "a")
+        assert {} == network["a"].wrong_clocks
+    assert WALL_US + network.now_us == network["a"].next_timestamp_us
