@@ -34,6 +34,8 @@ SLOW_S: Final = 10.0
 """How long a resource must be slow to raise its alarm, and normal to end that alarm."""
 COOLDOWN_S: Final = 600
 """The time after a transfer in which no member transfers leadership because it is slow."""
+NEW_TERM_S: Final = 5
+"""How long a new leader waits for the report of its predecessor's cooldown."""
 RETRY_S: Final = 10.0
 """The pause after a transfer that did not complete. Each attempt briefly blocks writes."""
 
@@ -91,6 +93,7 @@ class SlownessMonitor:
             _Resource("processor", _has_slower_processor, _PROCESSOR_ALARM),
         )
         self._now_s = 0.0
+        self._term = raft.term
         self._attempts = self._attempt_term = 0
         self._retry_s = self._own_cooldown_end_s = self._cooldown_end_s = 0.0
 
@@ -131,6 +134,8 @@ class SlownessMonitor:
         self._now_s, self.delays = now_s, own
         reports = self._reports()
         cooldown_s = max([self.cooldown_s, *(one.cooldown_s for one in reports.values())])
+        if self._term != self._raft.term:
+            self._term, cooldown_s = self._raft.term, max(cooldown_s, NEW_TERM_S)
         self._cooldown_end_s = max(self._cooldown_end_s, now_s + min(cooldown_s, COOLDOWN_S))
         for resource in self._resources:
             faster = [
