@@ -15,10 +15,9 @@ from typing import Final, NamedTuple
 MAX_INFLIGHT_BLOCKS: Final = 16
 MAX_INFLIGHT_BYTES: Final = 8 << 20
 MAX_TIMEOUT_US: Final = 2_000_000
-"""Upper bound on the retransmission timeout.
-
-Below about 30 Mbit/s, a full window takes longer than this, so part of it is sent twice.
-"""
+"""Upper bound on the retransmission timeout."""
+MAX_RESENT_BYTES: Final = 64 << 10
+"""More unacknowledged bytes are resent only after the follower has rejected an empty probe."""
 
 
 class Inflight(NamedTuple):
@@ -52,6 +51,8 @@ class Progress:
     probing: bool = True
     fetching: bool = False
     probe_sent_us: int | None = None
+    probe_bytes: int = 0
+    is_probe_empty: bool = False
     inflight: deque[Inflight] = field(default_factory=deque)
     inflight_blocks: int = 0
     inflight_bytes: int = 0
@@ -72,12 +73,14 @@ class Progress:
     @property
     def available_blocks(self) -> int:
         """The maximum number of blocks in the next append."""
+        if self.probing and self.is_probe_empty:
+            return 0
         return MAX_INFLIGHT_BLOCKS - self.inflight_blocks
 
     def sent(self, *, last_index: int, blocks: int, size_bytes: int, now_us: int) -> None:
         """Record that an append ending at `last_index` was sent."""
         if self.probing:
-            self.probe_sent_us = now_us
+            self.probe_sent_us, self.probe_bytes = now_us, size_bytes
             return
         assert last_index == self.next_index + blocks - 1, "appends are contiguous"
         self.next_index = last_index + 1
@@ -124,6 +127,7 @@ class Progress:
         """Discard the in-flight appends and probe at `next_index`."""
         assert next_index > self.match_index, "matched blocks are never sent again"
         self.probing = True
+        self.is_probe_empty = False
         self.probe_sent_us = None
         self.next_index = next_index
         self.inflight.clear()
@@ -155,7 +159,15 @@ class Progress:
 
         The round-trip estimate doubles, because the append may have been slow rather than lost.
         Acknowledgements shrink it again, like TCP's retransmission timer (RFC 6298 §5.5).
+
+        Large appends may still be queued on a slow link, so only an empty probe follows them. It
+        arrives after them, and the follower's response shows whether they were lost.
         """
         slower_us = max(timeout_us, 2 * self.round_trip_us)
         self.round_trip_us = min(slower_us, MAX_TIMEOUT_US // 2)
-        self.probe_from(self.next_index if self.probing else self.match_index + 1)
+        if self.probing:
+            is_large = self.is_probe_empty or self.probe_bytes > MAX_RESENT_BYTES
+        else:
+            is_large = self.inflight_bytes > MAX_RESENT_BYTES
+        self.probe_from(self.next_index if self.probing or is_large else self.match_index + 1)
+        self.is_probe_empty = is_large

@@ -144,17 +144,21 @@ class BlockRepair:
         return min(due_us, default=NEVER_US)
 
     def arrived(self, source: MemberId, reply: BlocksReply) -> bool:
-        """Process a reply. Return False if it does not match a pending repair request."""
+        """Process a reply. Return False if it does not match a pending repair request.
+
+        The block of a late reply is used too, because every reply is late on a slow link.
+        """
         damage = self._damaged.get(reply.first)
-        if damage is None or damage.target != source:
+        if damage is None:
             return False
-        damage.target, damage.due_us = None, 0
+        if is_pending := damage.target == source:
+            damage.target, damage.due_us = None, 0
         for raw in reply.blocks[:1]:
             try:
                 self.offer(decode_block(raw))
             except InvalidBlockError:
                 break  # the next member will be asked
-        return True
+        return is_pending
 
     def offer(self, block: Block) -> bool:
         """Queue a block as a repair if it is valid and has the expected hash. Return True if so."""

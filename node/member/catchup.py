@@ -10,7 +10,7 @@ I/O.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.messages import BlocksReply, BlocksRequest
@@ -50,6 +50,9 @@ It exceeds the request timeout. Otherwise requests could alternate between two d
 and never reach the leader.
 """
 MAX_BACKOFF_US: Final = 64_000_000
+LARGE_REPLY_BYTES: Final = 64 << 10
+"""The delay of a larger reply shows the speed of the link."""
+MAX_TRANSIT_US: Final = 60_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +61,7 @@ class _RangeRequest:
 
     through: int
     target: MemberId
+    sent_us: int
     due_us: int
 
 
@@ -84,7 +88,7 @@ class CatchUp:
         self._election_max_us = election_max_us
         self._random = random
         self._asked: dict[int, _RangeRequest] = {}
-        self._late: dict[tuple[int, MemberId], int] = {}
+        self._late: dict[tuple[int, MemberId], _RangeRequest] = {}
         self._arrived: dict[int, FetchedRange] = {}
         self._backoff_until: dict[MemberId, int] = {}
         self._silent: dict[MemberId, int] = {}
@@ -92,6 +96,8 @@ class CatchUp:
         self._unreached: set[MemberId] = set()
         self._answered: set[MemberId] = set()
         self._block_bytes: int | None = None
+        self._transit_us = 0
+        """An upper estimate of a window's time on this link. It extends every timeout."""
         self._orphan_since_us: int | None = None
 
     def is_idle(self, commit_index: int, fetch_through: int, leader: MemberId | None) -> bool:
@@ -112,6 +118,7 @@ class CatchUp:
         """Return the requests to send now, each with its target."""
         self._forget_lost(now_us, commit_index)
         if self.target_index <= commit_index:
+            self._transit_us = 0
             return self._poll_without_leader(now_us, commit_index, leader, peers)
         asked = []
         for first, through in self._open_ranges(commit_index):
@@ -123,7 +130,7 @@ class CatchUp:
 
     def wake_us(self, now_us: int) -> int:
         """Return the time at which the next timeout or backoff expires."""
-        times_us = [asked.due_us for asked in self._asked.values()]
+        times_us = [asked.due_us + self._transit_us for asked in self._asked.values()]
         times_us += self._backoff_until.values()
         if self._orphan_since_us is not None:
             times_us.append(self._orphan_since_us + self._election_max_us)
@@ -131,15 +138,16 @@ class CatchUp:
 
     def arrived(self, source: MemberId, reply: BlocksReply, now_us: int) -> bool:
         """Process a reply. Return False if it is unsolicited or has no usable blocks."""
-        through = self._through(source, reply.first)
-        if through is None:
+        asked = self._take_request(source, reply.first)
+        if asked is None:
             return False
+        self._measure(sum(map(len, reply.blocks)), asked.sent_us, now_us)
         self._answered.add(source)
         self._unreached.discard(source)
         self.mark_alive(source)
         self.target_index = max(self.target_index, reply.commit_index)
         # A late reply to a repair request may contain an uncommitted block.
-        through = min(through, reply.commit_index)
+        through = min(asked.through, reply.commit_index)
         blocks = reply.blocks[: max(0, through - reply.first + 1)]
         if not blocks:
             self.back_off(source, now_us)
@@ -199,26 +207,36 @@ class CatchUp:
             first=first, blocks=fetched.blocks[first - fetched.first :]
         )
 
-    def _through(self, source: MemberId, first: int) -> int | None:
-        """Return the end of the range requested from `source`, or None if no reply is needed.
+    def _measure(self, size_bytes: int, sent_us: int, now_us: int) -> None:
+        """Estimate the link's speed, so that a range is not requested again while it is queued."""
+        self._transit_us = self._transit_us * 3 // 4
+        if size_bytes > LARGE_REPLY_BYTES:
+            window_us = (now_us - sent_us) * RANGES_IN_FLIGHT
+            self._transit_us = min(max(self._transit_us, window_us), MAX_TRANSIT_US)
+
+    def _take_request(self, source: MemberId, first: int) -> _RangeRequest | None:
+        """Remove and return the request to `source`, or None if no reply is needed.
 
         Late replies are accepted, because every reply is late on a slow network.
         """
-        asked = self._asked.get(first)
+        asked, late = self._asked.get(first), self._late.pop((first, source), None)
         if asked is not None and asked.target == source:
             del self._asked[first]
-            return asked.through
-        through = self._late.pop((first, source), None)
-        if through is not None and first not in self._arrived:
+            return replace(asked, sent_us=(late or asked).sent_us)
+        if late is not None and first not in self._arrived:
             self._asked.pop(first, None)
-            return through
+            return late
         return None
 
     def _forget_lost(self, now_us: int, commit_index: int) -> None:
         """Expire overdue requests, and drop the ranges that start at or below `commit_index`."""
-        lost = [first for first, asked in self._asked.items() if now_us >= asked.due_us]
+        lost = [
+            first
+            for first, asked in self._asked.items()
+            if now_us >= asked.due_us + self._transit_us
+        ]
         for first in lost:
-            self._late[first, self._asked[first].target] = self._asked[first].through
+            self._late[first, self._asked[first].target] = self._asked[first]
         while len(self._late) > MAX_LATE:
             del self._late[next(iter(self._late))]
         for target in sorted({self._asked.pop(first).target for first in lost}):
@@ -290,7 +308,7 @@ class CatchUp:
 
     def _ask(self, target: MemberId, first: int, through: int, now_us: int) -> BlocksRequest:
         timeout_us = ANSWER_TIMEOUT_US if target in self._answered else FIRST_TIMEOUT_US
-        self._asked[first] = _RangeRequest(through, target, now_us + timeout_us)
+        self._asked[first] = _RangeRequest(through, target, now_us, now_us + timeout_us)
         return BlocksRequest(first, through)
 
     def _choose(

@@ -22,5 +22,5 @@ class Channel(StrEnum):
 
 
 def channel_of(message: AnyMessage) -> Channel:
-    """Return the bulk channel for a message with blocks, else the control channel."""
-    return Channel.BULK if isinstance(message, Append) and message.blocks else Channel.CONTROL
+    """Return the bulk channel for an append, because a probe must not overtake earlier blocks."""
+    return Channel.BULK if isinstance(message, Append) else Channel.CONTROL

@@ -36,10 +36,10 @@ class OrderedBatches:
         self._first_wait_us = first_wait_us
         self._batches: dict[Submission, _Schedule] = {}
 
-    @property
-    def due_us(self) -> int:
-        """The time at which the next batch must be sent."""
-        return min(self._batches.values()).due_us if self._batches else NEVER_US
+    def due_us(self, hold_us: int) -> int:
+        """Return when the next batch must be sent. No batch is resent before `hold_us`."""
+        due_us = min(self._batches.values()).due_us if self._batches else NEVER_US
+        return max(due_us, hold_us) if due_us else 0
 
     def add(self, submission: Submission) -> None:
         """Schedule a batch to be sent immediately."""
@@ -50,11 +50,11 @@ class OrderedBatches:
         for submission in self._batches:
             self.add(submission)
 
-    def take_due(self, now_us: int) -> Iterator[Submission]:
+    def take_due(self, now_us: int, hold_us: int) -> Iterator[Submission]:
         """Yield the unsettled batches that are due, and schedule their next resend."""
         for submission, (due_us, wait_us) in list(self._batches.items()):
             if not submission.is_held:
                 del self._batches[submission]
-            elif due_us <= now_us:
+            elif not due_us or max(due_us, hold_us) <= now_us:
                 self._batches[submission] = _Schedule(now_us + wait_us, 2 * wait_us)
                 yield submission

@@ -37,7 +37,7 @@ from bitnexus.node.member.effects import Effects, Envelope, Load
 from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.member.format_switch import FormatSwitch
 from bitnexus.node.member.forward_checks import settle_refusal, valid_transactions
-from bitnexus.node.member.forward_queue import ForwardQueue
+from bitnexus.node.member.forward_queue import FORWARD_BYTES, ForwardQueue
 from bitnexus.node.member.mempool import Mempool, QueueLimits
 from bitnexus.node.member.ordered_batches import OrderedBatches
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
@@ -73,6 +73,8 @@ FORWARDS_PER_PUMP: Final = 4
 MAX_POSTPONED_APPENDS: Final = 32
 RESEND_US: Final = 1_000_000
 """The initial delay before an unsettled transaction is resent. It doubles each time."""
+TRANSIT_BYTES: Final = 256 << 10
+"""A follower allows one more `RESEND_US` for this many bytes of a forwarded message."""
 BACKLOG_RESEND_US: Final = 50_000
 """The delay before a former leader resends a refused backlog that exceeds its queue's limit.
 
@@ -115,6 +117,10 @@ class Replica:
         self._dedup = Deduplicator(raft.log, lookup, self._mempool)
         self._applier = BlockApplier(raft, recent, self._pending, self._dedup)
         self._resends = ResendSchedule()
+        self._progress_us = 0
+        """When the oldest unsettled transaction became the oldest, or was sent to a new leader."""
+        self._is_refused = False
+        """True if the leader has refused a forward since this member last had no backlog."""
         self._resend_backlog_us = NEVER_US
         self._pace = SealingPace()
         self.seal_us = NEVER_US
@@ -149,10 +155,14 @@ class Replica:
 
     def wake_us(self) -> int:
         """Return the time of the next deadline, at which the replica must be pumped."""
-        due_us = min(self.raft.wake_us(), self.seal_us, self._resends.due_us)
+        hold_us = self._hold_resends_us()
+        due_us = min(self.raft.wake_us(), self.seal_us, max(self._resends.due_us, hold_us))
         if self._leader is not None:
             due_us = min(
-                due_us, self._barriers.due_us, self._batches.due_us, self._resend_backlog_us
+                due_us,
+                self._barriers.due_us,
+                self._batches.due_us(hold_us),
+                self._resend_backlog_us,
             )
         return min(due_us, self.fetching.wake_us(self._pumped_us))
 
@@ -225,8 +235,19 @@ class Replica:
         if now_us >= self._resend_backlog_us and self._leader is not None:
             self._forward_queue.clear()
             self._offer_everything_again()
-        for resend in self._resends.take_due(now_us):
-            self._offer_again(resend.ids, wait_us=2 * resend.wait_us)
+        if now_us >= self._hold_resends_us():
+            for resend in self._resends.take_due(now_us):
+                self._offer_again(resend.ids, wait_us=2 * resend.wait_us)
+
+    def _hold_resends_us(self) -> int:
+        """Return the time before which a follower's forwards count as queued instead of lost.
+
+        Forwards are committed in order, so a loss shows when the oldest forward stops advancing.
+        """
+        if self._leadership is not None or self._is_refused:
+            return 0
+        size_bytes = min(self._pending.size_bytes, FORWARD_BYTES)
+        return self._progress_us + RESEND_US * (1 + size_bytes // TRANSIT_BYTES)
 
     def receive(self, source: MemberId, message: AnyMessage) -> None:
         """Process a decoded message from an authenticated member."""
@@ -289,6 +310,8 @@ class Replica:
                 for slot, transaction_id in enumerate(submission.ids):
                     submission.settle(slot, unavailable(transaction_id, halt_reason))
             return
+        if not self._pending:
+            self._progress_us, self._is_refused = self._now_us, False
         ids = [transaction_id for one in waiting for transaction_id in one.ids]
         places = self._lookup.places(ids)
         are_unordered = not any(submission.is_ordered for submission in waiting)
@@ -532,6 +555,7 @@ class Replica:
         self._resend_backlog_us = NEVER_US
         self._resends.clear()
         self._batches.restart()
+        self._progress_us = self._now_us
         self._offer_again(list(self._pending), wait_us=RESEND_US)
 
     def _has_room(self, size_bytes: int, count: int = 1) -> bool:
@@ -645,7 +669,7 @@ class Replica:
 
     def _send_batches(self) -> None:
         """Queue or forward each ordered batch that is due, as a whole."""
-        for batch in self._batches.take_due(self._now_us):
+        for batch in self._batches.take_due(self._now_us, self._hold_resends_us()):
             if self._leader is None:
                 continue  # the next leader receives all batches
             part = self._pending.unsettled_part(batch)
@@ -662,6 +686,7 @@ class Replica:
     def _on_refusal(self, refusal: ForwardRefusal) -> None:
         """Pass the leader's refusal on, and resend soon if the backlog exceeds the local limit."""
         settle_refusal(self._pending, refusal)
+        self._is_refused = True
         if not refusal.is_disk_full and not self._has_room(0, 0):
             wait_us = BACKLOG_RESEND_US + BACKLOG_TRANSACTION_US * len(self._pending)
             self._resend_backlog_us = min(self._resend_backlog_us, self._now_us + wait_us)
@@ -705,8 +730,11 @@ class Replica:
 
     def _apply(self, block: Block) -> None:
         before = len(self._pending)
+        oldest = next(iter(self._pending), None) if self._leadership is None else None
         count = self._applier.apply(block, self.books.apply(block))
         self.transactions_applied += count
+        if oldest is not None and oldest not in self._pending:
+            self._progress_us = self._now_us
         left = len(self._pending)
         self.transactions_answered += before - left
         if before and not left:

@@ -3,7 +3,7 @@
 The copy checks links, Merkle roots and membership changes, and leaves the other checks to the
 deferred audit. It saves a batch only if a majority of the current voters has signed the head at the
 batch's end. Without such a majority, the ordinary catch-up continues, which defers nothing. The
-copy uses only the messages of the ordinary catch-up and of cosigning.
+copy uses only the messages of the ordinary catch-up, of block repair and of cosigning.
 
 The Raft core receives no message meanwhile, so it saves nothing. It does not see the copied blocks,
 so the node must start again afterwards.
@@ -40,6 +40,7 @@ from bitnexus.consensus.messages import (
     BlocksRequest,
     Heartbeat,
     InvalidMessageError,
+    RepairRequest,
     decode_message,
 )
 from bitnexus.node.member.catchup import (
@@ -83,6 +84,10 @@ BATCH_BYTES: Final = 8 << 20
 RESEND_S: Final = 0.5
 REPLY_S: Final = 8.0
 """About how long a source or the voters may take to respond."""
+TRANSIT_S: Final = 60.0
+"""How long a source that stays connected may take for one reply, which has about 1 MiB."""
+SLOW_REPLY_S: Final = 1.0
+"""After a slower reply, only one range is requested, so that the link's pings do not time out."""
 MAX_FAILURES: Final = 6
 """After this many failed batches in a row, the ordinary catch-up continues."""
 
@@ -143,7 +148,9 @@ class BulkCopy:
         with suppress(InvalidMessageError):
             match message := decode_signing(raw) or decode_message(raw):
                 case BlocksReply() if (peer, message.first) in self._replies:
-                    self._replies[peer, message.first] = message
+                    earlier = self._replies[peer, message.first]
+                    if earlier is None or not earlier.blocks:
+                        self._replies[peer, message.first] = message
                 case SignReply():
                     self._signed[peer] = message.signature
                 case SignedChanges():
@@ -193,16 +200,17 @@ class BulkCopy:
         asked: deque[range] = deque()
         blocks: list[Block] = []
         count, size_bytes = MAX_BULK_BLOCKS, 0
+        window = 1  # the first reply shows the source's limit
         self._replies.clear()
         while True:
-            window = RANGES_IN_FLIGHT if blocks else 1  # the first reply shows the source's limit
             while unasked and len(asked) < window and size_bytes < BATCH_BYTES:
                 asked.append(self._ask(source, unasked[:count]))
                 unasked = unasked[count:]
             if not asked:
                 break
-            wanted = asked.popleft()
+            wanted, began_s = asked.popleft(), _now_s()
             reply = await self._reply(source, wanted)
+            window = RANGES_IN_FLIGHT if _now_s() - began_s < SLOW_REPLY_S else 1
             frames = reply.blocks[: len(wanted)]
             for start in range(0, len(frames), MAX_RANGE_BLOCKS):
                 part = list(map(decode_block, frames[start : start + MAX_RANGE_BLOCKS]))
@@ -212,8 +220,8 @@ class BulkCopy:
             size_bytes += sum(map(len, frames))
             rest = wanted[len(frames) :]
             count = len(frames) if rest else max(count, min(count + 1, MAX_RANGE_BLOCKS))
-            if rest and size_bytes >= BATCH_BYTES:
-                break
+            if rest and size_bytes >= 2 * BATCH_BYTES:
+                break  # this discards the later ranges in flight
             if rest and asked:
                 asked.appendleft(self._ask(source, rest))
             elif rest:
@@ -324,13 +332,28 @@ class BulkCopy:
         return wanted
 
     async def _reply(self, source: MemberId, wanted: range) -> BlocksReply:
-        key, failure = (source, wanted.start), f"the source did not send block {wanted.start}"
-        resend = partial(self._ask, source, wanted)
-        await self._until(lambda: self._replies[key] is not None, resend, failure)
-        await asyncio.sleep(0)  # other work runs even if the reply had already arrived
-        if (reply := self._replies.pop(key)) is None or not reply.blocks:
-            raise _BatchError(failure)
-        return reply
+        """Wait for a requested range, and request it again only if it was lost.
+
+        A late range is followed by a probe, which is a repair request that matches no block. The
+        source responds in order, so the probe's empty reply arrives first only after a loss.
+        """
+        key, began_s, probes = (source, wanted.start), _now_s(), 0
+        while _now_s() - began_s < (TRANSIT_S if source in self._transport.connected else REPLY_S):
+            wait_s = min(RESEND_S * 2**probes, REPLY_S / 2)
+            await self._wait(lambda: self._replies[key] is not None, wait_s)
+            await asyncio.sleep(0)  # other work runs even if the reply had already arrived
+            if (reply := self._replies[key]) is None:
+                self._send(source, RepairRequest(wanted.start, b""))
+                probes += 1
+                continue
+            del self._replies[key]
+            if reply.blocks:
+                return reply
+            if not probes:
+                break  # the source lacks the range
+            self._ask(source, wanted)
+            probes = 0
+        raise _BatchError(f"the source did not send block {wanted.start}")
 
     async def _until(
         self, is_done: Callable[[], bool], resend: Callable[[], object], failure: str
@@ -338,14 +361,18 @@ class BulkCopy:
         """Wait for messages until `is_done`, and resend with exponential backoff."""
         wait_s = RESEND_S
         while wait_s <= REPLY_S / 2:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    while not is_done():
-                        await self._arrivals.wait()
-                    return
+            await self._wait(is_done, wait_s)
+            if is_done():
+                return
             wait_s *= 2
             resend()
         raise _BatchError(failure)
+
+    async def _wait(self, is_done: Callable[[], bool], wait_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while not is_done():
+                    await self._arrivals.wait()
 
     async def _pause(self) -> None:
         with suppress(TimeoutError):
@@ -354,6 +381,10 @@ class BulkCopy:
 
     def _send(self, peer: MemberId, message: Message) -> None:
         self._transport.send(peer, Channel.CONTROL, msgspec.msgpack.encode(message))
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
 
 
 def _is_majority(keys: AbstractSet[MemberId], voters: AbstractSet[MemberId]) -> bool:

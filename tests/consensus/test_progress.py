@@ -193,6 +193,17 @@ def test_lost_append_is_detected(last, saved, now_us, *, lost):
     assert lost == needs_retransmit(progress, last=last, saved=saved, now_us=now_us)
 
 
+def test_large_append_is_resent_only_after_an_empty_probe_is_rejected():
+    progress = replicating()
+    progress.sent(last_index=12, blocks=2, size_bytes=1 << 20, now_us=0)
+    for _ in range(2):
+        progress.retry(timeout_us=ANSWER_TIMEOUT_US)
+        assert (13, 0) == (progress.next_index, progress.available_blocks)
+        progress.sent(last_index=12, blocks=0, size_bytes=0, now_us=0)
+    progress.rejected(previous_index=12, retry_from=11)
+    assert (11, MAX_INFLIGHT_BLOCKS) == (progress.next_index, progress.available_blocks)
+
+
 def test_nothing_in_flight_is_never_lost():
     assert not needs_retransmit(replicating(), last=0, saved=0, now_us=1_000_000)
 

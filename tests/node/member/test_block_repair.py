@@ -63,6 +63,15 @@ def test_block_is_requested_by_hash_and_restored(blocks):
     )
 
 
+def test_late_reply_repairs_the_block(blocks):
+    repair = repair_of(blocks)
+    repair.note(5, "rot")
+    ((target, _),) = repair.step(0, PEERS, last_index=LAST)
+    repair.step(ANSWER_TIMEOUT_US, PEERS, last_index=LAST)
+    repair.arrived(target, reply(blocks[5], first=5))
+    assert (blocks[5],) == repair.take_repairs()
+
+
 def test_block_in_memory_is_repaired_without_a_peer(blocks):
     repair = repair_of(blocks, held=blocks[5])
     repair.note(5, "rot")

@@ -12,7 +12,7 @@ from bitnexus import Node
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block, genesis_of
 from bitnexus.consensus.merkle import transactions_root
-from bitnexus.consensus.messages import BlocksReply, decode_message
+from bitnexus.consensus.messages import BlocksReply, RepairRequest, decode_message
 from bitnexus.node.config import load_config
 from bitnexus.node.peers.signatures import SignedChanges, SignReply, SignRequest, decode_signing
 from bitnexus.node.proofs.signed_head import Head, approval_text, origin_of
@@ -51,10 +51,35 @@ class Peers:
                 root = transactions_root([block.hash for block in blocks[: subject.size]])
                 text = Head(origin_of(blocks[0].hash), subject.size, root).text
                 reply = SignReply(subject, text, signature_of(NUMBERS[peer], text))
+            case RepairRequest():
+                reply = BlocksReply(9, request.index, len(blocks) - 1, ())
             case _:  # a reply may be shorter than the request
                 frames = bytes_of(blocks[request.first : request.through + 1][:40])
                 reply = BlocksReply(9, request.first, len(blocks) - 1, tuple(frames))
+        self.deliver(peer, reply)
+
+    def deliver(self, peer, reply):
         self.copy.receive(peer, msgspec.msgpack.encode(reply))
+
+
+class SlowPeers(Peers):
+    """Replies arrive in order, and only after three probes. The second range is lost once."""
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.queued, self.firsts = [], []
+
+    def deliver(self, peer, reply):
+        if not isinstance(reply, BlocksReply):
+            super().deliver(peer, reply)
+            return
+        if reply.blocks:
+            self.firsts.append(reply.first)
+        if not reply.blocks or len(self.firsts) != 2:
+            self.queued.append(reply)
+        if sum(not one.blocks for one in self.queued) == 3:
+            while self.queued:
+                super().deliver(peer, self.queued.pop(0))
 
 
 def signature_of(number, text):
@@ -67,8 +92,8 @@ def copied(tmp_path, monkeypatch):
     monkeypatch.setattr(bulk_copy, "RESEND_S", 0.001)
     monkeypatch.setattr(bulk_copy, "REPLY_S", 0.002)
 
-    def copy(chains, approvals=None, invited_by=None):
-        blocks, peers = next(iter(chains.values())), Peers(chains, approvals or {})
+    def copy(chains, approvals=None, invited_by=None, peers=None):
+        blocks, peers = next(iter(chains.values())), peers or Peers(chains, approvals or {})
         keys = [key for key in NUMBERS if NUMBERS[key] in (invited_by or chains)]
         seeds = tuple(SimpleNamespace(name="seed", public_key=key) for key in keys)
         invitation = Invitation(blocks[0].hash, len(blocks) - 1, seeds)
@@ -125,6 +150,14 @@ def test_only_a_majority_of_the_proven_current_voters_counts(copied, approvers, 
 def test_a_majority_of_earlier_voters_cannot_hide_the_later_members(copied):
     fork = history()
     assert bytes_of(fork[:1]) == copied({1: fork, 2: fork}, invited_by=range(1, 6))
+
+
+def test_only_a_lost_range_is_requested_again(copied):
+    chains = dict.fromkeys((1, 2, 3), history())
+    peers = SlowPeers(chains, {})
+    assert bytes_of(chains[1]) == copied(chains, peers=peers)
+    assert [1, 41, 41] == sorted(peers.firsts)[:3]
+    assert len(set(peers.firsts)) + 1 == len(peers.firsts)
 
 
 def test_a_bulk_reply_ends_at_its_limits_and_before_an_unreadable_block(tmp_path):
