@@ -49,6 +49,7 @@ BY_FOLDER: Final = BY_URL | {
     FaultKind.KILL,
     FaultKind.CRASH_LOOP,
     FaultKind.PAUSE,
+    FaultKind.SLOW_CPU,
     FaultKind.STOP,
     FaultKind.ROLLING_RESTART,
     FaultKind.MEMBER_CHANGE,

@@ -28,6 +28,10 @@ class FaultKind(StrEnum):
     """Step the target's wall clock, and step it back at the end."""
     DISK_FULL = "disk-full"
     """Make the file system report almost no free space to the target."""
+    SLOW_DISK = "slow-disk"
+    """Make each sync of the target's node process take `delay_ms` longer."""
+    SLOW_CPU = "slow-cpu"
+    """Suspend the target for `delay_ms` after every `SLOW_CPU_RUN_S`, as a CPU quota does."""
 
     ISOLATE = "isolate"
     """Block all traffic between the target and the other nodes."""
@@ -105,6 +109,8 @@ FAULT_DEFAULTS: Final[Mapping[FaultKind, FaultDefaults]] = {
         "random", (1.0, 8.0), {"step_s": (-3600.0, 3600.0)}, weight=2.0
     ),
     FaultKind.DISK_FULL: FaultDefaults("random", (1.0, 5.0), weight=1.0),
+    FaultKind.SLOW_DISK: FaultDefaults("random", (1.0, 15.0), {"delay_ms": (10.0, 90.0)}),
+    FaultKind.SLOW_CPU: FaultDefaults("random", (1.0, 15.0), {"delay_ms": (20.0, 160.0)}),
     FaultKind.ISOLATE: FaultDefaults("random", (0.5, 6.0), weight=4.0),
     FaultKind.ONE_WAY: FaultDefaults("random", (0.5, 5.0), weight=3.0),
     FaultKind.CUT_LINK: FaultDefaults("random", (0.5, 8.0), weight=3.0),
@@ -136,6 +142,7 @@ FAULT_DEFAULTS: Final[Mapping[FaultKind, FaultDefaults]] = {
     FaultKind.DUPLICATE: FaultDefaults("random", (1.0, 5.0), weight=0.5),
 }
 
+SLOW_CPU_RUN_S: Final = 0.01
 GROUPS: Final = frozenset({"random", "leader", "follower", "majority", "minority", "all", "none"})
 """The valid targets other than node names."""
 DIRECTIONS: Final = ("out", "in")

@@ -30,6 +30,8 @@ KINDS: Final[
     FaultKind.ROLLING_RESTART: process_faults.rolling_restart,
     FaultKind.CLOCK_STEP: process_faults.clock_step,
     FaultKind.DISK_FULL: process_faults.disk_full,
+    FaultKind.SLOW_DISK: process_faults.slow_disk,
+    FaultKind.SLOW_CPU: process_faults.slow_cpu,
     FaultKind.ISOLATE: link_faults.impair_links,
     FaultKind.ONE_WAY: link_faults.impair_links,
     FaultKind.CUT_LINK: link_faults.impair_links,

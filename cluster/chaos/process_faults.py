@@ -1,4 +1,4 @@
-"""Process faults for nodes and PostgreSQL: kills, pauses, stops, clock steps and full disks.
+"""Process faults for nodes and PostgreSQL: kills, pauses, stops, clock steps and bad disks.
 
 Faults may overlap, because `Site` counts the faults that keep each node down.
 """
@@ -16,6 +16,7 @@ import psycopg
 from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.chaos.fault_context import Effect, SkippedError, choose
 from bitnexus.cluster.chaos.history import FaultRecord
+from bitnexus.cluster.chaos.kinds import SLOW_CPU_RUN_S
 from bitnexus.cluster.local.process import send_signal
 
 if TYPE_CHECKING:
@@ -151,6 +152,42 @@ async def disk_full(context: FaultContext, injection: Injection) -> AsyncIterato
     finally:
         for world in worlds:
             world.limit_free(None)
+
+
+@asynccontextmanager
+async def slow_disk(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
+    """Delay the targets' syncs. They count as down, so only a healthy majority must commit."""
+    targets = choose(context, injection, injection.random)
+    worlds = [world for name in targets if (world := context.site.nodes[name].world)]
+    delay_s = injection.numbers["delay_ms"] / 1_000
+    for world in worlds:
+        world.delay_syncs(delay_s)
+    try:
+        yield Effect(targets, down=targets)
+    finally:
+        for world in worlds:
+            world.delay_syncs(-delay_s)
+
+
+@asynccontextmanager
+async def slow_cpu(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
+    """Suspend and resume the targets periodically. They count as down, as for `slow_disk`."""
+    targets = choose(context, injection, injection.random)
+    delay_s = injection.numbers["delay_ms"] / 1_000
+
+    async def during() -> None:
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + injection.for_s
+        while await context.wait(SLOW_CPU_RUN_S) and loop.time() < end_s:
+            for name in targets:
+                context.site.pause(name)
+            try:
+                await context.wait(min(delay_s, end_s - loop.time()))
+            finally:
+                for name in targets:
+                    context.site.resume(name)
+
+    yield Effect(targets, down=targets, during=during)
 
 
 async def _release(context: FaultContext, names: Sequence[str]) -> None:

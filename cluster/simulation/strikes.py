@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.cluster.chaos.fault_context import SkippedError, pairs_of, pick
-from bitnexus.cluster.chaos.kinds import FaultKind
+from bitnexus.cluster.chaos.kinds import SLOW_CPU_RUN_S, FaultKind
 from bitnexus.cluster.simulation.disk import SLOW_SAVE_US, DiskFullness
 from bitnexus.cluster.simulation.faults import BOUNDARIES, MICROS_PER_SECOND, SimulatedFault
 from bitnexus.cluster.simulation.machine import Cluster
@@ -116,6 +116,19 @@ def pause(world: Stage, injection: Injection) -> Undo:
     return _nothing
 
 
+def slow_cpu(world: Stage, injection: Injection) -> Undo:
+    """Suspend the targets periodically."""
+    victims = _victims(world, injection, injection.random)
+    delay_s = min(injection.numbers["delay_ms"] / 1_000, injection.for_s)
+
+    def suspend() -> None:
+        for victim in victims:
+            if victim.replica is not None:
+                victim.pause(int(delay_s * MICROS_PER_SECOND))
+
+    return _repeat(world, injection, suspend, every_s=delay_s + SLOW_CPU_RUN_S)
+
+
 def stall_loop(world: Stage, injection: Injection) -> Undo:
     """Block the targets' event loops, as a request without a budget would."""
     for victim in _victims(world, injection, injection.random):
@@ -207,6 +220,19 @@ def slow_disk(world: Stage, injection: Injection) -> Undo:
     (victim,) = _victims(world, injection, random)
     victim.disk.save_us = random.randrange(SLOW_SAVE_US)
     return victim.disk.quicken
+
+
+def delay_syncs(world: Stage, injection: Injection) -> Undo:
+    """Add the time of two slow syncs to the targets' saves."""
+    victims = _victims(world, injection, injection.random)
+    for victim in victims:
+        victim.disk.save_us += int(2_000 * injection.numbers["delay_ms"])
+
+    def undo() -> None:
+        for victim in victims:
+            victim.disk.quicken()
+
+    return undo
 
 
 def corrupt_reads(world: Stage, injection: Injection) -> Undo:
@@ -399,6 +425,8 @@ STRIKES: Final[Mapping[FaultKind, Strike]] = {
     FaultKind.ROLLING_RESTART: rolling_restart,
     FaultKind.CLOCK_STEP: clock_step,
     FaultKind.DISK_FULL: disk_full,
+    FaultKind.SLOW_DISK: delay_syncs,
+    FaultKind.SLOW_CPU: slow_cpu,
     FaultKind.ISOLATE: cut,
     FaultKind.ONE_WAY: cut,
     FaultKind.CUT_LINK: cut,
@@ -548,9 +576,11 @@ def _count(world: Stage, victims: list[Machine], by: int, *, is_calls: bool) -> 
             clients.unreachable[victim.number] += by
 
 
-def _repeat(world: Stage, injection: Injection, act: Callable[[], None]) -> Undo:
+def _repeat(
+    world: Stage, injection: Injection, act: Callable[[], None], *, every_s: float = 0
+) -> Undo:
     """Call `act` now and every `every_s`, until the fault is undone."""
-    every_us = int(injection.numbers["every_s"] * MICROS_PER_SECOND)
+    every_us = int((every_s or injection.numbers["every_s"]) * MICROS_PER_SECOND)
     going = [True]
 
     def turn() -> None:

@@ -103,6 +103,8 @@ IS_ACTIVE = {
     FaultKind.KILL: is_down,
     FaultKind.PAUSE: lambda machine, _: machine.is_paused,
     FaultKind.STOP: is_down,
+    FaultKind.SLOW_CPU: lambda machine, _: machine.is_paused,
+    FaultKind.SLOW_DISK: lambda machine, _: machine.disk.save_us > 100_000,
     FaultKind.CLOCK_STEP: lambda machine, _: machine.clock.wall_offset_us != 0,
     FaultKind.DISK_FULL: lambda machine, _: machine.disk.room > DiskFullness.PLENTY,
     FaultKind.ISOLATE: lambda machine, world: (
