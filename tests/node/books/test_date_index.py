@@ -145,15 +145,15 @@ def overwrite_pages(path):
     (path / "data.mdb").write_bytes(raw[:8192] + Random(4).randbytes(len(raw) - 8192))
 
 
-def set_format_of_0_5(path):
+def set_format_of_0_6(path):
     with (
         lmdb.open(str(path), max_dbs=3, lib_version=0) as store,
         store.begin(store.open_db(b"meta"), write=True) as txn,
     ):
-        assert txn.replace(b"format", b"dates/3")
+        assert txn.replace(b"format", b"dates/4")
 
 
-@pytest.mark.parametrize("damage", [delete_account, overwrite_pages, set_format_of_0_5])
+@pytest.mark.parametrize("damage", [delete_account, overwrite_pages, set_format_of_0_6])
 async def test_a_damaged_index_is_rebuilt_while_reads_succeed(config, damage):
     damage(config.data_dir / DATES_DIRECTORY)
     async with Node(config) as node:
