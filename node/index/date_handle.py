@@ -1,4 +1,4 @@
-"""Starts, paces and restarts the date index process, and sends it the node's reads.
+"""Starts and restarts the date index process, and sends it the node's reads.
 
 No failure of the process stops the node. A read gets no result while the index is behind or
 unavailable, and then scans the account (`node.books.date_reads`).
@@ -38,11 +38,6 @@ POLL_S: Final = 1.0
 MAX_RETRY_S: Final = 60.0
 WAIT_S: Final = 2.0
 """How long reads wait for the index to catch up or to respond, before they start to scan."""
-BUSY_PER_S: Final = 500
-BUSY_RESTS: Final = 50
-BURST_S: Final = 300.0
-"""From `BUSY_PER_S` transactions per second, the process rests `BUSY_RESTS` times as long as it
-works, and proportionally less at lower rates, unless a read waits or it is `BURST_S` behind."""
 _DAMAGE_CODES: Final = date_process.UNUSABLE, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT
 """LMDB trusts its pages, so a damaged page can also end the process with a signal."""
 _RESPONSES: Final = msgspec.json.Decoder(Response)
@@ -69,8 +64,6 @@ class DateIndexer:
         """The last block that a read has needed."""
         self._wait_ends_s = math.inf
         """Shared by all reads, so that a long build delays only the first reads."""
-        self._rests, self._reached_s = 0.0, time.monotonic()
-        self._sample = time.monotonic(), replica.transactions_applied
 
     @property
     def last_index(self) -> int:
@@ -163,7 +156,7 @@ class DateIndexer:
 
     async def _follow_chain(self) -> NoReturn:
         while True:
-            is_awaited, started_s = self._wanted > self._state.last_index, time.monotonic()
+            is_awaited = self._wanted > self._state.last_index
             target = self._wanted if is_awaited else self._replica.applied_index
             if self._state.saved_index < target:
                 state = await self._call(Advance(target))
@@ -171,30 +164,16 @@ class DateIndexer:
                 if state.damaged_block is not None:
                     self._on_damage(DamagedBlockError(*state.damaged_block))
             if is_reached := self._state.last_index >= target:
-                self._wait_ends_s, self._reached_s = math.inf, time.monotonic()
+                self._wait_ends_s = math.inf
             self._progress.release()
             if self._problem and not is_reached:
                 self._wait_ends_s = 0.0
                 await asyncio.sleep(POLL_S)
-            else:
-                await self._rest(time.monotonic() - started_s, is_reached=is_reached)
-
-    async def _rest(self, worked_s: float, *, is_reached: bool) -> None:
-        """Wait for more blocks, or for the end of a burst. A read that is waiting ends the rest."""
-        began_s = time.monotonic()
-        while self._wanted <= self._state.last_index:
-            now_s, count = time.monotonic(), self._replica.transactions_applied
-            if (elapsed_s := now_s - self._sample[0]) >= POLL_S / 2:
-                per_s = (count - self._sample[1]) / elapsed_s
-                self._rests = BUSY_RESTS * (per_s / BUSY_PER_S if per_s < BUSY_PER_S else 1)
-                self._sample = now_s, count
-            ends_s = min(began_s + self._rests * worked_s, self._reached_s + BURST_S)
-            if (wait_s := POLL_S if is_reached else min(POLL_S, ends_s - now_s)) <= 0:
-                return
-            is_reached = False
-            self._hurry.clear()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._hurry.wait(), wait_s)
+            elif is_reached and self._wanted <= self._state.last_index:
+                self._hurry.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S):
+                        await self._hurry.wait()
 
     def _call(self, request: Advance | Read) -> asyncio.Future[Response]:
         done: asyncio.Future[Response] = asyncio.get_running_loop().create_future()

@@ -13,6 +13,5 @@ def always_indexed():
         patch.setattr(date_handle, "MIN_CHAIN_BYTES", 0)
         patch.setattr(date_handle, "POLL_S", 0.05)
         patch.setattr(date_handle, "WAIT_S", 600)
-        patch.setattr(date_handle, "BUSY_RESTS", 0)
         patch.setattr(hold_reads, "ENDED_HOLDS", 2)
         yield

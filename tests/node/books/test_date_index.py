@@ -75,15 +75,14 @@ async def test_the_index_serves_the_first_read_after_a_restart_or_a_downgrade(co
         await check_reads(node, chance)
 
 
-async def test_a_read_ends_the_rest_during_a_burst(config, monkeypatch):
-    for name, value in ("BUSY_PER_S", -1), ("BUSY_RESTS", 10**9), ("POLL_S", 0.001):
-        monkeypatch.setattr(date_handle, name, value)
+async def test_a_read_does_not_wait_for_the_next_poll(config, monkeypatch):
+    monkeypatch.setattr(date_handle, "POLL_S", 10**6)
     async with Node(config) as node:
         await node.books.account("ada", day=DAYS[0])
         await node.books.account("bob", day=DAYS[0])
-        rested_at, node.books.dates._scan = node._parts.dates.last_index, None
+        polled_at, node.books.dates._scan = node._parts.dates.last_index, None
         await extend(node, Random(2), 30)
-        assert rested_at == node._parts.dates.last_index
+        assert polled_at == node._parts.dates.last_index
         await check_reads(node, Random(2), 1)
 
 
