@@ -291,6 +291,7 @@ class EmbeddedPostgres:
     `account` is the user that runs the server if this process is root and the data is new.
     `settings` replaces the default server settings. `report` receives a line when data from another
     major version is moved aside. `programs` is the directory of an installed server to run instead.
+    `environment` adds variables to the server's environment.
     """
 
     def __init__(
@@ -300,6 +301,7 @@ class EmbeddedPostgres:
         account: str = "nobody",
         settings: Mapping[str, str] = _SETTINGS,
         programs: Path | None = None,
+        environment: Mapping[str, str] | None = None,
         report: Callable[[str], None] = lambda _line: None,
         start_timeout_s: float = 60.0,
         stop_timeout_s: float = 10.0,
@@ -311,6 +313,7 @@ class EmbeddedPostgres:
         self._account = account
         self._settings = settings
         self._installed = programs
+        self._environment = {**_ENVIRONMENT, **(environment or {})}
         self._report = report
         self._start_timeout_s = start_timeout_s
         self._stop_timeout_s = stop_timeout_s
@@ -466,7 +469,7 @@ class EmbeddedPostgres:
                 *launcher(signal.SIGQUIT, (account.uid, account.gid)),
                 *(str(self._programs / name), *arguments),
                 cwd=cwd,
-                env=_ENVIRONMENT,
+                env=self._environment,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -39,6 +39,7 @@ SETTINGS: Final = {
     "listen_addresses": HOST,
     "unix_socket_directories": "",
     "hot_standby": "on",
+    "recovery_init_sync_method": "syncfs",  # otherwise a new standby syncs each file
     "log_checkpoints": "off",
 }
 
@@ -94,6 +95,7 @@ class Postgres(Store):
             self.directory / name,
             settings={**SETTINGS, **settings, "port": str(port)},
             programs=self.programs,
+            environment={"LD_PRELOAD": os.environ.get("LD_PRELOAD", "")},  # for `zones`
             stop_timeout_s=0,  # the data is discarded
         )
         try:
