@@ -92,17 +92,15 @@ async def _measure(
         await stage.rest()
         used_s = cpu_s(stage.all_processes())
         timings = await load.run(stage, wrk, plan.seconds)
-        if load.batch > 1:
-            # The index lags under batches. A sustainable rate must include its catch-up time.
-            answered = time.perf_counter()
-            stalls_ms.append(
-                await _worst_stall_ms(stage)
-            )  # before rest(), which resets this metric
-            await stage.rest()
-            timings = timings.prolonged(time.perf_counter() - answered)
+        answered = time.perf_counter()
+        if workload in STALLS:
+            stalls_ms.append(await _worst_stall_ms(stage))  # `rest` resets this metric
+        await stage.rest()
+        timings = timings.prolonged(time.perf_counter() - answered)
         used_s = cpu_s(stage.all_processes()) - used_s
-        used_s += await stage.drain_date_indexes()
-        values = timings.measures(batch=load.batch, used_s=used_s)
+        deferred_s = await stage.drain_date_indexes()
+        timings = timings.sustained(deferred_s, nodes=len(stage.urls))
+        values = timings.measures(batch=load.batch, used_s=used_s + deferred_s)
         trials.append({measure: values[measure] for measure in load.measures})
     if plan.wants(workload):
         recorder.add_median(LEDGER, workload, trials, load.note)
@@ -303,7 +301,7 @@ class Load:
     run: Run
     note: str = ""
     batch: int = 1
-    """Transactions per request. If above 1, the elapsed time includes indexing them."""
+    """Transactions per request."""
     measures: tuple[Measure, ...] = (
         Measure.PER_S,
         Measure.P50_MS,

@@ -1,8 +1,8 @@
 """The payment mix: the calls that a marketplace makes, for the clients and for the SQL baseline.
 
 Customers pay from wallets with a floor and a ceiling, which are checked but never reached. Each
-merchant has its own fee account, so that no row of the baseline is locked by every payment. Every
-call has a text id, and every order has a reference and metadata. A decline fails the load.
+merchant has its own fee account, unless the application has only one. Every call has a text id, and
+every order has a reference and metadata. A decline fails the load.
 
 The nodes' interpreter runs this file as a script, so the file uses only what version 0.4 has.
 """
@@ -29,7 +29,7 @@ from bitnexus import Ledger, LedgerClient, NewTransfer
 from bitnexus.cluster.bench import bank
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import output_of
-from bitnexus.cluster.bench.timings import Timings, keep_calling, repeat
+from bitnexus.cluster.bench.timings import Timings, keep_calling, poisson, repeat
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
@@ -72,12 +72,19 @@ class Application(NamedTuple):
     tasks: int = 0
     batch: int = 1
     """If above 1, each call sends this many simple transfers instead of a call of the mix."""
+    fee_accounts: int = MERCHANTS
+    per_s: int = 0
+    """If not 0, calls arrive at random times at this mean rate, and go to the processes in turn."""
 
     @property
     def note(self) -> str:
         if self.tasks:
             return f"{self.tasks} tasks in one process; TLS"
         return f"synchronous processes: {self.processes}; TLS"
+
+    @property
+    def warm_up_calls(self) -> int:
+        return CYCLE if self.batch == 1 else 1
 
     async def run(self, python: str, script: str, seconds: float, *settings: str) -> Timings:
         """Run a script that calls `main`, and return its timings. Raises BenchError."""
@@ -91,11 +98,8 @@ class Order(NamedTuple):
     id: str
     wallet: int
     merchant: int
+    fee_account: int
     cents: int
-
-    @property
-    def fee_account(self) -> int:
-        return self.merchant + MERCHANTS
 
     @property
     def fee(self) -> int:
@@ -130,15 +134,19 @@ def main(
     fields, seconds, settings = json.loads(sys.argv[1])
     application = Application(*fields)
     if application.tasks:
-        timings = uvloop.run(run_tasks(application.tasks, seconds, *settings))
+        timings = uvloop.run(run_tasks(application, seconds, *settings))
     else:
         timings = _run_workers(application, seconds, partial(worker_calls, application, *settings))
     sys.stdout.buffer.write(msgspec.json.encode(timings))
 
 
-async def run_mix(ledgers: Sequence[Payments[Awaitable[object]]], seconds: float) -> Timings:
+async def run_mix(
+    ledgers: Sequence[Payments[Awaitable[object]]], seconds: float, fee_accounts: int
+) -> Timings:
     """Run one task for each ledger, which makes the calls of one order after another."""
-    tasks = [calls(ledger, first) for first, ledger in enumerate(ledgers)]
+    tasks = [
+        calls(ledger, first, fee_accounts=fee_accounts) for first, ledger in enumerate(ledgers)
+    ]
     for _ in range(CYCLE):
         await asyncio.gather(*(next(task) for task in tasks))
     timings = await keep_calling([task.__next__ for task in tasks], seconds)
@@ -154,12 +162,19 @@ async def open_accounts(stage: Stage) -> None:
     await bank.open_each(stage, accounts)
 
 
-def calls(ledger: Payments[_Result_co], first: int) -> Iterator[_Result_co]:
+def calls(
+    ledger: Payments[_Result_co],
+    first: int,
+    wallets: range = range(WALLETS),
+    *,
+    fee_accounts: int = MERCHANTS,
+) -> Iterator[_Result_co]:
     """Make one call of the mix in each step. `first` selects the first order and the seed."""
     random, prefix = Random(first), uuid4().hex[:12]
     for number, kind in zip(count(), islice(cycle(_ORDERS), first, None)):
-        wallet, merchant = random.randrange(WALLETS), WALLETS + random.randrange(MERCHANTS)
-        order = Order(f"{SCOPE}{prefix}-{number}", wallet, merchant, random.randrange(500, 10_000))
+        wallet, merchant = random.choice(wallets), WALLETS + random.randrange(MERCHANTS)
+        fees, cents = WALLETS + MERCHANTS + merchant % fee_accounts, random.randrange(500, 10_000)
+        order = Order(f"{SCOPE}{prefix}-{number}", wallet, merchant, fees, cents)
         paid = {wallet: -order.cents, merchant: order.cents}
         match kind:
             case "card":
@@ -178,38 +193,54 @@ def calls(ledger: Payments[_Result_co], first: int) -> Iterator[_Result_co]:
                 yield ledger.capture_with_fee(order)
 
 
+def call_at(call: Callable[[], object], times_s: Sequence[float]) -> list[float]:
+    """Make a call at each time from now on. A latency includes the wait for earlier calls."""
+    started, latencies_s = time.monotonic(), []
+    for due_s in times_s:
+        time.sleep(max(0, started + due_s - time.monotonic()))
+        call()
+        latencies_s.append(time.monotonic() - started - due_s)
+    return latencies_s
+
+
 def _run_workers(
     application: Application, seconds: float, calls_of: Callable[[int], Iterator[object]]
 ) -> Timings:
     """Fork the workers. The count includes their warm-up, as the servers' CPU time does."""
     workers, context = application.processes, multiprocessing.get_context("fork")
-    warm_up = CYCLE if application.batch == 1 else 1
     with context.Manager() as manager, ProcessPoolExecutor(workers, context) as pool:
-        work = partial(_work, calls_of, manager.Barrier(workers), warm_up, seconds)
+        work = partial(_work, calls_of, manager.Barrier(workers), application, seconds)
         starts, ends, latencies_s = zip(*pool.map(work, range(workers)), strict=True)
     timings = Timings.of(chain(*latencies_s), elapsed_s=max(ends) - min(starts))
-    return replace(timings, count=timings.count + warm_up * workers)
+    return replace(timings, count=timings.count + application.warm_up_calls * workers)
 
 
 def _work(
     calls_of: Callable[[int], Iterator[object]],
     ready: Barrier,
-    warm_up: int,
+    application: Application,
     seconds: float,
     number: int,
 ) -> tuple[float, float, list[float]]:
     call = calls_of(number).__next__
-    for _ in range(warm_up):
+    for _ in range(application.warm_up_calls):
         call()
+    arrivals_s = list(poisson(application.per_s, seconds, Random(0))) if application.per_s else []
     ready.wait(_CONNECT_TIMEOUT_S)
     started = time.monotonic()
-    latencies_s = repeat(call, seconds)
+    if arrivals_s:
+        latencies_s = call_at(call, arrivals_s[number :: application.processes])
+    else:
+        latencies_s = repeat(call, seconds)
     return started, time.monotonic(), latencies_s
 
 
-async def _run_tasks(tasks: int, seconds: float, urls: str, token: str, ca_file: str) -> Timings:
+async def _run_tasks(
+    application: Application, seconds: float, urls: str, token: str, ca_file: str
+) -> Timings:
     async with LedgerClient(urls, token=token, ca_file=ca_file) as client:
-        return await run_mix([ClientPayments(client)] * tasks, seconds)
+        ledgers = [ClientPayments(client)] * application.tasks
+        return await run_mix(ledgers, seconds, application.fee_accounts)
 
 
 def _worker_calls(
@@ -217,17 +248,20 @@ def _worker_calls(
 ) -> Iterator[object]:
     with Ledger(urls, token=token, ca_file=ca_file) as ledger:
         if application.batch == 1:
-            yield from calls(ClientPayments(ledger), number)
+            yield from calls(ClientPayments(ledger), number, fee_accounts=application.fee_accounts)
         else:
-            yield from _batches(ledger, application.batch, Random(number))
+            yield from batches(ledger, application.batch, Random(number))
 
 
-def _batches(ledger: Ledger, size: int, random: Random) -> Iterator[None]:
+def batches(
+    ledger: Ledger, size: int, random: Random, wallets: range = range(WALLETS)
+) -> Iterator[None]:
+    """Send one batch of simple transfers in each step."""
     while True:
         prefix = SCOPE + uuid4().hex[:12]
         transfers = ledger.transfers(
             NewTransfer(
-                source=NAME % random.randrange(WALLETS),
+                source=NAME % random.choice(wallets),
                 target=NAME % (WALLETS + random.randrange(MERCHANTS)),
                 amount=_euros(random.randrange(500, 10_000)),
                 currency="EUR",

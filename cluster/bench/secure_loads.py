@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from contextlib import asynccontextmanager
 from operator import sub
 from pathlib import Path
@@ -36,6 +35,11 @@ MIXES: Final = {
     Workload.PAYMENTS_SEQUENTIAL: Application(processes=1),
     Workload.PAYMENTS_8: Application(processes=8),
     Workload.PAYMENTS_32: Application(processes=32),
+    Workload.PAYMENTS_RATE: Application(processes=32, per_s=200),
+    Workload.ONE_FEE: Application(processes=1, tasks=64, fee_accounts=1),
+    Workload.ONE_FEE_8: Application(processes=8, fee_accounts=1),
+    Workload.ONE_FEE_32: Application(processes=32, fee_accounts=1),
+    Workload.ONE_FEE_RATE: Application(processes=32, per_s=200, fee_accounts=1),
 }
 SECURE_LOADS: Final = MIXES | {
     Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
@@ -56,7 +60,6 @@ async def measure_secure_loads(stage: Stage, plan: Plan, recorder: Recorder) -> 
     await stage.fill(_RECORDS)
     await stage.rest()
     python, *_ = stage.cluster.options.command(stage.cluster.options.data_dir)
-    cores = min(len(stage.urls), len(os.sched_getaffinity(0)))
     async with secured(stage) as settings:
         await stage.drain_date_indexes()
         for workload in recorder.wanted(plan, SECURE_LOADS):
@@ -67,9 +70,10 @@ async def measure_secure_loads(stage: Stage, plan: Plan, recorder: Recorder) -> 
                 used_s = cpu_s(stage.all_processes()) - used_s
                 busiest_s = max(map(sub, stage.loops_cpu_s(), loops_s))
                 deferred_s = await stage.drain_date_indexes()
-                if application.batch == 1:  # a sustainable rate includes the deferred work
-                    timings = timings.prolonged(deferred_s / cores)
+                timings = timings.sustained(deferred_s, nodes=len(stage.urls))
                 trial = timings.measures(batch=application.batch, used_s=used_s + deferred_s)
+                if application.per_s:
+                    del trial[Measure.PER_S]  # the rate is given
                 trials.append(trial | loop_measures(busiest_s, application.batch * timings.count))
             recorder.add_median(LEDGER, workload, trials, application.note)
 

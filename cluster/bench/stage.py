@@ -114,19 +114,21 @@ class Stage:
                 await self._wait_for_rest(name, least_index=newest)
 
     async def drain_date_indexes(self) -> float:
-        """Wait until the date indexes are idle, and return the CPU seconds that they used for that.
+        """Wait until the date indexes are idle. Return the CPU seconds of both indexes until then.
 
-        A date index defers its work during a burst, and saves only when it has caught up. No metric
-        reports the save, so this method polls the CPU time.
+        A date index saves after it has caught up. No metric reports the save, so this method polls
+        the CPU time.
         """
-        pids = [pid for pid in self.all_processes() if runs_module(pid, date_process.__name__)]
-        before_s = used_s = cpu_s(pids)
-        idle_s = 0.0
+        indexers = [pid for pid in self.all_processes() if runs_module(pid, "node.index.")]
+        pids = [pid for pid in indexers if runs_module(pid, date_process.__name__)]
+        before_s = after_s = cpu_s(indexers)
+        idle_s, used_s = 0.0, cpu_s(pids)
         while pids and idle_s < _DATES_IDLE_S:
             await asyncio.sleep(_BACKOFF_S)
-            last_s, used_s = used_s, cpu_s(pids)
-            idle_s = idle_s + _BACKOFF_S if used_s == last_s else 0
-        return used_s - before_s
+            idle_s, last_s, used_s = idle_s + _BACKOFF_S, used_s, cpu_s(pids)
+            if used_s != last_s:
+                idle_s, after_s = 0, cpu_s(indexers)
+        return after_s - before_s
 
     async def _wait_for_rest(self, name: str, *, least_index: float = 0) -> float:
         """Wait until one node is idle, and return the index of its last indexed block."""

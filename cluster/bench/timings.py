@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import math
+import os
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -51,6 +52,10 @@ class Timings:
         """Return a copy whose throughput includes `more_s` of work done after the last response."""
         elapsed_s = self.count / self.per_s + more_s
         return replace(self, per_s=self.count / elapsed_s)
+
+    def sustained(self, cpu_s: float, *, nodes: int) -> Self:
+        """Like `prolonged`, for CPU time that each node spends on at most one core."""
+        return self.prolonged(cpu_s / min(nodes, len(os.sched_getaffinity(0))))
 
     def measures(self, *, batch: int = 1, used_s: float | None = None) -> dict[Measure, float]:
         """Convert to a round's measures, for `batch` transactions per call and `used_s` of CPU."""

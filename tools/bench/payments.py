@@ -67,29 +67,29 @@ class SqlPayments(Generic[_Result]):
         return self._call(sql, f"{order.id}:refund", order.id, cents)
 
 
-async def _run_tasks(tasks: int, seconds: float, dsn: str) -> Timings:
+async def _run_tasks(application: payments.Application, seconds: float, dsn: str) -> Timings:
     async def call(cursor: psycopg.AsyncCursor, sql: LiteralString, *values: object) -> None:
         await cursor.execute(sql, values)
         _check(await cursor.fetchone(), values[0])
 
     async with AsyncExitStack() as opened:
         ledgers = []
-        for _ in range(tasks):
+        for _ in range(application.tasks):
             connection = await psycopg.AsyncConnection.connect(
                 dsn, autocommit=True, prepare_threshold=0, options=OPTIONS
             )
             await opened.enter_async_context(connection)
             ledgers.append(SqlPayments(partial(call, connection.cursor())))
-        return await payments.run_mix(ledgers, seconds)
+        return await payments.run_mix(ledgers, seconds, application.fee_accounts)
 
 
-def _worker_calls(_application: payments.Application, dsn: str, number: int) -> Iterator[None]:
+def _worker_calls(application: payments.Application, dsn: str, number: int) -> Iterator[None]:
     def call(sql: LiteralString, *values: object) -> None:
         _check(cursor.execute(sql, values).fetchone(), values[0])
 
     with psycopg.connect(dsn, autocommit=True, prepare_threshold=0, options=OPTIONS) as connection:
         cursor = connection.cursor()
-        yield from payments.calls(SqlPayments(call), number)
+        yield from payments.calls(SqlPayments(call), number, fee_accounts=application.fee_accounts)
 
 
 def _check(row: object, transfer_id: object) -> None:

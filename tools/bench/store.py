@@ -159,6 +159,8 @@ async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, 
     values = timings.measures(batch=batch, used_s=cpu_s(store.processes()) - before_s)
     if clients == 1 and not is_batched:
         del values[Measure.PER_S]  # implied by the latency
+    if workload in MIXES and MIXES[workload].per_s:
+        del values[Measure.PER_S]  # the rate is given
     if workload in store.throughput_only:
         del values[Measure.P50_MS], values[Measure.P99_MS]
     return values, store.notes.get(workload, "")

@@ -132,4 +132,15 @@ async def test_batches_count_until_they_are_indexed(indexing: IndexingStage) -> 
     assert {2_000.0} == {values[one, Measure.PER_S] for one in BATCHED}
     assert {500.0} == {values[one, Measure.CPU_MS_PER_1000] for one in BATCHED}
     assert 5.0 == values[Workload.STALL, Measure.WORST_MS]
-    assert 4.0 == values[Workload.PORT_64, Measure.PER_S]
+    assert 2.0 == values[Workload.PORT_64, Measure.PER_S]
+
+
+async def test_rates_include_the_remaining_work_of_the_date_index(indexing):
+    async def drain():
+        return 2.0
+
+    indexing.drain_date_indexes, recorder = drain, Recorder(lambda _line: None)
+    plan = Plan(rounds=1, workloads=frozenset({Workload.BATCHED, Workload.PORT_64}))
+    await measure_loads(indexing, plan, recorder, None)
+
+    assert [1.0, 1_000.0] == [one.value for one in recorder.figures if one.measure is Measure.PER_S]
