@@ -34,15 +34,26 @@ def spawn(
     `Popen` uses vfork. uvloop's own fork blocks the event loop for 30 ms per 500 MB of memory.
     """
     stdin, stdout, stderr = streams
-    path = os.pathsep.join(filter(None, (_PROJECT, os.environ.get("PYTHONPATH"))))
     return subprocess.Popen(  # noqa: S603 - the program is our own
         [sys.executable, "-P", "-m", module, *map(str, arguments)],  # -P: not the working directory
         stdin=stdin,
         stdout=stdout,
         stderr=stderr,
-        env={**os.environ, "PYTHONPATH": path},
+        env={**os.environ, "PYTHONPATH": _search_path()},
         start_new_session=True,  # Ctrl-C reaches only the parent, which then stops the child
     )
+
+
+def _search_path() -> str:
+    """Return a PYTHONPATH that includes this installation, in the order of our own `sys.path`.
+
+    The installation can share its directory with obsolete backports such as enum34, which must not
+    precede the standard library.
+    """
+    given = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    wanted = [_PROJECT, *map(os.path.abspath, given), str(Path(os.__file__).parent)]
+    order = [*map(os.path.abspath, sys.path), *wanted]
+    return os.pathsep.join(sorted(set(wanted), key=order.index))
 
 
 def send_to_parent(message: msgspec.Struct) -> None:
