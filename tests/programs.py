@@ -1,7 +1,8 @@
-"""The programs that some tests need in addition to the README's prerequisites."""
+"""The programs and commits that some tests need in addition to the README's prerequisites."""
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -46,7 +47,18 @@ def require_npm_packages(*names):
     return report_missing(f"{' and '.join(names)} (npm, in NODE_PATH)")
 
 
+def require_commit(commit):
+    """Skip the test if the clone lacks an earlier release, or fail the test in CI."""
+    command = ["git", "-C", Path(__file__).parent, "cat-file", "-e", commit]
+    if subprocess.run(command, capture_output=True, check=False).returncode:
+        _skip_unless_required(f"this clone lacks commit {commit}: run `git fetch --unshallow`")
+
+
 def report_missing(package):
     """Skip the test for lack of a package. CI installs every package, so the test fails there."""
+    _skip_unless_required(f"install {package}")
+
+
+def _skip_unless_required(remedy):
     end = pytest.fail if os.environ.get("BITNEXUS_TEST_REQUIRE_PROGRAMS") else pytest.skip
-    end(f"install {package}")
+    end(remedy)

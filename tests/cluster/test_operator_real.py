@@ -25,6 +25,7 @@ from tests.cluster.test_host_names_real import NAMES, Hosts
 from tests.cluster.test_host_names_real import pytestmark as needs_namespaces
 from tests.cluster.test_new_cluster_real import base
 from tests.house_rules import ROOT
+from tests.programs import require_commit
 
 __all__ = ["base"]
 
@@ -218,8 +219,7 @@ def say(text):
 @pytest.fixture
 def old_release(tmp_path_factory):
     """A virtual environment with release 0.1 installed."""
-    if subprocess.run(["git", "-C", ROOT, "cat-file", "-e", OLD_COMMIT], check=False).returncode:
-        pytest.skip(f"this clone lacks {OLD_COMMIT}")
+    require_commit(OLD_COMMIT)
     place = tmp_path_factory.mktemp("release-0.1")
     make = ["sh", "-c", OLD_ENVIRONMENT, "sh", ROOT, OLD_COMMIT]
     subprocess.run(make, cwd=place, check=True)

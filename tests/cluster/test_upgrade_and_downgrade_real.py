@@ -1,4 +1,4 @@
-"""A cluster of 0.4.0 or 0.5.0 with PostgreSQL is upgraded, downgraded and upgraded under load."""
+"""A cluster of 0.4.0 or later with PostgreSQL is upgraded, downgraded and upgraded under load."""
 
 import asyncio
 import re
@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from bitnexus import LedgerClient
-from tests.cluster.old_release import RELEASE_0_4, RELEASE_0_5, unpack_old_release
+from tests.cluster.old_release import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, unpack_old_release
 from tests.cluster.test_upgrade_from_0_3_real import verify
 from tests.cluster.test_upgrade_real import DEADLINE_S, NEW, Releases, until
 from tests.postgres_fixture import database, postgres
@@ -60,7 +60,14 @@ async def check_date_indexes(urls, hold):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("version", "commit"), [("0.4.0", RELEASE_0_4), ("0.5.0", RELEASE_0_5)])
+@pytest.mark.parametrize(
+    ("version", "commit"),
+    [
+        pytest.param("0.4.0", RELEASE_0_4, marks=pytest.mark.thorough),
+        pytest.param("0.5.0", RELEASE_0_5, marks=pytest.mark.thorough),
+        ("0.6.0", RELEASE_0_6),
+    ],
+)
 async def test_no_request_fails(tmp_path, tmp_path_factory, database, version, commit):
     old = unpack_old_release(tmp_path_factory.mktemp("release"), commit)
     releases, balances = Releases(tmp_path, database, old=old, version=version), {}

@@ -1,0 +1,15 @@
+"""The upgrade tests cannot be skipped unnoticed in CI."""
+
+import pytest
+
+from tests.cluster.old_release import unpack_old_release
+
+SKIPPED, FAILED = pytest.skip.Exception, pytest.fail.Exception
+
+
+@pytest.mark.parametrize(("required", "outcome"), [("", SKIPPED), ("1", FAILED)])
+def test_a_missing_release_names_the_remedy(tmp_path, monkeypatch, required, outcome):
+    monkeypatch.setenv("BITNEXUS_TEST_REQUIRE_PROGRAMS", required)
+    with pytest.raises((SKIPPED, FAILED), match="git fetch --unshallow") as raised:
+        unpack_old_release(tmp_path, "1" * 40)
+    assert outcome is raised.type
