@@ -1,4 +1,4 @@
-"""A ledger node, its clients and its command line. Builds on `storage` and `consensus`."""
+"""A ledger node, its protocol and its client. Builds on `storage` and `consensus`."""
 
 from __future__ import annotations
 

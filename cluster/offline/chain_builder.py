@@ -2,7 +2,7 @@
 
 Backups and all restores use this module, so none of them can produce an invalid chain. The new
 store has a commit index but no vote history. It is therefore marked as restored, and
-`node.bootstrap` accepts it only with a key that has never voted or acknowledged a block.
+`node.recovery.bootstrap` accepts it only with a key that has never voted or acknowledged a block.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ so it may be world-readable.
 
 An exposed TLS key, database password or connection string only causes a log message and an alarm.
 Container platforms and earlier versions create such files world-readable, so refusing them would
-stop working clusters. `node.identity` refuses an exposed identity key.
+stop working clusters. `node.keys.identity` refuses an exposed identity key.
 """
 
 from __future__ import annotations

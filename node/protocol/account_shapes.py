@@ -1,4 +1,4 @@
-"""The JSON responses to account requests that are not in `node.account_types`."""
+"""The JSON responses to account requests that are not in `node.protocol.account_types`."""
 
 from __future__ import annotations
 
