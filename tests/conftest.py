@@ -34,6 +34,9 @@ typer.testing._get_command = cache(typer.testing._get_command)
 # rich takes seconds to log a traceback with local variables. Nodes do not use it either.
 structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
+# A test that runs a command captures both streams, and nodes in other threads must not add to them.
+structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
+
 # A shell without job control makes background jobs ignore SIGINT, and `nohup` ignores SIGHUP.
 # Children inherit this, so programs under test would not stop on these signals.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -11,11 +11,11 @@ import time
 from typing import TYPE_CHECKING, Final, Literal, get_args
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.system.limits.line_limiter import LineLimiter
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +35,7 @@ _TRACE_FIELD: Final = re.compile(
 Only versions after 00 of `traceparent` can have further parts. Neither id needs quotes in a log.
 """
 _random: Final = random.Random()  # noqa: S311 - ids are not secret
-_log: Final = structlog.get_logger("http")
+_log: Final = get_logger("http")
 
 
 class RequestTrace(msgspec.Struct, gc=False):

@@ -15,13 +15,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
-import structlog
 
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.index import date_process
 from bitnexus.node.index.date_messages import Advance, Response
 from bitnexus.node.system.aio.child_process import ChildProcess
 from bitnexus.node.system.aio.futures import Waiters, resolver
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.index.store import remove_index
 
@@ -42,7 +42,7 @@ _DAMAGE_CODES: Final = date_process.UNUSABLE, -signal.SIGSEGV, -signal.SIGBUS, -
 """LMDB trusts its pages, so a damaged page can also end the process with a signal."""
 _RESPONSES: Final = msgspec.json.Decoder(Response)
 
-_log = structlog.get_logger("dates")
+_log = get_logger("dates")
 
 
 class DateIndexer:

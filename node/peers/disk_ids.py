@@ -81,9 +81,9 @@ class KeyReuseGuard:
         Raises:
             LostChainError: a peer has refused this data directory before.
         """
-        import structlog  # noqa: PLC0415 - offline commands import this module, and do not log
+        from bitnexus.node.system.log import get_logger  # noqa: PLC0415 - offline commands do not log
 
-        self._log = structlog.get_logger("node")
+        self._log = get_logger("node")
         self._config = config
         self._is_new = term == 0
         self._name_of = name_of

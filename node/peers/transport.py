@@ -22,7 +22,6 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import zmq
 
 from bitnexus.node.config import split_address
@@ -33,6 +32,7 @@ from bitnexus.node.peers.resolver import PeerAddress, Resolver, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub, cause_of
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from bitnexus.node.keys.identity import Identity
     from bitnexus.node.peers.resolver import ResolveFunction
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 CLUSTER_ID_BYTES: Final = 32
 """The size of the cluster id prefix. It shares the payload's frame, as each frame is encrypted."""
 MAX_PAYLOAD_BYTES: Final = 4 * 1024 * 1024

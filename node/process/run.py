@@ -18,7 +18,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import structlog
 import uvloop
 
 from bitnexus.node.api.http.credentials import Credentials
@@ -38,7 +37,7 @@ from bitnexus.node.runtime.bulk_copy import ChainCopiedError
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.allocator import keep_freed_memory
 from bitnexus.node.system.files.file_systems import network_file_system
-from bitnexus.node.system.log import configure_log
+from bitnexus.node.system.log import configure_log, get_logger
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -58,7 +57,7 @@ MOST_REPAIRS: Final = 5
 REPAIRS_WITHIN_S: Final = 3600.0
 """The window for `MOST_REPAIRS` automatic restarts. Recurring corruption needs an operator."""
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 @known_errors(includes_os_errors=True)

@@ -16,10 +16,9 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.node.member.books import CacheContents, scan_cost
 from bitnexus.node.runtime.monitors.disk_space import RESUME_BYTES
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.account_snapshot import (
     SNAPSHOT_FILE,
@@ -39,7 +38,7 @@ if TYPE_CHECKING:
     from bitnexus.node.member.books import MemberBooks
     from bitnexus.storage.chain.store import ChainStore
 
-_log = structlog.get_logger("accounts")
+_log = get_logger("accounts")
 
 MIN_ACCOUNTS: Final = 1_000
 """A smaller cache is not saved, because the chain supplies it in a fraction of a second."""

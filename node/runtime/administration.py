@@ -12,8 +12,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.changes import (
     Change,
@@ -31,6 +29,7 @@ from bitnexus.node.protocol.outcomes import (
     NoLeaderError,
     UnknownChangeError,
 )
+from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ _IN_PROCESS: Final = "(this process)"
 _REGISTER_RETRY_S: Final = 1.0
 _REGISTER_TIMEOUT_S: Final = 10.0
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.node.member.channel import Channel
@@ -25,6 +24,7 @@ from bitnexus.node.proofs.quorum import Quorum, voters_at
 from bitnexus.node.proofs.signed_head import approval_text, is_valid_signature, note_of
 from bitnexus.node.system.aio.futures import Waiters, uninterrupted
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ APPROVALS_FILE: Final = "approvals.json"
 EXCHANGE_S: Final = 3.0
 """How long after a change `wait_exchanged` waits for the signatures of a majority."""
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 @dataclass(slots=True)

@@ -8,16 +8,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.runtime.time_base import SavedTimeBase, TimeBase
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 CLOCK_FILE: Final = "clock.json"
 CHECK_INTERVAL_S: Final = 1.0

@@ -18,7 +18,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.accounts.ranges import records_fault
 from bitnexus.consensus.block import (
@@ -62,6 +61,7 @@ from bitnexus.node.recovery.startup_repair.blocks import hard_state_after
 from bitnexus.node.runtime.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import Waiters, uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import NoSpaceError
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ SLOW_REPLY_S: Final = 1.0
 MAX_FAILURES: Final = 6
 """After this many failed batches in a row, the ordinary catch-up continues."""
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 class ChainCopiedError(Exception):

@@ -14,8 +14,8 @@ from collections import deque
 from typing import TYPE_CHECKING, NoReturn, Protocol
 
 import psycopg
-import structlog
 
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.postgres.checkpoint import (
     BlockReader,
@@ -51,7 +51,7 @@ RATE_S = 10.0
 """The averaging window of `rows_per_second`."""
 
 
-_log = structlog.get_logger("checkpointer")
+_log = get_logger("checkpointer")
 
 
 class CheckpointSource(BlockReader, Protocol):

@@ -15,7 +15,6 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
-import structlog
 
 from bitnexus.node.protocol.outcomes import BackupStatus
 from bitnexus.node.recovery.repository.messages import (
@@ -26,6 +25,7 @@ from bitnexus.node.recovery.repository.messages import (
     Unreachable,
 )
 from bitnexus.node.system.aio.child_process import ChildProcess
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,7 +48,7 @@ ALARM_MARGIN_S: Final = 60
 _REPORTS: Final[msgspec.json.Decoder[Report]] = msgspec.json.Decoder(Report)
 _PROGRAM: Final = "bitnexus.node.recovery.repository.process"
 
-_log = structlog.get_logger("backup")
+_log = get_logger("backup")
 
 
 class ContinuousBackup:

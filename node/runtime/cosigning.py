@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import structlog
 from msgspec.structs import replace
 
 from bitnexus.node.books.period_reads import dated_period, read_period
@@ -37,6 +36,7 @@ from bitnexus.node.proofs.shapes import MAX_PAGE_ENTRIES, Proof, StatementPage
 from bitnexus.node.proofs.signed_head import is_valid_signature, note_of, parse_head
 from bitnexus.node.protocol.outcomes import LedgerError
 from bitnexus.node.system.aio.futures import Waiters
+from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 from bitnexus.storage.errors import StorageError
 
@@ -62,7 +62,7 @@ _KEPT_NOTES: Final = 256
 _MAX_REQUESTS_PER_PEER: Final = 64
 _CONCURRENT_PERIODS: Final = 2
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 @dataclass(slots=True)

@@ -13,9 +13,8 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
-import structlog
-
 from bitnexus.node.recovery.startup_repair.from_copies import copy_names, read_copies
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
 
 if TYPE_CHECKING:
@@ -33,7 +32,7 @@ ARCHIVE_PAUSE_S: Final = 1.0
 ARCHIVE_RETRY_S: Final = 15.0
 """The delay before the copies are asked for the same block again."""
 
-_log = structlog.get_logger("repairs")
+_log = get_logger("repairs")
 
 
 class DamageHandler:

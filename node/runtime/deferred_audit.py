@@ -13,13 +13,12 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.runtime.job_meter import JobMeter
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainInvariantError, DamagedBlockError, IndexMismatchError
 
 if TYPE_CHECKING:
@@ -41,7 +40,7 @@ STALLED_S: Final = 120
 """Longer than the `REPAIR_TRIES` of one range, and than a range takes on a busy machine."""
 _NICENESS: Final = 10
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 class DeferredAudit:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import structlog
-
 from bitnexus.consensus.ready import Role
+from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
@@ -14,7 +13,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import BlockRejection, MemberId
     from bitnexus.consensus.raft import Raft
 
-_log = structlog.get_logger("raft")
+_log = get_logger("raft")
 
 
 class ElectionLog:

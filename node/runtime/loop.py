@@ -13,8 +13,6 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-import structlog
-
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.messages import InvalidMessageError, decode_message, encode_message
 from bitnexus.node.member.block_repair import Reread
@@ -29,6 +27,7 @@ from bitnexus.node.runtime.monitors.disk_space import DiskSpaceMonitor
 from bitnexus.node.runtime.writer import WriterThread
 from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.node.system.aio.futures import Waiters
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StoreReplacedError
 
 if TYPE_CHECKING:
@@ -46,7 +45,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.lmdb.environment import Room
 
 Value = TypeVar("Value")
-_log = structlog.get_logger("loop")
+_log = get_logger("loop")
 
 NANOS_PER_MICRO: Final = 1_000
 MICROS_PER_SECOND: Final = 1_000_000

@@ -11,10 +11,9 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.consensus.quorum import majority_of
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -28,7 +27,7 @@ POLL_S: Final = 0.1
 REPORT_POLLS: Final = 30
 """The polls within which a connected member sends its first report, unless it is version 0.1."""
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 class PromotionGuard:

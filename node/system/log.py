@@ -15,7 +15,7 @@ import sys
 import threading
 from collections import deque
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, cast
 
 import structlog
 
@@ -102,6 +102,30 @@ class LogQueue(io.TextIOBase):
                 data = data[os.write(self._descriptor, data) :]
             except BlockingIOError:  # another process may have set O_NONBLOCK on a shared pipe
                 select.select([], [self._descriptor], [])
+
+
+class _Logger:
+    """Avoids the default of structlog, which would print to an application's standard output."""
+
+    def __init__(self, name: str) -> None:
+        self._configured = structlog.get_logger(name)
+        self._fallback = structlog.wrap_logger(
+            logging.getLogger(f"bitnexus.{name.removeprefix('bitnexus.')}"),
+            processors=[
+                structlog.stdlib.filter_by_level,
+                structlog.processors.format_exc_info,
+                _escape_controls,
+                structlog.processors.LogfmtRenderer(key_order=["event"]),
+            ],
+        )
+
+    def __getattr__(self, method: str) -> object:
+        return getattr(self._configured if structlog.is_configured() else self._fallback, method)
+
+
+def get_logger(name: str) -> structlog.typing.FilteringBoundLogger:
+    """Return a logger that uses structlog's configuration if there is one, or else `logging`."""
+    return cast("structlog.typing.FilteringBoundLogger", _Logger(name))
 
 
 def configure_log() -> LogQueue:

@@ -69,7 +69,7 @@ class MemoryNodes(HttpNodes):
             api=ApiContext(node, _NO_EXPLORER, b"", EventFeed(node)),
         )
         service.reading = _NoReadLimit(service.api.fair)
-        service.slow_requests.threshold_s = float("inf")  # the log would go to the test's output
+        service.slow_requests.threshold_s = float("inf")  # tests can move the clock
         self._http = _MemoryHttpClient(service, token.text)
 
     async def exchange(

@@ -3,11 +3,9 @@
 import asyncio
 import itertools
 import shlex
-import sys
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 
 import pytest
-import structlog
 
 from bitnexus import Ledger
 from bitnexus.testing import MemoryLedger
@@ -68,9 +66,6 @@ def _serve(tmp_path_factory):
             started.set_result(Served(books))
             await asyncio.wrap_future(stopped)
 
-    # By default the nodes log to `sys.stdout`, which a running command captures as its own output.
-    before = structlog.get_config()["logger_factory"]
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
     with ThreadPoolExecutor(1) as thread:
         running = thread.submit(asyncio.run, serve())
         try:
@@ -78,7 +73,6 @@ def _serve(tmp_path_factory):
         finally:
             stopped.set_result(None)
             running.result()
-            structlog.configure(logger_factory=before)
 
 
 @pytest.fixture

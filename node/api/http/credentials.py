@@ -10,12 +10,11 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-import structlog
-
 from bitnexus.node.api.http.tls import tls_context
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import changes_between, clients_digest, load_clients
 from bitnexus.node.keys.file_modes import open_files, refuse_world_writable
+from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.keys.access import ApiClient
 
-_log: Final = structlog.get_logger("node")
+_log: Final = get_logger("node")
 _Value = TypeVar("_Value")
 
 

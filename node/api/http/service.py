@@ -13,7 +13,6 @@ from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
-import structlog
 
 from bitnexus.node.api.account_reads import read_account, wants_newest
 from bitnexus.node.api.authorization import UNKNOWN_CLIENT, require_user
@@ -72,6 +71,7 @@ from bitnexus.node.runtime.audit_log import log_denial
 from bitnexus.node.system.limits.buffer_limits import ByteBudget
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit
 from bitnexus.node.system.limits.line_limiter import LineLimiter
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -108,7 +108,7 @@ _OTHER_CLUSTER: Final = error_reply(
 
 _FAILED: Final = "a request failed with an internal error"
 
-_log: Final = structlog.get_logger(__name__)
+_log: Final = get_logger(__name__)
 
 
 class RequestContext(msgspec.Struct, frozen=True):

@@ -18,8 +18,6 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.node.api.http.listener import Acceptor, listen
 from bitnexus.node.api.zmq_port.connection import PortConnection
 from bitnexus.node.api.zmq_port.curve import KeyPair
@@ -30,6 +28,7 @@ from bitnexus.node.protocol.client_keys import parse_key
 from bitnexus.node.system.aio.failure_guard import Guard
 from bitnexus.node.system.limits.buffer_limits import ByteBudget, source_of, unread_beyond
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -37,7 +36,7 @@ if TYPE_CHECKING:
     from bitnexus.node.keys.identity import Identity
     from bitnexus.node.runtime.node import Node
 
-_log: Final = structlog.get_logger("client_port")
+_log: Final = get_logger("client_port")
 _CLOSE_S: Final = 1.0
 
 

@@ -16,14 +16,13 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NoReturn
 
-import structlog
-
 from bitnexus.node.proofs.cosignatures import verify_cosignatures
 from bitnexus.node.proofs.errors import NotWitnessedError
 from bitnexus.node.proofs.signed_head import HeadError, key_id, parse_head, signature_line
 from bitnexus.node.proofs.witness.client import WitnessError
 from bitnexus.node.proofs.witness.protocol import MAX_SIGNATURES, SIZE_LINE, encode_submission
 from bitnexus.node.protocol.outcomes import LedgerError
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -49,7 +48,7 @@ _ADVICE: Final[dict[int, str]] = {
     HTTPStatus.UNPROCESSABLE_ENTITY: _FORK,
 }
 
-_log = structlog.get_logger("witness")
+_log = get_logger("witness")
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,6 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.merkle import EMPTY_ROOT, verify_consistency
 from bitnexus.node.config import ConfigError, error_in, read_toml
@@ -36,6 +35,7 @@ from bitnexus.node.proofs.signed_head import (
 )
 from bitnexus.node.proofs.witness.protocol import FORK_FORMAT, SIZE_TYPE, Fork, decode_submission
 from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,7 +53,7 @@ C2SP tlog-witness allows a delay of one hour. Saving every cosignature would let
 a head force a disk write.
 """
 
-_log = structlog.get_logger("witness")
+_log = get_logger("witness")
 
 
 class Response(NamedTuple):

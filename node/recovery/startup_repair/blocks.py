@@ -16,14 +16,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import structlog
-
 from bitnexus.consensus.append_entries import ContradictionError
 from bitnexus.consensus.block import InvalidBlockError, decode_block, verify_block
 from bitnexus.consensus.elections import later_term
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.messages import BlocksRequest
 from bitnexus.consensus.ready import HardState
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
@@ -33,7 +32,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import BlocksReply
     from bitnexus.storage.chain.store import ChainStore
 
-_log = structlog.get_logger("healing")
+_log = get_logger("healing")
 
 
 class DamagedBlocks:

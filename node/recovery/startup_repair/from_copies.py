@@ -7,8 +7,6 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.consensus.block import decode_block
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.recovery.repository.errors import (
@@ -17,6 +15,7 @@ from bitnexus.node.recovery.repository.errors import (
     RepositoryError,
 )
 from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -28,7 +27,7 @@ REPOSITORY_TIMEOUT_S: Final = 60.0
 MAX_BLOCKS: Final = 64
 """The number of blocks that one attempt reads from the repository, which bounds its memory."""
 
-_log = structlog.get_logger("repairs")
+_log = get_logger("repairs")
 
 
 def copy_names(config: NodeConfig) -> tuple[str, ...]:

@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import psycopg
-import structlog
 
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.postgres.read import StoredBlockError, open_checkpoints, stored_block
 from bitnexus.storage.postgres.schema import CheckpointError
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
 
-_log = structlog.get_logger("repairs")
+_log = get_logger("repairs")
 
 
 async def read_archive(dsn: str, indexes: Sequence[int], offer: Callable[[Block], object]) -> None:

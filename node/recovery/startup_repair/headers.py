@@ -16,13 +16,13 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.append_entries import ContradictionError
 from bitnexus.consensus.block import InvalidBlockError, decode_block
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.messages import BlocksRequest
 from bitnexus.node.recovery.startup_repair.blocks import hard_state_after, verify_committed
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import BlocksReply
     from bitnexus.storage.chain.salvage import Salvage
 
-_log = structlog.get_logger("healing")
+_log = get_logger("healing")
 
 
 class DamagedHeaders:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import structlog
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 DAY_S: Final = 86_400
 WARNING_DAYS: Final = (30, 7, 0)
 """Days before expiry at which a warning is logged. The alarm starts at the first value."""

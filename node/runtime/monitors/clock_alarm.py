@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import structlog
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from bitnexus.consensus.raft import Raft
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 _MICROS_PER_SECOND: Final = 1_000_000
 CHAIN_AHEAD_S: Final = 5
 """The alarm threshold. It exceeds normal clock skew plus the replication delay of a block."""

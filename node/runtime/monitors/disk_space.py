@@ -16,10 +16,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.node.config import NODE_FILE, ConfigError, load_config
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.chain.store import ChainStore
     from bitnexus.storage.lmdb.environment import Room
 
-_log = structlog.get_logger("room")
+_log = get_logger("room")
 
 CHECK_INTERVAL_S: Final = 1.0
 CHECK_BYTES: Final = 1 << 20

@@ -6,9 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
-import structlog
-
 from bitnexus.node.system.files.saved_alarms import HALTING_CODES, load_alarms, save_alarm
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageFailedError, StoreReplacedError
 
 if TYPE_CHECKING:
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 
 RETRY_S: Final = 1.0
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 class HaltGuard:

@@ -15,8 +15,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
-import structlog
-
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.node.peers.history_probe import (
     SPLIT_BRAIN,
@@ -31,6 +29,7 @@ from bitnexus.node.proofs.signed_head import is_valid_signature
 from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.recovery.repository.recoveries import RECOVERIES, save_evidence
 from bitnexus.node.system.aio.futures import resolver, uninterrupted
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -51,7 +50,7 @@ FIRST_BACKUP_S: Final = 5.0
 """How long the start of a node waits for its backup process to read the repository."""
 _SOCKET_TIMEOUT_S: Final = 5.0
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 class HistoryMonitor:

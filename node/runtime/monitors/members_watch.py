@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import structlog
 
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.config import split_address
@@ -26,6 +25,7 @@ from bitnexus.node.protocol.outcomes import HealthSummary, MemberHealth, MemberS
 from bitnexus.node.runtime.histogram import Histogram
 from bitnexus.node.runtime.monitors.write_spread import WriteSpread, runnable_s
 from bitnexus.node.system.files.saved_alarms import HALTING_CODES
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from bitnexus.node.member.replica import Replica
     from bitnexus.node.peers.report import Report
 
-_log = structlog.get_logger("members")
+_log = get_logger("members")
 
 CHECK_INTERVAL_S: Final = 1.0
 SILENT_S: Final = 3.0

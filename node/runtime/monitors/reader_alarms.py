@@ -9,9 +9,8 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.node.system.aio.futures import cancelled
+from bitnexus.node.system.log import get_logger
 from bitnexus.storage.lmdb.readers import ReaderWatch
 
 if TYPE_CHECKING:
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 
     from bitnexus.storage.lmdb.readers import Read
 
-_log = structlog.get_logger("readers")
+_log = get_logger("readers")
 PAUSE_S: Final = 5.0
 
 

@@ -20,12 +20,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-import structlog
-
 from bitnexus.node.peers.history_probe import SPLIT_BRAIN
 from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.system.aio.futures import resolver, uninterrupted
 from bitnexus.node.system.files.recovery_marker import marked_copies
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -42,7 +41,7 @@ READ_S: Final = {"backup_repository": 5.0, "postgres_dsn": 1.0}
 _MAX_READS: Final = 3
 """The reads per comparison. The second result can still predate the node's catch-up."""
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 
 class ChainCopy(Protocol):

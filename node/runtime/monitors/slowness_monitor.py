@@ -11,13 +11,12 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.member.heartbeat_repeater import MAX_STALL_US
 from bitnexus.node.peers.report import Delays
 from bitnexus.node.runtime.monitors.delay_meter import STALL_BUDGET_US, STALLING_US
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.peers.report import Report
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 CHECK_INTERVAL_S: Final = 1.0
 SLOW_S: Final = 10.0

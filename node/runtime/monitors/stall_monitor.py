@@ -11,9 +11,8 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-import structlog
-
 from bitnexus.consensus.membership.changes import ChangeError
+from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
 
-_log = structlog.get_logger("node")
+_log = get_logger("node")
 
 CHECK_INTERVAL_S: Final = 1.0
 STALL_CHECKS: Final = 10
