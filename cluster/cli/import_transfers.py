@@ -1,4 +1,4 @@
-"""`bitnexus import`: decides which rows to record as transfers, and records them oldest first."""
+"""`bitnexus import`: applies the options to each step of an import, and reports the results."""
 
 from __future__ import annotations
 
@@ -15,20 +15,23 @@ from uuid import UUID
 import msgspec
 import typer
 
+from bitnexus.cluster.bookkeeping.imports.accounts import NO_CURRENCY, ImportAccounts
 from bitnexus.cluster.bookkeeping.imports.balances import exact_sum
-from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_table
-from bitnexus.cluster.bookkeeping.imports.former import match_former_readings, misdated_rows
-from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, add_kept_attempts, may_use_id
-from bitnexus.cluster.bookkeeping.imports.lookups import for_each, read_rights
-from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, doubt_undated, last_copy
+from bitnexus.cluster.bookkeeping.imports.former import misdated_rows
+from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, may_use_id
+from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions, file_options
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
 from bitnexus.cluster.bookkeeping.imports.totals import Totals
+from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
+from bitnexus.cluster.bookkeeping.imports.transfer_recording import TransferRecorder
 from bitnexus.cluster.bookkeeping.imports.transfers import (
     Attempt,
     PostedEntries,
@@ -53,7 +56,6 @@ from bitnexus.cluster.cli.submit_options import TransfersRequest
 from bitnexus.cluster.cli.submit_report import ImportReport, reading
 from bitnexus.cluster.cli.submit_table import TableImport
 from bitnexus.cluster.cli.write_options import SigningOptions
-from bitnexus.consensus.accounts.amounts import canonical_amount, to_units
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import NotFoundError
@@ -62,7 +64,6 @@ from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import encode_transfer
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.operations import open_operation
-from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.shapes import NewTransaction
 
 if TYPE_CHECKING:
@@ -73,16 +74,11 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
     from bitnexus.cluster.bookkeeping.imports.tables import Table
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Account, Transfer
+    from bitnexus.node.protocol.account_types import Transfer
     from bitnexus.node.protocol.input.account_requests import NewTransfer
 
-_BATCH_BYTES: Final = 256 << 10
-"""Staged rows of this size fit into an ordered batch of 1 MiB. Signed batches are smaller."""
-_NO_CURRENCY: Final = "UNKNOWN"
-"""Stands in for a row's currency until the accounts are read."""
 _SHOWN_ACCOUNTS: Final = 10
 _SHOWN_ROWS: Final = 3
-_DECLINED: Final = Match(None)
 
 
 @with_options(timeout=30.0)
@@ -178,29 +174,19 @@ class TransferImport(TableImport):
         options: TransferOptions,
     ) -> None:
         self.summary = Summary()
-        self.declined: dict[int, Attempt] = {}
-        """The rows whose latest attempt was declined."""
-        self._undone: dict[int, Attempt] = {}
-        """The rows whose latest attempt was undone. They are new, but need their next key."""
         self._ids = IdColumn(table, is_kept=request.keep_ids)
-        self._spent_ids: set[int] = set()
-        """The rows whose value in the column `id` already identifies a transfer."""
+        self._accounts = ImportAccounts()
         self._wanted = request
         self._statement_of = options.account
         """The account of a bank statement, or None for a list of transfers."""
         self._fee_account = options.fee_account
-        self._scratch = scratch
         self._days: set[str] = set()
-        self._currencies: dict[str, str] = {}
-        self._missing: list[str] = []
         self._is_descending = True
         """Whether no row has a later date than the row above it."""
         self._ends = "", ""
         """The dates of the file's first and last row."""
         self._history: History | None = None
         self._plan: Plan | None = None
-        self._reversed = 0
-        """How many known rows were reversed without `--undo`."""
         self._drift = Decimal(0)
         """What other clients added to the closing balance while the rows were recorded."""
         self._results: list[tuple[int, object]] = []
@@ -212,6 +198,19 @@ class TransferImport(TableImport):
             detail = "--fee-account needs a column of fees. Pass `--fee COLUMN`"
             raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
         super().__init__(table, scratch, request, report)
+        self._matcher = TransferMatcher(
+            table,
+            self.staging,
+            scratch,
+            statement_of=options.account,
+            has_ids=bool(self._ids.name),
+            keeps_ids=request.keep_ids,
+        )
+
+    @property
+    def declined(self) -> dict[int, Attempt]:
+        """The rows whose latest attempt was declined."""
+        return self._matcher.declined
 
     @property
     def moves_opening(self) -> bool:
@@ -228,7 +227,12 @@ class TransferImport(TableImport):
         await self._keep_recorded_dates(ledger)
         posted = PostedEntries(has_unique_references=self._table.has_unique_references)
         await posted.read(ledger, {row.account for row in self._rows()} & existing, self._days)
-        matches = await self._match(ledger, posted)
+        matches = await self._matcher.match(
+            ledger,
+            posted,
+            set(self._accounts.missing),
+            retries_declined=self._wanted.retry_declined,
+        )
         await self._choose_copy(ledger, matches)
         self.matches, self._is_compared = matches, True
         is_chance = False
@@ -237,7 +241,7 @@ class TransferImport(TableImport):
         if not is_chance:
             self._resolve()
         for line in list(self.declined):
-            if matches.known.get(line, _DECLINED) != _DECLINED:
+            if matches.known.get(line, DECLINED) != DECLINED:
                 del self.declined[line]  # a similar transfer stands in for it
             elif self._wanted.retry_declined:
                 matches.known.pop(line, None)
@@ -249,8 +253,8 @@ class TransferImport(TableImport):
             raise
         if self._ids.name:
             self._warn_of_replaced_ids()
-        for name in self._missing if self._wanted.dry_run else ():
-            self._report.note(f"would open {name} in {self._currencies[name]}")
+        for name in self._accounts.missing if self._wanted.dry_run else ():
+            self._report.note(f"would open {name} in {self._accounts.currencies[name]}")
 
     def show_if_unconfirmed(self) -> None:
         """Print the first new rows if no independent figure confirms how the file was read."""
@@ -265,24 +269,23 @@ class TransferImport(TableImport):
 
     async def record(self, ledger: LedgerClient, *, signatures: int) -> None:
         """Open the missing accounts, and record the new rows, one ordered batch at a time."""
-        for name in self._missing:
-            currency = self._currencies[name]
+        for name in self._accounts.missing:
+            currency = self._accounts.currencies[name]
             await ledger.open_account(name, currency=currency, floor=self._floor)
             self._report.note(f"opened {name} in {currency}")
         if self._plan is not None and self._history is not None:
             for row in self._plan.before:
-                await self._record_opening(ledger, row, self._history.version)
+                await self._recorder.record_opening(ledger, row, self._history.version)
         known = deque(sorted(self.matches.known))
         self.summary.known = len(self.matches.known.keys() - self.declined.keys())
         self.summary.skipped = len(self.staging.skipped)
         entries = (one.entry for one in self._oldest_first() if one.row not in self.matches.known)
         try:
             with progress_bar("import", total=self.new_count) as move:
-                for batch in batches(entries, _BATCH_BYTES // (1 + signatures)):
-                    transfers = await ledger.transfers(map(self._document, batch))
-                    for entry, transfer in zip(batch, transfers, strict=True):
-                        self._show_known(known, entry.line)
-                        self._note(entry.line, transfer)
+                async for results in self._recorder.record_rows(ledger, entries, signatures):
+                    for line, transfer in results.items():
+                        self._show_known(known, line)
+                        self._note(line, transfer)
                     move(self.summary.recorded)
                     if not self._is_newest_first:
                         self._print_results()
@@ -291,7 +294,7 @@ class TransferImport(TableImport):
             self._print_results()
         # Until the rows are recorded, the account may lack the funds for this step.
         for row in self._plan.after if self._plan else ():
-            await self._record_opening(ledger, row, None)
+            await self._recorder.record_opening(ledger, row, None)
         if self._statement_of and self._history and self._plan and self._table.periods:
             account = await ledger.account(self._statement_of, at=self._history.last, by="date")
             lacking = exact_sum(row.amount for row in self._rows() if row.line in self.declined)
@@ -332,6 +335,10 @@ class TransferImport(TableImport):
             detail = f"the ledger declined {counted(len(notes), 'row')}"
             advice = "Remove the cause, and run the command again with `--retry-declined`."
             raise CommandError(f"{self._report.file}: {detail}. {advice}", ExitCode.DECLINED)
+
+    @cached_property
+    def _recorder(self) -> TransferRecorder:
+        return TransferRecorder(self._matcher, self._accounts, self._mark, self._copy)
 
     @cached_property
     def _mark(self) -> str:
@@ -376,7 +383,7 @@ class TransferImport(TableImport):
             detail = "the amount is negative. For a bank statement, pass `--account NAME`"
             return Fault(record.row, detail)
         try:
-            encode_transfer(row.transfer(_NO_CURRENCY))
+            encode_transfer(row.transfer(NO_CURRENCY))
             if identifier := self._ids.read(record):
                 staged.payload["id"] = identifier
         except (CellError, InvalidTransactionError) as error:
@@ -391,20 +398,15 @@ class TransferImport(TableImport):
         return (Row.of(one.entry) for one in self.staging.rows(copy))
 
     def _document(self, entry: Entry) -> NewTransfer:
-        row, last = Row.of(entry), self.declined.get(entry.line) or self._undone.get(entry.line)
-        new = row.transfer(self._currency_of(row), last.number + 1 if last else 0, self._mark)
-        return msgspec.structs.replace(new, id=row.id, key=None) if self._sends_id(row) else new
-
-    def _sends_id(self, row: Row) -> bool:
-        return self._wanted.keep_ids and not self._copy and row.line not in self._spent_ids
+        return self._recorder.request(entry)
 
     def _warn_of_replaced_ids(self) -> None:
         """Report the rows that have or will get a derived id instead of their own id."""
 
         def has_its_id(row: Row) -> bool:
             if (match := self.matches.known.get(row.line)) is None:
-                return self._sends_id(row)
-            return match == _DECLINED or match.identifier == id_to_bytes(row.id or "")
+                return self._matcher.sends_id(row, self._copy)
+            return match == DECLINED or match.identifier == id_to_bytes(row.id or "")
 
         lines = [row.line for row in self._rows() if row.id and not has_its_id(row)]
         if lines and not self._wanted.keep_ids:
@@ -421,7 +423,7 @@ class TransferImport(TableImport):
             )
 
     def _conflict_advice(self) -> str:
-        if self._spent_ids.isdisjoint(self.matches.conflicts):
+        if self._matcher.spent_ids.isdisjoint(self.matches.conflicts):
             return super()._conflict_advice()
         return (
             ". If these are new transfers whose ids are equal only by chance, rename the column "
@@ -429,14 +431,11 @@ class TransferImport(TableImport):
             "pass `--similar skip` to omit these rows."
         )
 
-    def _currency_of(self, row: Row) -> str:
-        return self._currencies.get(row.account) or self._currencies.get(row.other, _NO_CURRENCY)
-
     def _sample(self, entry: Entry) -> NewTransaction:
         row = Row.of(entry)
-        new = msgspec.structs.replace(row, fee=Decimal(0)).transfer(self._currency_of(row))
+        new = msgspec.structs.replace(row, fee=Decimal(0)).transfer(self._accounts.currency_of(row))
         amount = new.amount if self._statement_of is None else f"{row.amount:f}"
-        currency = None if new.currency == _NO_CURRENCY else new.currency
+        currency = None if new.currency == NO_CURRENCY else new.currency
         fields = {"date": row.date, "amount": amount, "currency": currency, "memo": row.memo}
         fields["fee"] = f"{row.fee:f} to {row.fee_account}" if row.fee else None
         payload = {name: value for name, value in fields.items() if value}
@@ -465,42 +464,34 @@ class TransferImport(TableImport):
 
     async def _check_accounts(self, ledger: LedgerClient, rights: Rights) -> set[str]:
         """Check that every amount fits its accounts. Return the accounts that could be read."""
-        accounts: dict[str, Account] = {}
-
-        async def look_up(name: str) -> None:
-            try:
-                accounts[name] = await ledger.account(name)
-            except NotFoundError:
-                self._missing.append(name)
-
         names = {name for row in self._rows() for name in row.accounts}
         names |= {self._wanted.opening_from} if names and self._wanted.opening_from else set()
-        await for_each(filter(rights.allows, names), look_up)
-        self._missing.sort()
-        if self._missing and not self._wanted.open_accounts:
-            shown = ", ".join(map(repr, self._missing[:_SHOWN_ACCOUNTS]))
-            detail = f"the ledger lacks {counted(len(self._missing), 'account')}: {shown}"
+        await self._accounts.read(ledger, filter(rights.allows, names))
+        if self._accounts.missing and not self._wanted.open_accounts:
+            shown = ", ".join(map(repr, self._accounts.missing[:_SHOWN_ACCOUNTS]))
+            detail = f"the ledger lacks {counted(len(self._accounts.missing), 'account')}: {shown}"
             advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
-            advice += self._new_account_advice() * (self._statement_of in self._missing)
+            advice += self._new_account_advice() * (self._statement_of in self._accounts.missing)
             raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
         if (
-            self._missing
+            self._accounts.missing
             and (self._floor or "-").startswith("-")
             and "manage" not in rights.may
             and not {"transfer", "administer"} <= set(rights.may)
         ):
             detail = "opening an account below a floor of 0 needs the right `manage`"
             raise CommandError(f"{detail}. Pass `--floor 0`.", ExitCode.NOT_ALLOWED)
-        self._currencies = {name: one.currency for name, one in accounts.items()}
-        misfits = ((row.line, self._misfit(row, accounts)) for row in self._rows())
+        misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
         if faults := [Fault(line, detail) for line, detail in misfits if detail]:
             self._report.refuse(faults, ExitCode.INPUT)
-        for name in self._missing:  # validate each account before the first is opened
-            default = self._currencies.get(self._statement_of or "", _NO_CURRENCY)
+        for name in self._accounts.missing:  # validate each account before the first is opened
+            default = self._accounts.currencies.get(self._statement_of or "", NO_CURRENCY)
             open_operation(
-                name, currency=self._currencies.setdefault(name, default), floor=self._floor
+                name,
+                currency=self._accounts.currencies.setdefault(name, default),
+                floor=self._floor,
             )
-        return set(accounts)
+        return set(self._accounts.existing)
 
     def _new_account_advice(self) -> str:
         """Return the other options that a statement needs if its account is new."""
@@ -511,23 +502,6 @@ class TransferImport(TableImport):
             advice += " Also pass `--opening-from ACCOUNT` to record the file's opening balance."
         return advice
 
-    def _misfit(self, row: Row, accounts: dict[str, Account]) -> str | None:
-        """Return why a row does not fit its accounts. A missing account gets the row's currency."""
-        names = row.accounts
-        currency = row.currency or next(filter(None, map(self._currencies.get, names)), None)
-        if currency is None:
-            return "the currency is unknown. Pass `--currency =EUR` or another code"
-        for name in names:
-            if (own := self._currencies.setdefault(name, currency)) != currency:
-                return f"the amount is in {currency}, but account {name!r} is in {own}"
-            decimals = accounts[name].decimals if name in accounts else DECIMALS.get(currency)
-            if decimals is None and name in self._missing:
-                return f"{currency} has no standard decimals, so open account {name!r} first"
-            for amount in (row.amount, row.fee) if decimals is not None else ():
-                if to_units(canonical_amount(f"{amount:f}"), decimals or 0) is None:
-                    return f"{amount:f} has more than the {decimals} decimals of account {name!r}"
-        return None
-
     async def _keep_recorded_dates(self, ledger: LedgerClient) -> None:
         """Report the rows that are recorded on another day, and use that day for the period."""
         if days := await misdated_rows(ledger, self._table, self._rows()):
@@ -537,60 +511,6 @@ class TransferImport(TableImport):
                 f"{min(days)} on {days[min(days)]}. To correct the dates, reverse that import with "
                 "`--undo`, and import the file again."
             )
-
-    async def _match(self, ledger: LedgerClient, posted: PostedEntries) -> Matches:
-        """Classify the rows. A declined row is known, as `_DECLINED`."""
-        matches = Matches()
-        for one in self.staging:
-            row = Row.of(one.entry)
-            place = row.account, row.id_of()
-            if not (one.has_own_id or posted.is_reversed(*place)) and (
-                match := posted.take(*place)
-            ):
-                matches.known[row.line] = match
-        attempts = await self._attempts(ledger, matches)
-        self._undone = {line: one for line, one in attempts.items() if one.is_undone}
-        recorded = attempts.keys() - self._undone.keys()
-        for one in (one for one in self.staging if one.row in recorded):
-            row, transfer = Row.of(one.entry), attempts[one.row].transfer
-            if transfer.status == "declined":
-                self.declined[row.line] = attempts[row.line]
-                continue
-            self._reversed += transfer.status == "reversed"
-            match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
-            is_changed = (one.has_own_id or row.line in self._spent_ids) and not row.equals(
-                transfer
-            )
-            (matches.conflicts if is_changed else matches.known)[row.line] = match
-        if self._statement_of not in self._missing:
-            await match_former_readings(ledger, self._table, self._scratch, self._rows, matches)
-            for match in matches.known.values():
-                if match.identifier is not None and self._statement_of is not None:
-                    posted.take(self._statement_of, uuid_text(match.identifier))
-        for row in self._rows():
-            if row.line in matches.known or row.line in matches.conflicts:
-                continue
-            is_sent = row.line not in self.declined or self._wanted.retry_declined
-            if near := is_sent and posted.take_near(row, needs_other=self._statement_of is None):
-                (matches.known if near[1] else matches.similar)[row.line] = near[0]
-        doubt_undated(self._table, self.staging, matches)
-        for line in self.declined.keys() - matches.similar.keys():
-            matches.known.setdefault(line, _DECLINED)
-        return matches
-
-    async def _attempts(self, ledger: LedgerClient, matches: Matches) -> dict[int, Attempt]:
-        """Look up the rows that are not known yet, under their derived ids and the file's ids."""
-        missing = set(self._missing)  # their rows cannot be recorded under derived ids
-        rows = (row for row in self._rows() if missing.isdisjoint((row.account, row.debited)))
-        attempts = await latest_attempts(
-            ledger, (row for row in rows if row.line not in matches.known)
-        )
-        is_kept = self._wanted.keep_ids
-        if self._ids.name:
-            rows = (row for row in self._rows() if is_kept or set(row.accounts) - missing)
-            rows = (row for row in rows if row.line not in matches.known)
-            self._spent_ids = await add_kept_attempts(ledger, rows, attempts, is_kept=is_kept)
-        return attempts
 
     async def _check_duplicates(self, ledger: LedgerClient, account: str) -> bool:
         """Raise CommandError if another writer appears to have recorded the new rows.
@@ -628,25 +548,20 @@ class TransferImport(TableImport):
                 return  # Only `--again` records an undone copy again.
         await super()._choose_copy(ledger, matches)
         if self._copy:  # the declines of an earlier copy no longer count
-            attempts = (await latest_attempts(ledger, self._rows(self._copy))).items()
-            self._undone = {line: one for line, one in attempts if one.is_undone}
-            for line in self._undone:
-                matches.known.pop(line, None)
-            self.declined = {line: one for line, one in attempts if one.transfer.reason}
-            matches.known |= dict.fromkeys(self.declined, _DECLINED)
+            await self._matcher.match_copy(ledger, matches, self._copy)
 
     async def _reconcile(
         self, ledger: LedgerClient, posted: PostedEntries, *, is_readable: bool
     ) -> None:
         """Check the statement against the account's history. Raises CommandError."""
         name, periods, source = self._statement_of, self._table.periods, self._wanted.opening_from
-        is_known = name is not None and (is_readable or name in self._missing)
+        is_known = name is not None and (is_readable or name in self._accounts.missing)
         if source is not None and self.staging.count and not (is_known and periods):
             detail = "--opening-from needs a bank statement with a running balance. Omit the option"
             raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
         if name is None or not is_known:
             return
-        currency, known = self._currencies[name], self.matches.known
+        currency, known = self._accounts.currencies[name], self.matches.known
         days = min(self._days, default=None), max(self._days, default=None)
         self._history = history = History(*days, decimals=DECIMALS.get(currency) or 0)
         if is_readable:
@@ -654,7 +569,7 @@ class TransferImport(TableImport):
 
         def rows() -> Iterator[tuple[Row, bool]]:
             for one in self._oldest_first():
-                yield Row.of(one.entry), known.get(one.row, _DECLINED) == _DECLINED
+                yield Row.of(one.entry), known.get(one.row, DECLINED) == DECLINED
 
         unmatched = exact_sum(posted.amounts_on(history.last))
         try:
@@ -669,22 +584,11 @@ class TransferImport(TableImport):
         for row in self._plan.after:
             self._report.note(f"opening balance of {row.date}: moved back to {history.first}")
 
-    async def _record_opening(self, ledger: LedgerClient, row: Row, version: int | None) -> None:
-        """Record or cancel an opening balance, so that a concurrent import cannot repeat it."""
-        new = row.transfer(self._currencies[row.account], mark=self._mark)
-        await ledger.transfer(
-            *(new.source, new.target, new.amount, new.currency),
-            date=new.date,
-            memo=new.memo,
-            metadata=new.metadata,
-            if_version={row.account: version or (await ledger.account(row.account)).version},
-        )
-
     def _totals(self, declined: int) -> Totals:
         """Return the figures of all rows that are or would be recorded."""
         totals, name, lacking = Totals(), self._statement_of, Decimal(0)
         for row in self._rows():
-            currency = row.currency or self._currencies.get(row.account)
+            currency = row.currency or self._accounts.currencies.get(row.account)
             if declined and row.line in self.declined:
                 lacking = EXACT.add(lacking, row.amount)
                 continue
@@ -698,7 +602,10 @@ class TransferImport(TableImport):
             return totals
         closing, history = EXACT.subtract(self._plan.closing, lacking), self._history
         closing = EXACT.add(closing, self._drift) if self._drift else closing
-        currency, day = self._currencies[name], f" on {history.last}" if history.last else ""
+        currency, day = (
+            self._accounts.currencies[name],
+            f" on {history.last}" if history.last else "",
+        )
         totals.closing = f"{closing:f} {currency} in {name}{day}"
         moved = (row.amount for row in self._plan.after if (row.date or "") > (history.last or ""))
         if later := exact_sum([history.later, *moved]):
@@ -714,15 +621,12 @@ class TransferImport(TableImport):
         elif self._table.periods and self._is_confirmed:
             pending = " once every row is recorded" * self._wanted.dry_run
             totals.check = f"{name} matches the file{pending}"
-            if self._reversed:
-                totals.check += f", except for {counted(self._reversed, 'row')} reversed later"
+            if count := self._matcher.reversed:
+                totals.check += f", except for {counted(count, 'row')} reversed later"
         return totals
 
     def _note(self, line: int, transfer: Transfer) -> None:
-        earlier = self.declined.pop(line, None)
-        if transfer.status == "declined":
-            self.declined[line] = Attempt(0 if earlier is None else earlier.number + 1, transfer)
-        else:
+        if transfer.status != "declined":
             self.summary.count(transfer.index)
         if self._report.as_json:
             self._results.append((line, {"line": line, "id": transfer.id, "transfer": transfer}))

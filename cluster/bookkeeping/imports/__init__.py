@@ -9,4 +9,7 @@ ids, `matching` compares them with the ledger, and `legacy` recognizes the impor
 `review` finds what is not understood in a table, and `questions` collects all open questions.
 `reconciliation` checks a statement against its account, and `former` recognizes rows that were
 recorded under another reading. `selection` filters the rows of one account and one currency.
+
+For transfers, `accounts` checks the rows against their accounts, `transfer_matching` finds the rows
+that are recorded, and `transfer_recording` records the others.
 """

@@ -1,0 +1,130 @@
+"""Classifies the rows of an import of transfers as new, known, similar, declined or undone."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, BinaryIO, Final
+from uuid import UUID
+
+from bitnexus.cluster.bookkeeping.imports.former import match_former_readings
+from bitnexus.cluster.bookkeeping.imports.kept_ids import add_kept_attempts
+from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, doubt_undated
+from bitnexus.cluster.bookkeeping.imports.transfers import (
+    Attempt,
+    PostedEntries,
+    Row,
+    latest_attempts,
+)
+from bitnexus.node.protocol.input.uuid7 import uuid_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from bitnexus.cluster.bookkeeping.imports.staging import Staging
+    from bitnexus.cluster.bookkeeping.imports.tables import Table
+    from bitnexus.node.client.ledger import LedgerClient
+
+DECLINED: Final = Match(None)
+
+
+class TransferMatcher:
+    """Matches staged rows with recorded transfers, and keeps each row's latest attempt."""
+
+    def __init__(
+        self,
+        table: Table,
+        staging: Staging,
+        scratch: BinaryIO,
+        *,
+        statement_of: str | None,
+        has_ids: bool,
+        keeps_ids: bool,
+    ) -> None:
+        self.declined: dict[int, Attempt] = {}
+        """The rows whose latest attempt was declined."""
+        self.undone: dict[int, Attempt] = {}
+        """The rows whose latest attempt was undone. They are new, but need their next key."""
+        self.spent_ids: set[int] = set()
+        """The rows whose value in the column `id` already identifies a transfer."""
+        self.reversed = 0
+        """How many known rows were reversed without `--undo`."""
+        self._table, self._staging, self._scratch = table, staging, scratch
+        self._statement_of, self._has_ids, self._keeps_ids = statement_of, has_ids, keeps_ids
+
+    async def match(
+        self,
+        ledger: LedgerClient,
+        posted: PostedEntries,
+        missing: set[str],
+        *,
+        retries_declined: bool,
+    ) -> Matches:
+        """Classify the rows. A declined row is known, as `DECLINED`.
+
+        The rows of `missing` accounts cannot have been recorded under derived ids.
+        """
+        matches = Matches()
+        for one in self._staging:
+            row = Row.of(one.entry)
+            place = row.account, row.id_of()
+            if not (one.has_own_id or posted.is_reversed(*place)) and (
+                match := posted.take(*place)
+            ):
+                matches.known[row.line] = match
+        attempts = await self._attempts(ledger, matches, missing)
+        self.undone = {line: one for line, one in attempts.items() if one.is_undone}
+        recorded = attempts.keys() - self.undone.keys()
+        for one in (one for one in self._staging if one.row in recorded):
+            row, transfer = Row.of(one.entry), attempts[one.row].transfer
+            if transfer.status == "declined":
+                self.declined[row.line] = attempts[row.line]
+                continue
+            self.reversed += transfer.status == "reversed"
+            match = posted.take(row.account, transfer.id) or Match(UUID(transfer.id).bytes)
+            is_changed = (one.has_own_id or row.line in self.spent_ids) and not row.equals(transfer)
+            (matches.conflicts if is_changed else matches.known)[row.line] = match
+        if self._statement_of not in missing:
+            await match_former_readings(ledger, self._table, self._scratch, self._rows, matches)
+            for match in matches.known.values():
+                if match.identifier is not None and self._statement_of is not None:
+                    posted.take(self._statement_of, uuid_text(match.identifier))
+        for row in self._rows():
+            if row.line in matches.known or row.line in matches.conflicts:
+                continue
+            is_sent = row.line not in self.declined or retries_declined
+            if near := is_sent and posted.take_near(row, needs_other=self._statement_of is None):
+                (matches.known if near[1] else matches.similar)[row.line] = near[0]
+        doubt_undated(self._table, self._staging, matches)
+        for line in self.declined.keys() - matches.similar.keys():
+            matches.known.setdefault(line, DECLINED)
+        return matches
+
+    async def match_copy(self, ledger: LedgerClient, matches: Matches, copy: int) -> None:
+        """Replace the attempts with those of a copy that `--again` recorded."""
+        attempts = (await latest_attempts(ledger, self._rows(copy))).items()
+        self.undone = {line: one for line, one in attempts if one.is_undone}
+        for line in self.undone:
+            matches.known.pop(line, None)
+        self.declined = {line: one for line, one in attempts if one.transfer.reason}
+        matches.known |= dict.fromkeys(self.declined, DECLINED)
+
+    def sends_id(self, row: Row, copy: int) -> bool:
+        """Return whether a new row is recorded under the value of its column `id`."""
+        return self._keeps_ids and not copy and row.line not in self.spent_ids
+
+    async def _attempts(
+        self, ledger: LedgerClient, matches: Matches, missing: set[str]
+    ) -> dict[int, Attempt]:
+        """Look up the rows that are not known yet, under their derived ids and the file's ids."""
+        rows = (row for row in self._rows() if missing.isdisjoint((row.account, row.debited)))
+        attempts = await latest_attempts(
+            ledger, (row for row in rows if row.line not in matches.known)
+        )
+        is_kept = self._keeps_ids
+        if self._has_ids:
+            rows = (row for row in self._rows() if is_kept or set(row.accounts) - missing)
+            rows = (row for row in rows if row.line not in matches.known)
+            self.spent_ids = await add_kept_attempts(ledger, rows, attempts, is_kept=is_kept)
+        return attempts
+
+    def _rows(self, copy: int = 0) -> Iterator[Row]:
+        return (Row.of(one.entry) for one in self._staging.rows(copy))
