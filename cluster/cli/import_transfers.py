@@ -468,7 +468,7 @@ class TransferImport(TableImport):
         names |= {self._wanted.opening_from} if names and self._wanted.opening_from else set()
         await self._accounts.read(ledger, filter(rights.allows, names))
         if self._accounts.missing and not self._wanted.open_accounts:
-            shown = ", ".join(map(repr, self._accounts.missing[:_SHOWN_ACCOUNTS]))
+            shown = ", ".join(map(self._with_first_row, self._accounts.missing[:_SHOWN_ACCOUNTS]))
             detail = f"the ledger lacks {counted(len(self._accounts.missing), 'account')}: {shown}"
             advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
             advice += self._new_account_advice() * (self._statement_of in self._accounts.missing)
@@ -492,6 +492,15 @@ class TransferImport(TableImport):
                 floor=self._floor,
             )
         return set(self._accounts.existing)
+
+    def _with_first_row(self, account: str) -> str:
+        """Quote an account's name, with its first row unless an option names the account."""
+        options = self._table.options
+        if CONSTANT + account not in {options.user, options.kind}:
+            for row in self._rows():
+                if account in {row.account, row.other}:
+                    return f"{account!r} in row {row.line}"
+        return repr(account)
 
     def _new_account_advice(self) -> str:
         """Return the other options that a statement needs if its account is new."""

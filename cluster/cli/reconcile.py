@@ -93,7 +93,11 @@ class ReconcileRequest(ReadRequest):
     output: OutputOption = None
     bank_only: Annotated[
         Path | None,
-        typer.Option(metavar="CSV", help="Save the lines that only the bank has, for `import`."),
+        typer.Option(
+            metavar="CSV",
+            help="Save the lines that only the bank has, for `import`. If any decision is "
+            "`book ACCOUNT`, save only the lines with such a decision.",
+        ),
     ] = None
 
 
@@ -118,10 +122,14 @@ def reconcile_command(
         window, balances = _window(table, rows, request), _closing_balances(table, request)
         sides = nodes.call(partial(_read_sides, rows, window, balances, previous, request))
     report = min(map(sides.compare, sides.closings), key=lambda one: one.differences)
-    if lines := _unmatched_lines(report):
+    lines, keys = _unmatched_lines(report), marks.missing_entries(report) if marks else set()
+    keys |= {key for pair in report.decisions.pairs for key in pair} - report.items.keys()
+    if lines or keys:
         unconfirmed = window.first if report.unexplained else report.unconfirmed_before
         before = unconfirmed if request.bank_only or marks else None
-        books = nodes.call(lambda ledger: read_distant(ledger, sides.books, window, lines, before))
+        books = nodes.call(
+            lambda ledger: read_distant(ledger, sides.books, window, lines, before, keys=keys)
+        )
         if len(books.older) > len(sides.books.older):
             sides = sides._replace(books=books)
             report = sides.compare(report.bank_balance)

@@ -9,7 +9,7 @@ from decimal import Decimal
 from itertools import groupby
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from bitnexus.cluster.bookkeeping.imports.tables import IMPORT_COLUMNS
+from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, IMPORT_COLUMNS
 from bitnexus.cluster.bookkeeping.reconcile.items import date_of, total
 from bitnexus.cluster.bookkeeping.reconcile.previous import checksum
 from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES
@@ -50,6 +50,7 @@ _TITLES: Final = {
     "amount_differs": _STEPS["amount_differs"],
     "suggested": "suggested match",
     "misnamed": "names another payment",
+    "premature": "paid before its entry",
     "ambiguous": "several candidates",
     "explained": "explained",
     "by_amount": "matched by amount",
@@ -147,14 +148,16 @@ class ReportWriter:
                     _write_csv(stream, _COLUMNS, self._csv_rows())
             if bank_only is not None:
                 stream = stack.enter_context(new_output(bank_only))
-                _write_csv(stream, IMPORT_COLUMNS, self._import_rows())
+                columns = BOOKING_COLUMNS if self._report.decisions.bookings else IMPORT_COLUMNS
+                _write_csv(stream, columns, self._import_rows())
 
     def _section(self, finding: Finding) -> str:
         if self._report.is_explained(finding):
             return "explained"
         if finding.status == "ambiguous" and total(finding.lines) == total(finding.entries):
-            is_misnamed = self._report.references.name_others(finding.lines, finding.entries)
-            return "misnamed" if is_misnamed else "suggested"
+            if self._report.references.name_others(finding.lines, finding.entries):
+                return "misnamed"
+            return "premature" if self._report.is_premature(finding) else "suggested"
         if finding.status not in DIFFERENCES and finding.basis == "amount":
             return "by_amount"
         return finding.status
@@ -245,7 +248,8 @@ class ReportWriter:
             return f"pair {(finding.lines or finding.entries)[0].key}"
         if self._report.is_explained(finding):
             return f"explain {self._notes[item.key]}"
-        return ""
+        account = self._report.decisions.bookings.get(item.key)
+        return f"book {account}" if account and finding.status == "bank_only" else ""
 
     def _rejections(self) -> Iterator[dict[str, Cell]]:
         """Yield a row for each rejected pair, so that later decisions do not overwrite it."""
@@ -338,8 +342,10 @@ class ReportWriter:
 
     def _import_rows(self) -> Iterator[Sequence[Cell]]:
         """Yield the lines that only the bank has, with the account's sign."""
-        is_mirrored = self._report.is_mirrored
+        is_mirrored, bookings = self._report.is_mirrored, self._report.decisions.bookings
         for line in (one.lines[0] for one in self._findings if self._section(one) == "bank_only"):
+            if bookings and line.key not in bookings:
+                continue
             if is_mirrored is None:
                 detail = f"{_SIGNS[None]}. For --bank-only, pass `--mirrored` or `--not-mirrored`"
                 raise CommandError(detail, ExitCode.USAGE)
@@ -347,8 +353,8 @@ class ReportWriter:
             sides: tuple[Cell, Cell] = (
                 (amount, "") if (line.amount < 0) == is_mirrored else ("", amount)
             )
-            memo = line.memo or cut(", ".join(line.details), _SHOWN_CHARACTERS)
-            yield date_of(line.day), *sides, self._page.currency, memo, line.reference
+            cells = date_of(line.day), *sides, self._page.currency, line.import_memo, line.reference
+            yield (*cells, bookings[line.key]) if bookings else cells
 
     def _fields(self, item: Item, finding: Finding) -> dict[str, object]:
         optional = {

@@ -61,6 +61,8 @@ ROLE_KEYS: Final = ("amount", "currency", "date", "memo", "reference")
 """The roles whose names are also used as payload keys."""
 IMPORT_COLUMNS: Final = ("date", "money in", "money out", "currency", "memo", "reference")
 """The header that `reconcile --bank-only` writes. Such a file has no totals."""
+BOOKING_COLUMNS: Final = (*IMPORT_COLUMNS, "book")
+"""The same header if a person chose the counter-account of each row."""
 _SAMPLE_ROWS: Final = 1_100
 _SAMPLE_CHARACTERS: Final = 4 << 20
 _SHOWN_CHARACTERS: Final = 60
@@ -477,7 +479,7 @@ class Table:
         is_sum = summed > 1 and not self.is_dated and "" in cells[: self._width]
         if row == self._last_row and summed >= _MIN_SUMMED_ROWS:
             is_sum |= not self.columns.value("balance", cells).strip()
-        if (label or is_sum) and tuple(self.header.cells) != IMPORT_COLUMNS:
+        if (label or is_sum) and tuple(self.header.cells) not in {IMPORT_COLUMNS, BOOKING_COLUMNS}:
             cause = f"{label!r} may mark a summary" if label else "the amount looks like a total"
             raise CellError(
                 f"{cause}. Pass `--skip-rows {row}`, or `--keep-rows {row}` if the row is a "

@@ -6,24 +6,24 @@ open entry is therefore ambiguous until a person decides.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.bookkeeping.reconcile.items import payments, total
+from bitnexus.cluster.bookkeeping.reconcile.items import daily_runs, payments, total
 from bitnexus.cluster.bookkeeping.reconcile.matcher import Match, grouped, match
+from bitnexus.cluster.bookkeeping.reports.tables import as_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
-    from bitnexus.cluster.bookkeeping.reconcile.items import Item
+    from bitnexus.cluster.bookkeeping.reconcile.items import Item, Window
     from bitnexus.cluster.bookkeeping.reconcile.references import References
 
 _DAY: Final = attrgetter("day")
 _AMOUNT: Final = attrgetter("amount")
 _REFERENCE: Final = attrgetter("reference")
-_IMPORTED_FIELDS: Final = attrgetter("day", "amount", "memo", "reference")
 
 
 @dataclass(slots=True)
@@ -36,6 +36,8 @@ class Decisions:
     notes: dict[str, str] = field(default_factory=dict)
     scopes: dict[str, frozenset[str]] = field(default_factory=dict)
     """For each carried note, the lines and entries that were explained together."""
+    bookings: dict[str, str] = field(default_factory=dict)
+    """The counter-account of each line that is marked for import."""
 
     def allows(self, line: Item, entry: Item) -> bool:
         """Return whether the line and the entry can still be the same payment."""
@@ -55,15 +57,27 @@ def paired(items: dict[str, Item], decisions: Decisions) -> list[Match]:
 
 
 def safe_matches(
-    lines: list[Item], entries: list[Item], references: References, days: int, decisions: Decisions
+    lines: list[Item],
+    entries: list[Item],
+    references: References,
+    days: int,
+    decisions: Decisions,
+    *,
+    doubtful: Collection[Item] = (),
 ) -> list[Match]:
-    """Match no rejected pair, and no line by amount that appears to name another payment."""
+    """Match no rejected pair, and no line by amount that appears to name another payment.
+
+    A line that is `doubtful` or has a rejection matches its own import before any other entry.
+    """
     disputed = [one for one in lines if one.key in decisions.rejected]
     rejected = {key for one in disputed for key in decisions.rejected[one.key]}
     allowed = [one for one in entries if one.key not in rejected]
-    imported = set(map(_IMPORTED_FIELDS, disputed))
+    recorded = {_imported_fields(one) for one in allowed if not one.partner} if doubtful else ()
+    first = [*disputed, *(one for one in doubtful if _imported_fields(one) in recorded)]
+    imported = set(map(_imported_fields, first))
+    imports = [one for one in allowed if _imported_fields(one) in imported] if first else []
     rounds = (
-        (disputed, [one for one in allowed if _IMPORTED_FIELDS(one) in imported]),
+        (list(dict.fromkeys(first)), imports),
         ([one for one in lines if one.key not in decisions.rejected], entries),
         (disputed, allowed),
     )
@@ -79,6 +93,31 @@ def safe_matches(
     ]
 
 
+def upcoming_entries(entries: list[Item], window: Window) -> set[str]:
+    """Return the keys of the entries whose own lines are probably on a later statement.
+
+    These are the entries after the period, and the recurring payments of its last days.
+    """
+    counts = Counter((one.reference, one.amount) for one in entries if one.reference)
+    return {
+        one.key
+        for one in entries
+        if one.day > window.last - (window.days if counts[one.reference, one.amount] > 1 else 0)
+    }
+
+
+def is_premature(lines: list[Item], entries: list[Item], upcoming: set[str], days: int) -> bool:
+    """Return whether a line precedes its upcoming entry by more than `days`.
+
+    Such a line may repeat an earlier payment. Both lists must be sorted by day.
+    """
+    own_lines = lines if len(lines) == len(entries) else lines[:1] * len(entries)
+    return any(
+        entry.key in upcoming and entry.day - line.day > days
+        for line, entry in zip(own_lines, entries, strict=True)
+    )
+
+
 def is_guess(found: Match) -> bool:
     """Return whether only the amounts connect the lines with the entries."""
     return found.basis == "amount" and not is_imported(found.lines, found.entries)
@@ -86,8 +125,13 @@ def is_guess(found: Match) -> bool:
 
 def is_imported(lines: list[Item], entries: list[Item]) -> bool:
     """Return whether the entries have exactly the dates, amounts and texts of the lines."""
-    is_equal = sorted(map(_IMPORTED_FIELDS, lines)) == sorted(map(_IMPORTED_FIELDS, entries))
-    return is_equal and all(one.memo or one.reference for one in lines)
+    is_equal = sorted(map(_imported_fields, lines)) == sorted(map(_imported_fields, entries))
+    return is_equal and all(one.import_memo or one.reference for one in lines)
+
+
+def _imported_fields(item: Item) -> tuple[int, int, str, str]:
+    """Return the values that a line shares with its import, whose file has escaped formulas."""
+    return item.day, item.amount, as_text(item.import_memo), as_text(item.reference)
 
 
 def unmatched(items: Iterable[Item], matches: list[Match]) -> list[Item]:
@@ -105,7 +149,7 @@ def with_open_entries(
         for one in matches
         if one.outcome != "matched"
     ]
-    fitting = _by_open_amount(matches, entries)
+    fitting = _by_open_amount(matches, lines, entries)
     groups += (Match("ambiguous", "amount", [], [one]) for one in entries)
     place = {entry: at for at, group in enumerate(groups) for entry in group.entries}
     for amount, equal in grouped(lines, _AMOUNT).items():
@@ -130,12 +174,17 @@ def with_open_entries(
     return [one for one in matches if one.outcome == "matched"] + [g for g in groups if g.lines]
 
 
-def _by_open_amount(matches: list[Match], entries: list[Item]) -> defaultdict[int, list[Item]]:
-    """List the open entries under their own amount, their batch's sum and their remainder."""
+def _by_open_amount(
+    matches: list[Match], lines: list[Item], entries: list[Item]
+) -> defaultdict[int, list[Item]]:
+    """List the open entries under their amount, their batch's or run's sum, and their remainder."""
     groups = [one for one in matches if one.outcome != "matched"]
     listed = [*entries, *(one for group in groups for one in group.entries)]
     fitting: defaultdict[int, list[Item]] = defaultdict(list)
-    for some in payments(listed):
+    # An entry that is a candidate for another line may or may not be a part of its day's run.
+    amounts = set(map(_AMOUNT, lines))
+    unclaimed = (one for one in entries if one.amount not in amounts)
+    for some in (*payments(listed), *daily_runs(entries), *daily_runs(unclaimed)):
         fitting[total(some)] += some
     # Another line may have taken a part of a batch by its amount.
     guesses = (one for one in matches if one.outcome == "matched" and is_guess(one))
@@ -166,8 +215,15 @@ def older_candidates(
         if keys and near:
             named = set(references.named(near, entries))
             ranked = sorted(
-                (some[0] in named, -abs(some[0].day - near[0].day), some[0].key, len(some), some)
-                for some in by_amount[amount]
+                (
+                    some[0] in named,
+                    -abs(some[0].day - near[0].day),
+                    some[0].key,
+                    len(some),
+                    at,
+                    some,
+                )
+                for at, some in enumerate(by_amount[amount])
             )
             likeliest += (one for *_, some in ranked[-len(near) :] for one in some)
             withheld += near

@@ -31,9 +31,10 @@ if TYPE_CHECKING:
 
 _COLUMNS: Final = ("key", "decision")
 _DECISION: Final = re.compile(
-    r"(?is)(accept)|(reject)(\s+[BL]\w{11})?|(pair)(?![a-z])[:\s]*(.*)|(explain)[:\s]+(\S.*)"
+    r"(?is)(accept)|(reject)(\s+[BL]\w{11})?|(pair)(?![a-z])[:\s]*(.*)"
+    r"|(explain|book)[:\s]+(\S.*)"
 )
-_CHOICES: Final = "`accept`, `reject`, `pair NAME` or `explain NOTE`"
+_CHOICES: Final = "`accept`, `reject`, `pair NAME`, `book ACCOUNT` or `explain NOTE`"
 
 
 class Mark(NamedTuple):
@@ -41,7 +42,7 @@ class Mark(NamedTuple):
 
     verb: str
     text: str
-    """The name of a pair, a note, or the key after `reject`."""
+    """The name of a pair, an account, a note, or the key after `reject`."""
     place: str
 
 
@@ -51,7 +52,7 @@ class DecisionFile:
     def __init__(self, stream: BinaryIO) -> None:
         self.marks: dict[str, Mark] = {}
         self.outdated: list[str] = []
-        """A warning for each note that `apply` ignored."""
+        """A warning for each note or booking that `apply` ignored."""
         self._items: dict[str, str] = {}
         """The cell `item` of each key. Only compared with other cells, so any format works."""
         self._undecided: set[str] = set()
@@ -76,6 +77,10 @@ class DecisionFile:
             )
         self._sides = {(key[0], mark.verb) for key, mark in self.marks.items()}
 
+    def missing_entries(self, report: Report) -> set[str]:
+        """Return the keys of the entries that have a decision, but that the report did not read."""
+        return {key for key in self._places if key.startswith("L") and key not in report.items}
+
     def apply(self, draft: Report, compare: Callable[[Decisions], Report]) -> Report:
         """Return the report with these decisions, which replace those of `draft`.
 
@@ -89,7 +94,7 @@ class DecisionFile:
                     "carries its decisions. Otherwise clear the decision"
                 )
         earlier, marks = draft.decisions, self.marks.keys()
-        changed = {key for key, mark in self.marks.items() if mark.verb != "accept"}
+        changed = {key for key, mark in self.marks.items() if mark.verb not in {"accept", "book"}}
         decisions = Decisions(
             [keys for keys in earlier.pairs if changed.isdisjoint(keys)] + self._pairs(draft),
             {key: set(others) for key, others in earlier.rejected.items()},
@@ -105,6 +110,7 @@ class DecisionFile:
                 decide(report, decisions)
                 report = compare(decisions)
         self._explain(report)
+        self._book(report)
         return report
 
     def _read(self, sheet: str, rows: Iterable[Row]) -> bool:
@@ -137,6 +143,13 @@ class DecisionFile:
             raise TableError(f"{place}: the decision {text!r} has no key. Clear the decision")
         verb, *rest = filter(None, found.groups())
         mark = Mark(verb.lower(), " ".join("".join(rest).split()), place)
+        if mark.verb == "book":
+            if key.startswith("L"):
+                raise TableError(
+                    f"{place}: `book` applies only to a line of the bank, but this row is an entry "
+                    "of the ledger. Clear the decision"
+                )
+            mark = mark._replace(text=rest[0])  # Spaces are significant in an account's name.
         self._places[key] = place
         if mark.verb == "reject" and mark.text:
             self._places[mark.text.upper()] = place
@@ -183,7 +196,7 @@ class DecisionFile:
             if not (found.lines and found.entries):
                 raise TableError(
                     f"{place}: this item has no match to accept. Clear the decision, or write "
-                    "`pair NAME` or `explain NOTE`"
+                    "`pair NAME`, `book ACCOUNT` or `explain NOTE`"
                 )
             if _adds_up(marked):
                 members = marked
@@ -213,6 +226,26 @@ class DecisionFile:
                 self.outdated.append(
                     f"{first.place}: the note does not apply, because the file has other rows for "
                     f"this item, which now has {keys}. Explain it again in a new `--output` file"
+                )
+
+    def _book(self, report: Report) -> None:
+        for found, marked in self._findings(report, "book"):
+            report.decisions.bookings |= {one.key: self.marks[one.key].text for one in marked}
+            if found.status != "bank_only" and not is_imported(found.lines, found.entries):
+                self.outdated += (
+                    f"{self.marks[one.key].place}: `book` does not apply, because the ledger may "
+                    "already have this line. If it is another payment, `reject` its match first"
+                    for one in marked
+                )
+        # An import matches the first of several identical lines, so a later line would stay open.
+        unbooked: dict[object, Item] = {}
+        for line in (one.lines[0] for one in report.findings if one.status == "bank_only"):
+            if line.key not in report.decisions.bookings:
+                unbooked.setdefault(line.content, line)
+            elif first := unbooked.get(line.content):
+                raise TableError(
+                    f"{self.marks[line.key].place}: the line with the key {first.key!r} is "
+                    "identical and comes first. Swap the decisions of the two lines"
                 )
 
     def _unchanged(self, report: Report) -> set[str]:

@@ -21,7 +21,7 @@ from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
     from decimal import Decimal
 
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 DEFAULT_DAYS: Final = 5
 """Covers a payment that is sent on the day before a weekend with two bank holidays."""
+_MEMO_CHARACTERS: Final = 50
 
 
 class Window(NamedTuple):
@@ -71,6 +72,14 @@ class Item:
     def content(self) -> tuple[object, ...]:
         """The values in which interchangeable items are equal."""
         return self.day, self.amount, self.reference, self.memo, self.details
+
+    @property
+    def import_memo(self) -> str:
+        """The memo of an entry, or the memo that `--bank-only` writes for a line."""
+        if self.memo or self.transfer:
+            return self.memo
+        text = ", ".join(self.details)
+        return text if len(text) <= _MEMO_CHARACTERS else text[: _MEMO_CHARACTERS - 1] + "…"
 
 
 class Books(NamedTuple):
@@ -120,9 +129,15 @@ async def read_books(
 
 
 async def read_distant(
-    ledger: LedgerClient, books: Books, window: Window, lines: list[Item], before: int | None
+    ledger: LedgerClient,
+    books: Books,
+    window: Window,
+    lines: list[Item],
+    before: int | None,
+    *,
+    keys: Collection[str],
 ) -> Books:
-    """Add the entries and the batches that have the amount of a line, with either sign.
+    """Add the payments that have the amount of a line, with either sign, and the entries of `keys`.
 
     Reads all entries after the window, and all entries before the day `before` unless it is None.
     """
@@ -134,6 +149,9 @@ async def read_distant(
         found.extend(
             one for some in payments(same_day) if abs(total(some)) in amounts for one in some
         )
+        if keys:
+            assign_keys(same_day)
+            found.extend(one for one in same_day if one.key in keys)
         same_day.clear()
 
     earlier = [] if before is None else [(None, date_of(before - 1))]
@@ -149,14 +167,23 @@ async def read_distant(
     return books.with_older(one for one in found if not one.memo.startswith(OPENING_MEMO))
 
 
-def payments(entries: Iterable[Item]) -> list[list[Item]]:
-    """Return what one line could pay: each entry, and each batch of one reference and day."""
+def payments(entries: Sequence[Item]) -> list[list[Item]]:
+    """Return what one line could pay: each entry, batch of one reference and day, and daily run."""
     single, batches = [], defaultdict(list)
     for one in entries:
         single.append([one])
         if one.reference:
             batches[one.day, one.reference].append(one)
-    return single + [some for some in batches.values() if len(some) > 1]
+    distinct = {tuple(some): some for some in (*batches.values(), *daily_runs(entries))}
+    return single + [some for some in distinct.values() if len(some) > 1]
+
+
+def daily_runs(entries: Iterable[Item]) -> list[list[Item]]:
+    """Group the entries of one day and one sign, which a bank can show as one line."""
+    runs = defaultdict(list)
+    for one in entries:
+        runs[one.day, one.amount > 0].append(one)
+    return [some for some in runs.values() if len(some) > 1]
 
 
 def entry_of(row: Entry, decimals: int, partner: str | None = None) -> Item:

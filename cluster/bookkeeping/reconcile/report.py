@@ -58,6 +58,8 @@ class Report:
     """The entries before the period that may or may not have cleared before it."""
     cleared: set[Item] = field(default_factory=set)
     """The entries that cleared before the period, according to the previous reports."""
+    upcoming: set[str] = field(default_factory=set)
+    """The keys of the entries whose own lines are probably on a later statement."""
     unconfirmed_before: int | None = None
     """The first day that was reconciled, if no balance has confirmed the entries before it."""
     findings: list[Finding] = field(default_factory=list)
@@ -83,6 +85,11 @@ class Report:
     def is_explained(self, finding: Finding) -> bool:
         """Return whether an open finding has a note that covers all its lines and entries."""
         return finding.is_open and len(self.notes(finding)) == len(finding.members)
+
+    def is_premature(self, finding: Finding) -> bool:
+        """Return whether a line of a match is too old for its entry, as a double debit is."""
+        lines, entries = finding.lines, finding.entries
+        return candidates.is_premature(lines, entries, self.upcoming, self.window.days)
 
     def notes(self, finding: Finding) -> dict[str, str]:
         """Return a finding's notes by key. A note ends if its finding shrinks or merges."""
@@ -137,6 +144,7 @@ def reconcile(
     report = Report(
         window, is_mirrored, best.books.closing, closing, items, comparison.references, decisions
     )
+    report.upcoming = comparison.upcoming
     if closing is None:
         report.unconfirmed_before = carried.unconfirmed_before if carried else window.first
     comparison.classify(report, best, confirms_amounts=confirms_amounts)
@@ -158,6 +166,7 @@ class _Comparison:
         self._early = carried.early if carried else set()
         assign_keys((*lines, *books.entries, *books.older))
         self.references = References(self._lines, [*books.entries, *books.older])
+        self.upcoming = candidates.upcoming_entries([*books.entries, *books.older], window)
 
     def items(self, books: Books) -> dict[str, Item]:
         return {one.key: one for one in (*self._lines, *books.entries, *books.older)}
@@ -182,7 +191,8 @@ class _Comparison:
         later = {one.transfer for one in entries if one.day > last}
         for at, found in enumerate(matches):
             is_void = any({one.transfer, one.partner} <= later for one in found.entries)
-            if candidates.is_guess(found) and (confirms_amounts or is_void):
+            needs_decision = candidates.is_guess(found) and (confirms_amounts or is_void)
+            if needs_decision or self._is_premature(found):
                 matches[at] = found._replace(outcome="ambiguous")
         loose = unmatched((one for one in entries if one in due or one.day > last), matches)
         ids = {one.transfer for one in loose}
@@ -210,8 +220,19 @@ class _Comparison:
     def _match(self, books: Books, entries: list[Item]) -> list[Match]:
         pairs = candidates.paired(self.items(books), self._decisions)
         lines, entries = unmatched(self._lines, pairs), unmatched(entries, pairs)
-        return pairs + candidates.safe_matches(
-            lines, entries, self.references, self._window.days, self._decisions
+        arguments = lines, entries, self.references, self._window.days, self._decisions
+        matches = candidates.safe_matches(*arguments)
+        if doubtful := [line for one in matches if self._is_premature(one) for line in one.lines]:
+            matches = candidates.safe_matches(*arguments, doubtful=doubtful)
+        return pairs + matches
+
+    def _is_premature(self, found: Match) -> bool:
+        return (
+            found.outcome == "matched"
+            and found.basis != "decision"
+            and candidates.is_premature(
+                found.lines, found.entries, self.upcoming, self._window.days
+            )
         )
 
     def _due_entries(self, reading: _Reading) -> tuple[set[Item], list[Match]]:

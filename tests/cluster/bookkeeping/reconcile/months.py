@@ -3,7 +3,8 @@
 The controller runs the real commands. It knows the truth as a person does after asking the bank,
 but it acts only on the items that a report shows. Each report is checked against the rule: no
 difference is hidden, no payment that the ledger has is offered for import, and no note explains
-an amount that the controller did not see.
+an amount that the controller did not see. Some lines cannot be connected with their entries by
+any rule, so the controller imports only the lines that it has marked with `book`.
 """
 
 import csv
@@ -24,7 +25,10 @@ DAY = dt.timedelta(days=1)
 DAYS = 5 * DAY
 START = dt.date(2026, 1, 1)
 PRICES = (Decimal("49.00"), Decimal("499.00"))
-FAULTS = ("late", "lost", "double", "return", "stranger", "short", "batch", "backdated", "fee")
+FAULTS = (
+    *("late", "lost", "double", "return", "stranger", "short", "batch", "backdated", "fee"),
+    *("runs", "wire", "scheduled"),
+)
 _ACCOUNTS = itertools.count()
 
 
@@ -39,6 +43,8 @@ class Payment:
     line: tuple[dt.date, Decimal, str] | None
     is_anonymous: bool = False
     """Whether the line has no reference at all."""
+    is_run: bool = False
+    """Whether each entry has its own reference."""
     recorded_on: dt.date | None = None
     transfers: list[str] = field(default_factory=list)
     is_resolved: bool = False
@@ -64,11 +70,21 @@ class Generator:
     def month(self, number, count):
         first, last = month_start(number), month_start(number + 1) - DAY
         edges = [first, last, last - DAYS, last - DAYS + DAY]
-        for kind in (*FAULTS, *self.random.choices(("paid", *FAULTS), (30, *[1] * 9), k=count)):
+        self._recur("LEASE-4711", Decimal(-1500), last + DAY, first)
+        self._recur("POLICY-815", Decimal(-320), last - 2 * DAY, first)
+        weights = (40, *[1] * len(FAULTS))
+        for kind in (*FAULTS, *self.random.choices(("paid", *FAULTS), weights, k=count)):
             inner = first + self.random.randrange(last.day) * DAY
             day = self.random.choice(edges) if self.random.random() < 0.25 else inner
             amount = Decimal(self.random.randrange(1_000, 900_000)).scaleb(-2)
             self._draw(kind, day, self.random.choice((amount, amount, -amount, *PRICES)))
+
+    def _recur(self, reference, amount, day, first):
+        """Add a monthly debit. In every second month, the bank also repeats the last debit."""
+        line = day + 3 * DAY, amount, f"{self._name()} {reference}"
+        self.payments.append(Payment(day, reference, [amount], line))
+        if first.month % 2 == 0:
+            self._unrecorded(first + self.random.randrange(7, 20) * DAY, amount, reference)
 
     def _draw(self, kind, day, amount):
         soon = max(START, day + self.random.choice((-5, -2, 0, 1, 1, 2, 5)) * DAY)
@@ -91,9 +107,25 @@ class Generator:
                 amount, text = (amount, "Again") if kind == "double" else (-amount, "Return")
                 self._unrecorded(extra, amount, f"{text} {paid.reference}")
                 self._pay(extra - DAY, [amount], None)
+            case _:
+                self._draw_anonymous(kind, day, amount)
+
+    def _draw_anonymous(self, kind, day, amount):
+        match kind:
             case "stranger":
                 self._pay(day, [-abs(amount)], None)
                 self._unrecorded(day + 3 * DAY, -abs(amount), "Unknown Ltd").is_anonymous = True
+            case "runs":  # The same payouts repeat after a week, and each run is one line.
+                parts = [Decimal(-self.random.randrange(1_000, 90_000)).scaleb(-2) for _ in "abc"]
+                for sent in (day, day + 7 * DAY):
+                    self._pay(sent, parts, sent + DAY, "missing").is_run = True
+            case "wire":  # A correspondent bank drops the reference and deducts its charges.
+                payment = self._pay(day, [abs(amount) + 9_100], day + DAY, "missing")
+                payment.line = (day + DAY, abs(amount) + 9_085, payment.line[2])
+            case "scheduled":  # A stranger pays the amount of an entry with a future date.
+                due, amount = day + 37 * DAY, abs(amount) + next(self._numbers)
+                self._pay(due, [amount], due, "exact").recorded_on = day
+                self._unrecorded(day, amount, "Garage rent").is_anonymous = True
             case "fee":
                 self._unrecorded(day, Decimal("-4.50"), "Fee").is_anonymous = True
 
@@ -124,11 +156,12 @@ class Controller:
         self._sign = 1 if seed % 7 == 2 else -1
         self._bank = f"generated-{next(_ACCOUNTS)}"
         self._other = f"{self._bank}:other"
-        for name in (self._bank, self._other):
+        self._fees = f"{self._bank}:fees"
+        for name in (self._bank, self._other, self._fees):
             ledger.open_account(name, currency="EUR", floor=None)
         self._payments, self._runs = self._generator.payments, 0
         self._options, self._previous, self._last = [], [], START
-        self._by_text, self._by_transfer = {}, {}
+        self._by_text, self._by_transfer, self._has_imported = {}, {}, False
 
     def close_months(self, months, count):
         """Close months with payments, and then two months in which the last items clear."""
@@ -140,11 +173,14 @@ class Controller:
         truth = sum(one.line[1] for one in self._payments if one.line)
         assert truth == self._sign * self._ledger.account(self._bank).balance, "wrong balance"
         assert not [one for one in self._payments if one.difference], "a difference was not named"
+        fees = sum(one.line[1] for text, one in self._by_text.items() if text.startswith("Fee "))
+        assert fees == -self._sign * self._ledger.account(self._fees).balance, "wrong account"
 
     def _close(self, number, *, gives_up):
         first = max(START, month_start(number) - self._overlap)
         self._last = month_start(number + 1) - DAY
         self._record(self._last + DAYS)
+        self._has_imported = False
         self._write_statement(first)
         self._options = ["--from", first, "--to", self._last, *self._previous]
         self._options += ["--confirm-amounts"] * self._confirms
@@ -161,12 +197,12 @@ class Controller:
 
     def _record(self, today):
         due = [
-            (one, part)
+            (one, self._transfer(part, one.day, one.reference + f"-{at}" * one.is_run))
             for one in self._payments
             if not one.transfers and (one.recorded_on or one.day) <= today
-            for part in one.parts
+            for at, part in enumerate(one.parts)
         ]
-        news = [self._transfer(part, one.day, one.reference) for one, part in due]
+        news = [new for _, new in due]
         for (one, _), result in zip(due, self._ledger.transfers(news) if news else (), strict=True):
             one.transfers.append(str(result.id))
             self._by_transfer[str(result.id)] = one
@@ -202,11 +238,26 @@ class Controller:
         report = json.loads(result.stdout)
         assert (0 if report["reconciled"] else 34) == result.code
         assert not Decimal(report["statement"].get("unexplained", 0)), f"{name}.json"
+        has_bookings = any(row["decision"].startswith("book") for row in decided or ())
         for row in _read(f"{name}-missing.csv"):
             payment = self._by_text[row["memo"]]
             is_recorded = payment.transfers or payment.is_resolved
-            assert not is_recorded, f"offered for import: {payment}"
+            is_excused = not has_bookings and self._is_unrecognizable(payment, report)
+            assert is_excused or not is_recorded, f"offered for import: {payment}"
         return report, _read(f"{name}.csv")
+
+    def _is_unrecognizable(self, payment, report):
+        """Return whether a payment is a wire less charges, or a run amid other open payouts."""
+        if not payment.is_run:
+            return payment.is_anonymous and payment.difference
+        return any(
+            entry["date"] == str(payment.day)
+            and Decimal(entry["amount"]) < 0
+            and self._payment_of(entry) is not payment
+            for item in report["items"]
+            if item["age"] is not None
+            for entry in item["ledger"]
+        )
 
     def _save(self, name, rows):
         with Path(name).open("w", newline="") as stream:
@@ -265,8 +316,9 @@ class Controller:
         has_decided = False
         for item in items.values():
             own = set(map(self._payment_of, item))
+            is_missed_run = item[0]["status"] == "bank_only" and self._payment_of(item[0]).is_run
             if item[0]["matched_by"] == "decision" or (
-                len(own) == 1 and item[0]["status"] != "ambiguous"
+                len(own) == 1 and item[0]["status"] != "ambiguous" and not is_missed_run
             ):
                 continue
             has_decided = True
@@ -287,19 +339,11 @@ class Controller:
         """Import, correct, reverse or explain each difference. Return whether there were any."""
         by_key = {row["key"]: row for row in filter(_is_member, rows)}
         listed = [one for one in report["items"] if one["status"] in DIFFERENCES]
-        if missing := _read(f"{self._runs}-missing.csv"):
-            options = ["--account", self._bank, "--counter-account", self._other]
-            result = self._run("import", f"{self._runs}-missing.csv", *options)
-            if result.code == 21:  # The controller has rejected these similar entries.
-                result = self._run(
-                    "import", f"{self._runs}-missing.csv", *options, "--similar", "record"
-                )
-            assert 0 == result.code, result.stderr
-        for row in missing:
-            self._by_text[row["memo"]].is_resolved = True
-        has_changed = bool(missing)
-        for item in (one for one in listed if one["ledger"]):
-            payment = self._payment_of(entry := item["ledger"][0])
+        has_changed = self._book(rows)
+        for item in listed:
+            payment = self._payment_of(entry := (item["ledger"] + item["bank"])[0])
+            if not payment.parts:
+                continue
             if item["bank"]:
                 correction = self._transfer(payment.difference, self._last, payment.reference)
                 (result,) = self._ledger.transfers([correction])
@@ -312,6 +356,25 @@ class Controller:
             self._by_transfer[str(result.id)] = payment
             payment.is_resolved = has_changed = True
         return has_changed
+
+    def _book(self, rows):
+        """Mark the lines that the ledger lacks, and import them. Return whether there were any."""
+        lines = [row for row in rows if row["status"] == "bank_only"]
+        lines = [row for row in lines if not self._payment_of(row).parts]
+        if not lines:
+            return False
+        assert not self._has_imported, "the month needs a second import"
+        for row in lines:
+            account = self._fees if row["memo"].startswith("Fee ") else self._other
+            row["decision"] = f"book {account}"
+        self._reconcile(rows)
+        words = ["import", f"{self._runs}-missing.csv", "--account", self._bank, "--from", "book"]
+        if (result := self._run(*words)).code == 21:  # The controller rejected similar entries.
+            result = self._run(*words, "--similar", "record")
+        assert 0 == result.code, result.stderr
+        for row in lines:
+            self._payment_of(row).is_resolved = self._has_imported = True
+        return True
 
     def _run(self, *words):
         result = run(*words, env=self._environment)

@@ -39,12 +39,43 @@ async def _nothing(*_):
     return []
 
 
+def _without_runs(*arguments, original=candidates._by_open_amount):
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (candidates, items):
+            patch.setattr(module, "daily_runs", lambda _: [])
+        return original(*arguments)
+
+
 def _without_last_day(ledger, account, window, **options):
     shorter = window._replace(days=window.days - 1)
     return items.read_books(ledger, account, shorter, **options)
 
 
 PLANTS = {
+    "a double debit matches the next rent": (
+        candidates,
+        "is_premature",
+        lambda *_: False,
+        "false match",
+    ),
+    "a payout run is imported": (
+        candidates,
+        "_by_open_amount",
+        _without_runs,
+        "offered for import.*is_run=True",
+    ),
+    "lines without `book` are imported": (
+        DecisionFile,
+        "_book",
+        lambda *_: None,
+        "offered for import",
+    ),
+    "decisions are refused after the import": (
+        DecisionFile,
+        "missing_entries",
+        lambda *_: set(),
+        "no line or entry of this reconciliation",
+    ),
     "a line matches another invoice": (References, "contradict", lambda *_: False, "false match"),
     "a mistyped reference is imported": (
         candidates,
