@@ -9,10 +9,15 @@ import msgspec
 import typer
 
 from bitnexus.cluster.bookkeeping.reports import tables
-from bitnexus.cluster.bookkeeping.reports.groups import Group, groups_of, sums_by_currency
+from bitnexus.cluster.bookkeeping.reports.groups import (
+    Group,
+    groups_of,
+    sums_by_currency,
+    totals_at,
+)
 from bitnexus.cluster.cli.accounts import MatchOption, PastOptions, print_notice
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.output import counted, print_line, print_table, write_json
+from bitnexus.cluster.cli.output import counted, print_line, print_table, warn, write_json
 from bitnexus.cluster.cli.statement import (
     SUFFIXES,
     OutputOption,
@@ -46,6 +51,13 @@ class ReportOptions(PastOptions):
         int | None, typer.Option(metavar="N", min=1, help="Show only N levels of the names.")
     ] = None
     output: OutputOption = None
+    not_mirrored: Annotated[
+        bool,
+        typer.Option(
+            "--not-mirrored",
+            help="With --depth and --output: money in is a debit, as in imported bank statements.",
+        ),
+    ] = False
 
 
 @with_options(timeout=30.0)
@@ -57,8 +69,11 @@ def trial_balance(
 ) -> None:
     """Show all balances, grouped by the :-separated parts of the names, and their sums.
 
-    --output writes one row per account to a .csv or .xlsx file.
+    --output writes one row per account to a .csv or .xlsx file. With --depth, it writes each
+    group's debit and credit for a general ledger instead. See docs/closing.md.
     """
+    if wanted.not_mirrored and not (wanted.depth and wanted.output):
+        raise CommandError("--not-mirrored needs --depth and --output", ExitCode.USAGE)
     if wanted.first is None and wanted.output is None:
         _print_balances(prefix, wanted, nodes)
     elif wanted.basis != "date":
@@ -66,9 +81,11 @@ def trial_balance(
         raise CommandError(detail, ExitCode.USAGE)
     elif (output := wanted.output) is None:
         nodes.call(lambda ledger: _print_period(ledger, prefix, wanted, as_json=nodes.as_json))
-    elif output.suffix.lower() not in SUFFIXES or wanted.depth or nodes.as_json:
-        detail = "--output needs a name that ends with .csv or .xlsx, and no --depth or --json"
+    elif output.suffix.lower() not in SUFFIXES or nodes.as_json:
+        detail = "--output needs a name that ends with .csv or .xlsx, and no --json"
         raise CommandError(detail, ExitCode.USAGE)
+    elif depth := wanted.depth:
+        nodes.call(lambda ledger: _write_totals(ledger, prefix, wanted, depth, output))
     else:
         nodes.call(lambda ledger: _write(ledger, prefix, wanted, output))
 
@@ -127,6 +144,37 @@ async def _write(ledger: LedgerClient, prefix: str, wanted: ReportOptions, outpu
     print_line(
         f"wrote {_summary(count, head.read_index, wanted, is_locked=head.locked)}, to {output}"
     )
+
+
+async def _write_totals(
+    ledger: LedgerClient, prefix: str, wanted: ReportOptions, depth: int, output: Path
+) -> None:
+    subtotals, count = [], 0
+    async for page in _pages(ledger, prefix, wanted):
+        subtotals += totals_at(_accounts_of(page), depth)
+        count += len(page.rows)
+    totals, is_mirrored = totals_at(subtotals, depth), not wanted.not_mirrored
+    period = tables.period_cells(page, wanted.first, wanted.at)
+
+    async def rows() -> AsyncIterator[Sequence[tables.Cell]]:
+        for one in totals:
+            amounts = tables.accounting_amounts(one, is_mirrored=is_mirrored)
+            yield one.name, one.currency, *amounts, *period
+
+    form = SUFFIXES[output.suffix.lower()]
+    with new_output(output) as stream:
+        await write_file(stream, tables.TOTALS_COLUMNS, rows(), form, "Totals")
+    summary = _summary(count, page.read_index, wanted, is_locked=page.locked)
+    print_line(f"wrote {counted(len(totals), 'total')} of {summary}, to {output}")
+    print_line(f"a debit is money that {'left' if is_mirrored else 'entered'} an account")
+    for one in sums_by_currency(totals):
+        _, debit, credit, net, closing = tables.accounting_amounts(one, is_mirrored=is_mirrored)
+        print_line(f"{one.currency}: debit {debit:f}, credit {credit:f}")
+        if net or closing:
+            warn(
+                f"the totals in {one.currency} do not balance, because the prefix, --match or the "
+                "token's scope excludes accounts"
+            )
 
 
 async def _pages(

@@ -44,6 +44,14 @@ def groups_of(accounts: Iterable[Group], depth: int | None = None) -> list[Group
     return groups
 
 
+def totals_at(accounts: Iterable[Group], depth: int) -> list[Group]:
+    """Sum the accounts by the first `depth` parts of their names. Each is in exactly one total."""
+    members: dict[tuple[tuple[str, ...], str], list[Group]] = {}
+    for one in accounts:
+        members.setdefault((tuple(one.name.split(":")[:depth]), one.currency), []).append(one)
+    return [_sum(":".join(key[0]), members[key], None) for key in sorted(members)]
+
+
 def sums_by_currency(accounts: Iterable[Group]) -> list[Group]:
     """Return the sum of all accounts in each currency, as groups with an empty name."""
     members: dict[str, list[Group]] = {}

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.node.protocol.amounts import amount_of
+from bitnexus.node.protocol.amounts import EXACT, amount_of
 from bitnexus.node.protocol.input.times import local_time
 
 if TYPE_CHECKING:
@@ -37,6 +37,10 @@ ACCOUNT_COLUMNS: Final = (
 )
 TRIAL_BALANCE_COLUMNS: Final = (
     *("account", "currency", "opening", "money_in", "money_out", "balance"),
+    *("from", "to", "block", "locked"),
+)
+TOTALS_COLUMNS: Final = (
+    *("account", "currency", "opening", "debit", "credit", "net", "closing"),
     *("from", "to", "block", "locked"),
 )
 _FORMULA: Final = re.compile(r"(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])")
@@ -79,6 +83,27 @@ def trial_balance_cells(
         account.name,
         account.currency,
         *("" if amount is None else amount for amount in amounts),
+        *period_cells(page, first, last),
+    )
+
+
+def accounting_amounts(group: Group, *, is_mirrored: bool) -> tuple[Decimal, ...]:
+    """Return the amounts of `TOTALS_COLUMNS`, in which a debit balance is positive.
+
+    If the books mirror the bank's sign, money that leaves an account is its debit.
+    """
+    assert group.money_in is not None, "the group is from a report for a period"
+    assert group.money_out is not None, "the group is from a report for a period"
+    debit, credit, closing = group.money_in, group.money_out, group.balance
+    if is_mirrored:
+        debit, credit, closing = credit, debit, EXACT.minus(closing)
+    net = EXACT.subtract(debit, credit)
+    return EXACT.subtract(closing, net), debit, credit, net, closing
+
+
+def period_cells(page: TreePage, first: str | None, last: str | None) -> tuple[Cell, ...]:
+    """Return the cells `from`, `to`, `block` and `locked`."""
+    return (
         *(dt.date.fromisoformat(day) if day else "" for day in (first, last)),
         Decimal(page.read_index),
         "yes" if page.locked else "no",

@@ -1,0 +1,102 @@
+"""The amounts of every file that a command exports add up to the trial balance."""
+
+import csv
+import subprocess
+from collections import Counter
+from contextlib import suppress
+from decimal import Decimal
+from pathlib import Path
+from random import Random
+
+import pytest
+from python_calamine import CalamineWorkbook
+
+from bitnexus import DeclinedError
+from bitnexus.node.process.errors import ExitCode
+from tests.node.books_thread import command, served
+from tests.programs import require_program
+
+__all__ = ["command", "served"]
+pytestmark = pytest.mark.cluster
+
+ACCOUNTS = {
+    "EUR": ("bank", "market", "market:shops:1", "market:shops:2"),
+    "JPY": ("yen", "market:shops:3"),
+}
+
+
+@pytest.fixture(scope="module")
+def balances(served):
+    """Record transfers, holds, follow-ups and declines, and return each account's balance."""
+    random = Random(1)
+    with served.ledger() as ledger:
+        for currency, names in ACCOUNTS.items():
+            for name in names:
+                ledger.open_account(name, currency=currency, floor=-10_000)
+            for end in (ledger.capture, ledger.void, None) * 2:
+                parties, amount = random.sample(names, 2), random.randrange(20, 900)
+                paid = ledger.transfer(*parties, amount, currency, date="2025-01-31")
+                ledger.reverse(paid.id, amount=random.choice((None, 7)))
+                held = ledger.transfer(*parties, amount, currency, hold_s=3600)
+                ledger.increase(held.id, amount=5)
+                if end:
+                    end(held.id, amount=random.choice((None, 11)))
+                with suppress(DeclinedError):
+                    ledger.transfer(*parties, 50_000 + amount, currency)
+        return {one.account: one.balance for one in ledger.trial_balance().accounts}
+
+
+@pytest.fixture(params=["csv", "xlsx"])
+def export(request, command, tmp_path):
+    def rows(line):
+        path = tmp_path / f"{len(list(tmp_path.iterdir()))}.{request.param}"
+        assert "warning" not in command(f"{line} --output {path}").stderr
+        if request.param == "csv":
+            return list(csv.DictReader(path.read_text("utf-8-sig").splitlines()))
+        header, *cells = CalamineWorkbook.from_path(path).get_sheet_by_index(0).to_python()
+        return [dict(zip(header, one, strict=True)) for one in cells]
+
+    return rows
+
+
+def sums(rows, column, by="account"):
+    totals = Counter()
+    for row in rows:
+        totals[row[by]] += Decimal(row[column] or 0)
+    return totals
+
+
+def test_statements_and_the_trial_balance(balances, export):
+    assert balances == sums(export("trial-balance"), "balance")
+    for name, balance in balances.items():
+        assert balance == sums(export(f"statement {name}"), "amount", "currency").total()
+
+
+@pytest.mark.parametrize(("depth", "flag", "sign"), [(2, "", -1), (1, "--not-mirrored", 1)])
+def test_the_totals_by_group(balances, export, depth, flag, sign):
+    rows = export(f"trial-balance --from 2025-02-01 --depth {depth} {flag}")
+    january = export(f"trial-balance --at 2025-01-31 --depth {depth} {flag}")
+    assert [row["closing"] for row in january] == [row["opening"] for row in rows]
+    assert sums(rows, "debit", "currency") == sums(rows, "credit", "currency")
+    for currency, names in ACCOUNTS.items():
+        expected = Counter()
+        for name in names:
+            expected[":".join(name.split(":")[:depth])] += sign * balances[name]
+        assert expected == sums(
+            (row for row in january + rows if row["currency"] == currency), "net"
+        )
+
+
+@pytest.mark.usefixtures("balances")
+def test_totals_of_some_accounts_cause_a_warning(command, tmp_path):
+    result = command(f"trial-balance --depth 2 -o {tmp_path}/own.csv", token="market-read")
+    assert "the totals in EUR do not balance" in result.stderr
+    assert "bank" not in Path(tmp_path, "own.csv").read_text("utf-8")
+    command(f"trial-balance --not-mirrored -o {tmp_path}/all.csv", ExitCode.USAGE)
+
+
+def test_the_journal(balances, command, tmp_path):
+    command(f"journal --output {tmp_path}/all.journal")
+    words = [require_program("hledger"), "-f", tmp_path / "all.journal", "print", "-O", "csv"]
+    rows = csv.DictReader(subprocess.check_output(words, text=True).splitlines())
+    assert balances == sums(rows, "amount")
