@@ -8,7 +8,10 @@ const RECORD_COLUMNS = ["time_utc", "kind", "amount", "currency", "details", "id
 const ACCOUNT_COLUMNS = [
   "date", "recorded", "kind", "status", "counterparty", "memo", "reference", "amount", "balance", "held", "currency", "transfer",
 ];
-const TRANSFER_COLUMNS = ["date", "time_utc", "kind", "status", "account", "amount", "currency", "memo", "reference", "metadata", "transfer", "original"];
+const TRANSFER_COLUMNS = [
+  "date", "time_utc", "kind", "status", "account", "amount", "currency", "memo", "reference", "metadata", "transfer", "original", "unposted",
+];
+const POSTING_KINDS = ["transfer", "capture", "reverse"];
 const TRIAL_BALANCE_COLUMNS = ["account", "currency", "opening", "money_in", "money_out", "balance", "from", "to", "block", "locked"];
 /** Matches the start of a spreadsheet formula, including after `;` or a tab, which some spreadsheets treat as separators. */
 const FORMULA = /(^|[;\t\r\n])(?= *[=+\-@\t\r\uff1d\uff0b\uff0d\uff20])/g;
@@ -29,11 +32,18 @@ export const trialBalanceCsv = ({ rows, read_index: index, locked }, { from = ""
   asText(name), own.currency, own.opening, own.money_in, own.money_out, own.balance, from, to, String(index), locked ? "yes" : "no",
 ])]);
 
-/** Return the CSV text for transfers, with one line for each posting. A transfer without postings has one line. */
+/**
+ * Return the CSV text for transfers, with one line for each posting. A transfer without postings has one line.
+ *
+ * `amount` is the change of the balance, as in a statement. `unposted` is the amount that was only reserved or was declined.
+ */
 export const transfersCsv = (rows) => csvOf([TRANSFER_COLUMNS, ...rows.flatMap((row) => {
   const details = [asText(row.memo ?? ""), asText(row.reference ?? ""), detailsOf(row.metadata ?? {}), row.id, row.original ?? ""];
   const postings = row.postings.length > 0 ? row.postings : [{ account: "", amount: "", currency: "" }];
-  return postings.map(({ account, amount, currency }) => [row.date, timeCell(row.timestamp), row.kind, row.status, asText(account), amount, currency, ...details]);
+  const isPosted = POSTING_KINDS.includes(row.kind) && row.status !== "declined";
+  return postings.map(({ account, amount, currency }) => [
+    row.date, timeCell(row.timestamp), row.kind, row.status, asText(account), isPosted ? amount : "0", currency, ...details, isPosted ? "" : amount,
+  ]);
 })]);
 
 // Excel needs the byte order mark to detect UTF-8.
