@@ -580,7 +580,7 @@ def _folded(text: str) -> str:
     """Remove the differences of letter case and accents."""
     if text.isascii():
         return text.lower()
-    decomposed = unicodedata.normalize("NFD", text.casefold())
+    decomposed = unicodedata.normalize("NFD", text.casefold().replace("\u0131", "i"))  # dotless i
     return unicodedata.normalize("NFC", _ACCENTS.sub("", decomposed))
 
 

@@ -115,5 +115,9 @@ def _scalar(value: object) -> _Scalar | None:
 
 
 def _folded(text: str) -> str:
-    """Remove the differences of letter case and of Unicode normalization."""
-    return unicodedata.normalize("NFC", unicodedata.normalize("NFD", text).casefold())
+    """Remove the differences of letter case and of Unicode normalization.
+
+    The dotted and the dotless I are one letter, because Turkish pairs their cases differently.
+    """
+    folded = unicodedata.normalize("NFD", text).casefold()
+    return unicodedata.normalize("NFC", folded.replace("\u0131", "i").replace("i\u0307", "i"))

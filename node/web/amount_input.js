@@ -9,9 +9,18 @@ const FORMS = [
   /^([1-9]\d{0,2}(?:[\s'\u2019]\d{3}){1,12})(?:[.,](\d+))?$/,
 ];
 const AMBIGUOUS = /^[1-9]\d{0,2}[.,]\d{3}$/;
+const WITH_CURRENCY = /^[+\u2212-]?(?:\p{Sc}\s*|([A-Z]{3})\s+)?(\d.*?)\s*(?:\p{Sc}|([A-Za-z]{3}))?$/u;
 
 /** A form's values are incomplete or invalid. */
 export class InputError extends Error {}
+
+/** Return each `{amount, currency}` that a search text can mean, without its sign. "1,250" has two readings. */
+export function amountsIn(text) {
+  const [, before, digits = "", after] = WITH_CURRENCY.exec(text) ?? [];
+  const currency = (before ?? after ?? "").toUpperCase();
+  return FORMS.map((form) => form.exec(digits)).filter((found) => found && (found[2] ?? "").length <= MAX_DECIMALS)
+    .map(([, whole, fraction]) => ({ amount: `${BigInt(whole.replace(/\D/g, ""))}${fraction ? `.${fraction}` : ""}`, currency }));
+}
 
 /** Return a typed amount as the API expects it. Throws InputError. */
 export function readAmount(text, decimals = MAX_DECIMALS, noun = "the amount") {

@@ -1,4 +1,4 @@
-// The search box. It accepts any part of an account's name, a reference, a user, an id, a block number or a block hash.
+// The search box. It accepts any part of an account's name, a reference, an amount, a memo, a user, an id or a block.
 
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
@@ -93,7 +93,7 @@ export function Search({ cluster }) {
   return html`
     <form class="search" role="search" ref=${form} onSubmit=${submit} onFocusOut=${leave}>
       <svg viewBox="0 0 16 16" aria-hidden="true"><circle cx="7" cy="7" r="4.5" /><path d="M10.5 10.5L14 14" /></svg>
-      <input type="text" role="combobox" aria-label="Search" placeholder="Account, reference, user, id or block"
+      <input type="text" role="combobox" aria-label="Search" placeholder="Account, reference, amount, memo or id"
         aria-expanded=${isShown} aria-controls="suggestions" aria-autocomplete="list" autocomplete="off" spellcheck="false"
         aria-activedescendant=${isShown ? `suggestion-${active}` : null}
         value=${text} onInput=${type} onKeyDown=${press} />

@@ -1,43 +1,66 @@
-// The search results: the accounts whose name contains a text, and the transfers with that reference or id.
+// The search results: the accounts whose name contains a text, and the transfers with that reference, id, amount or memo.
 
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountTags } from "./account_actions.js";
+import { amountsIn } from "./amount_input.js";
 import { AccountLink, ErrorNote, Title, useQuery } from "./components.js";
 import { fetchFresh, findTransfers, transferPath } from "./history.js";
 import { Money } from "./money.js";
 import { useScan } from "./scan.js";
 import { INDEX, isBlockNumber } from "./search.js";
-import { TransferTable } from "./transfers.js";
+import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
 import { number } from "./format.js";
 
 const PAGE_ROWS = 50;
+/** Amounts and memos have no index, so the search for them pauses at these limits. */
+const FILTER_LIMITS = { rows: 10, requests: 20 };
 
 export const SearchView = ({ subject: text, clusterState: { cluster } }) => html`
   <${Title} kind="Search"><bdi>${text}</bdi><//>
   <${Transfers} text=${text} />
   <${MatchingAccounts} text=${text} />
+  ${amountsIn(text).map(({ amount, currency }) => html`<${FilteredTransfers} key=${amount} title=${`Amount ${amount} ${currency}`.trim()}
+    query=${{ min_amount: amount, max_amount: amount, currency }} nothing="No transfer has this amount." />`)}
+  <${FilteredTransfers} title="Memos" query=${{ memo: text }} nothing="No memo contains this text." />
   ${INDEX.test(text) && html`<section aria-label="Blocks"><div class="heading"><h2>Blocks</h2></div>
     <div class="panel"><p class="rest">${isBlockNumber(text, cluster)
       ? html`<a href=${addressOf("block", Number(text))}>Block ${number(Number(text))}</a>`
       : html`<span class="soft">No block has this number. The newest block is ${number(cluster.applied_index)}.</span>`}</p></div></section>`}
   <section class="card" aria-label="What to try"><h2>What to try</h2>
     <p>Enter the whole reference or id with its prefix, such as <code>order-${INDEX.test(text) ? text : 17}</code>. Letter case matters.</p>
-    <p>This page does not search amounts, dates, memos or metadata. The search on the${" "}
+    <p>This page does not search dates or metadata. The search on the${" "}
       <a href=${addressOf("transfers", null, { memo: text })}>Transfers page</a> does.</p>
     <p><a href=${addressOf("user", text)}>Show the records of the user <bdi>${text}</bdi></a></p></section>`;
 
-export function MatchingAccounts({ text }) {
+/** `linkTo` returns the address of a name, if that is not the account's page. */
+export function MatchingAccounts({ text, linkTo }) {
   const scan = useScan("accounts", (after) => fetchFresh("api/v1/ledger/accounts", { contains: text, after, limit: PAGE_ROWS }), { rows: PAGE_ROWS });
   return html`
     <section aria-label="Accounts"><div class="heading"><h2>Accounts</h2></div>
       <div class="panel">${scan.rows.length > 0 && html`<table class="entries">
         <thead><tr><th scope="col">Account</th><th scope="col" class="n">Balance</th></tr></thead>
-        <tbody>${scan.rows.map((row) => html`<tr key=${row.account}><td class="what"><${AccountLink} account=${row.account} /> <${AccountTags} account=${row} /></td>
+        <tbody>${scan.rows.map((row) => html`<tr key=${row.account}><td class="what">
+          ${linkTo ? html`<a href=${linkTo(row.account)}><bdi>${row.account}</bdi></a>` : html`<${AccountLink} account=${row.account} />`} <${AccountTags} account=${row} /></td>
           <td class="n amount"><${Money} amount=${row.balance} currency=${row.currency} /></td></tr>`)}</tbody></table>`}
         ${scan.isBusy && html`<p class="loading" role="status">Searching${scan.next && html` the names after <bdi>${scan.next}</bdi>`}…</p>`}
         ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft">No account's name contains this text.</p>`}
         ${scan.resume && html`<p class="rest"><button type="button" class="link" onClick=${scan.resume}>Show more accounts</button></p>`}</div>
+      ${scan.problem && html`<${ErrorNote} problem=${scan.problem} />`}
+    </section>`;
+}
+
+/** The newest transfers that match the filters of the Transfers page. */
+function FilteredTransfers({ title, query, nothing }) {
+  const scan = useScan("transfers", (after) => fetchFresh(ACTIVITY_PATH, { ...query, after, limit: FILTER_LIMITS.rows }), FILTER_LIMITS);
+  return html`
+    <section aria-label=${title}><div class="heading"><h2>${title}</h2>
+      ${scan.rows.length > 0 && html`<a href=${addressOf("transfers", null, query)}>Refine or download</a>`}</div>
+      <div class="panel">${scan.rows.length > 0 && html`<${TransferTable} rows=${scan.rows} />`}
+        ${scan.isBusy && html`<p class="loading" role="status">Searching…</p>`}
+        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft">${nothing}</p>`}
+        ${scan.resume && html`<p class="rest"><span class="soft">The search is incomplete. </span>
+          <button type="button" class="link" onClick=${scan.resume}>Search older transfers</button></p>`}</div>
       ${scan.problem && html`<${ErrorNote} problem=${scan.problem} />`}
     </section>`;
 }
@@ -52,7 +75,7 @@ function Transfers({ text }) {
   });
   if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
   return data && html`
-    <section aria-label="Transfers"><div class="heading"><h2>Transfers</h2>
+    <section aria-label="References and ids"><div class="heading"><h2>References and ids</h2>
       ${data.next && html`<a href=${addressOf("transfers", null, { reference: text })}>All transfers with this reference</a>`}</div>
       <div class="panel">${data.rows.length > 0
         ? html`<${TransferTable} rows=${data.rows} />`

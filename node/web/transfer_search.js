@@ -3,10 +3,12 @@
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
-import { ErrorNote, Freshness, saveFile, useAction } from "./components.js";
+import { ErrorNote, Freshness, QueryResult, saveFile, useAction, useQuery } from "./components.js";
 import { transfersCsv } from "./csv.js";
 import { fetchFresh } from "./history.js";
+import { addressOf } from "./router.js";
 import { useScan } from "./scan.js";
+import { MatchingAccounts } from "./search_results.js";
 import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
 import { count, number } from "./format.js";
 
@@ -91,7 +93,7 @@ export function SearchResults({ query }) {
     setShown(Math.min(shown, rows.length) + PAGE_ROWS);
     if (scan.resume && rows.length < shown + PAGE_ROWS) scan.resume();
   };
-  return html`
+  const results = html`
     <section aria-label="Search results">
       ${firstPage.current && html`<${Freshness} data=${firstPage.current} />`}
       <div class="heading scan"><${Progress} scan=${scan} newest=${firstPage.current?.read_index} />
@@ -105,6 +107,19 @@ export function SearchResults({ query }) {
       ${(rows.length > shown || (scan.resume && !(problem instanceof InputError) && problem?.status !== 400)) && html`
         <p class="pages"><button type="button" onClick=${showMore}>${rows.length > shown ? "Show more" : "Continue the search"}</button></p>`}
     </section>`;
+  return query.under && isDone && rows.length === 0 ? html`<${IfAccountExists} query=${query}>${results}<//>` : results;
+}
+
+/** Show the children if the filter `under` names an account or a group. Otherwise offer the names that contain it. */
+function IfAccountExists({ query, children }) {
+  const under = query.under.replace(/:$/, "");
+  const found = useQuery(`under ${under}`, async () => {
+    const [named, below] = await Promise.all([under, `${under}:`].map((prefix) => fetchFresh("api/v1/ledger/accounts", { prefix, limit: 1 })));
+    return { exists: named.accounts[0]?.account === under || below.accounts.length > 0 };
+  });
+  return html`<${QueryResult} of=${found}>${({ exists }) => (exists ? children : html`
+    <p role="status">No account or group is named exactly “<bdi>${under}</bdi>”. Select an account to search its transfers.</p>
+    <${MatchingAccounts} text=${under} linkTo=${(name) => addressOf("transfers", null, { ...query, under: name })} />`)}<//>`;
 }
 
 /** How far a scan has come from the block `newest` towards block 0. */

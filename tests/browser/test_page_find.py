@@ -4,6 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus import NewTransfer
+from bitnexus.node.books import read_budget
 from tests.browser.test_page_accounts import MARKUP, PHONE, books, search, visit
 
 __all__ = ["books"]
@@ -97,6 +98,57 @@ def test_search_for_a_number_reports_what_was_searched(page, books):
     search(page, "2")
     page.get_by_role("link", name="Block 2").click()
     expect(page.get_by_role("link", name="Previous block")).to_be_visible()
+
+
+@pytest.mark.parametrize("context_options", [PHONE])
+def test_the_search_box_finds_amounts_and_memos(page, books):
+    bank, ada, shop = books.run(books.open())
+    for payee, amount, memo in (
+        (ada, "1249.90", "KİRA KASIM"),
+        (ada, "1250", MARKUP),
+        (ada, "1.25", "Stamp"),
+        (shop, "1249.90", "Kira of another customer"),
+    ):
+        books.run(books.node.transfer(bank, payee, amount, "EUR", memo=memo))
+    visit(page, books, "accounts", token="ada")
+    rent = ("1249.90", "-1.249,90 €", "EUR 1,249.90", "kira", "kas\u0131m")
+    others = {"1,250": ["Stamp", MARKUP], "<I>TEA": [MARKUP]}
+    for text, memos in ({text: ["KİRA KASIM"] for text in rent} | others).items():
+        search(page, text)
+        expect(page.get_by_role("heading", level=1)).to_contain_text(text)
+        expect(page.locator(".transfers .what a")).to_have_text(memos)
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+    search(page, "1249.90 usd")
+    expect(page.get_by_text("No transfer has this amount.")).to_be_visible()
+
+
+def test_the_search_box_reads_a_bounded_part_of_the_chain(page, books, monkeypatch):
+    bank, ada, _ = books.run(books.open())
+    for memo in ("Needle", *["Hay"] * 25):
+        books.run(books.node.transfer(bank, ada, "1", "EUR", memo=memo))
+    monkeypatch.setattr(read_budget, "SEARCHED_BYTES", 1)
+    visit(page, books, "search/needle")
+    expect(page.get_by_text("The search is incomplete.")).to_be_visible()
+    expect(page.get_by_role("table")).to_have_count(0)
+    monkeypatch.undo()
+    page.get_by_role("button", name="Search older transfers").click()
+    expect(page.locator(".transfers .what a")).to_have_text(["Needle"])
+
+
+def test_a_part_of_a_name_in_the_account_filter_offers_the_accounts(page, books):
+    bank, name = books.run(books.open())[0], "ada-shops:F\u0131r\u0131n"
+    books.run(books.node.open_account(name, currency="EUR"))
+    for memo in ("Bread", "Cake"):
+        books.run(books.node.transfer(bank, name, "3", "EUR", memo=memo))
+    visit(page, books, "transfers?under=FIRIN&memo=bread", token="ada")
+    expect(page.get_by_text("No account or group is named exactly")).to_be_visible()
+    expect(page.get_by_text("No matching transfers")).to_have_count(0)
+    page.get_by_role("link", name=name).click()
+    expect(page.locator(".transfers .what a")).to_have_text(["Bread"])
+    for whole in (name, "ada-shops", "ada-shops:"):
+        visit(page, books, f"transfers?under={whole}&memo=soup", token="ada")
+        expect(page.get_by_label("Account or group")).to_have_value(whole)
+        expect(page.get_by_text("No matching transfers")).to_be_visible()
 
 
 @pytest.mark.parametrize("context_options", [PHONE])

@@ -37,6 +37,7 @@ MEMOS = {  # each memo, with the texts that find it
     "Rent for März": {"RENT", "MÄRZ", "ma\u0308rz", "r"},
     "Straße 100%": {"STRASSE", "0%", "r"},
     "Marz": {"r"},
+    "KİRA KASIM": {"kira", "KIRA", "kas\u0131m", "r"},
 }
 PARTS = sorted({"_", ".*"}.union(*MEMOS.values()))
 
