@@ -1,4 +1,4 @@
-"""Runs the commands of docs/bookkeeping.md against a real cluster, and compares their output."""
+"""Runs the commands of docs/importing.md and docs/bookkeeping.md, and compares their output."""
 
 import re
 import shutil
@@ -11,8 +11,9 @@ from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/bookkeeping.md").read_text(encoding="utf-8")
-BLOCKS = re.findall(r"(?s)```(\w+)\n(.*?)```", PAGE)
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+PAGES = "".join((DOCS / name).read_text("utf-8") for name in ("importing.md", "bookkeeping.md"))
+BLOCKS = re.findall(r"(?s)```(\w+)\n(.*?)```", PAGES)
 
 
 @pytest.mark.cluster
@@ -31,6 +32,4 @@ def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
                     command(arguments)
                 elif path := shutil.which(program):
                     subprocess.run([path, *arguments.split()], check=True)
-    assert {"march.csv", "bank.xlsx", "march.xlsx", "books.journal"} == {
-        path.name for path in tmp_path.iterdir()
-    }
+    assert {"march.csv", "bank.xlsx", "books.journal"} == {path.name for path in tmp_path.iterdir()}
