@@ -57,9 +57,9 @@ def measured() -> Iterator[Cost]:
         sampler.join()
 
 
-def settle() -> None:
-    """Wait a few seconds at most until a node's start has no background work left."""
-    for _ in range(_SETTLE_SAMPLES):
+def settle(samples: int = _SETTLE_SAMPLES) -> None:
+    """Wait until a node has no background work left, by default for a few seconds at most."""
+    for _ in range(samples):
         before_s = _cpu_s()
         time.sleep(_SETTLE_S)
         if _cpu_s() - before_s < _IDLE_SHARE * _SETTLE_S:

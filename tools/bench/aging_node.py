@@ -202,11 +202,17 @@ class Subject:
 
     def evict(self, directory: Path) -> None:
         """If the run is cold, remove a directory's files from the page cache."""
-        for path in directory.rglob("*") if self.is_cold else ():
-            if path.is_file():
-                with path.open("rb") as file:
-                    os.fsync(file)
-                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        if self.is_cold:
+            evict(directory)
+
+
+def evict(directory: Path) -> None:
+    """Remove a directory's files from the page cache, except for mapped pages."""
+    for path in directory.rglob("*"):
+        if path.is_file():
+            with path.open("rb") as file:
+                os.fsync(file)
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def configure(data_dir: Path, **settings: object) -> NodeConfig:

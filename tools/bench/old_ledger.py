@@ -80,7 +80,7 @@ def build(
     end = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) - timedelta(days=1)
     start, month = end - timedelta(days=3 * 365), end.replace(year=end.year - 1, day=1)
     next_month = (month + timedelta(days=31)).replace(day=1)
-    genesis, data_dirs = _create_cluster(path, nodes, end if variant == "backdated" else start)
+    genesis, data_dirs = create_cluster(path, nodes, end if variant == "backdated" else start)
     key = load_identity(data_dirs[0] / IDENTITY_FILE).signing_key
     leader = OfflineLeader(Sealer(key, genesis.hash, Random(1)), tip_after(None, genesis), term=1)
     history = _history(payments, (start, month, next_month, end), dated=variant == "backdated")
@@ -96,10 +96,10 @@ def build(
     return ledger
 
 
-def _create_cluster(path: Path, nodes: int, created: datetime) -> tuple[Block, list[Path]]:
+def create_cluster(path: Path, nodes: int, created: datetime) -> tuple[Block, list[Path]]:
     """Create a cluster with a genesis in the past. Return block 0 and the data directories."""
     with closing(open_directory(path, Shape(nodes=nodes, http_port=FREE_PORT))) as cluster:
-        genesis = msgspec.structs.replace(cluster.genesis, created_us=_microseconds(created))
+        genesis = msgspec.structs.replace(cluster.genesis, created_us=microseconds(created))
         data_dirs = [cluster.node_dir(member.name) for member in genesis.members]
         for directory in (path, *data_dirs):
             (directory / GENESIS_FILE).write_text(dump_genesis(genesis), encoding="utf-8")
@@ -178,7 +178,7 @@ def _encode(name: str, scope: str, terms: operations.Terms, metadata: object) ->
     return operations.operation_bytes(operation)
 
 
-def _microseconds(time: datetime) -> int:
+def microseconds(time: datetime) -> int:
     return int(time.timestamp() * 1_000_000)
 
 
@@ -189,7 +189,7 @@ def _blocks(
     per_block: int,
 ) -> Iterator[Block]:
     """Yield the format switches, the openings with a period lock, and then the periods."""
-    start_us = _microseconds(start)
+    start_us = microseconds(start)
     for version in (operations.ACCOUNTS_FORMAT, operations.PAYMENTS_FORMAT):
         yield leader.seal(start_us, (), version)
     setup = [open_operation(name, currency="EUR", floor=None) for name in _CUSTOMERS]
@@ -197,7 +197,7 @@ def _blocks(
     yield leader.decide(start_us, [*setup, lock_operation(start.date() - timedelta(1))])
     for period in periods:
         while batch := list(islice(period, per_block)):
-            yield leader.decide(_microseconds(batch[-1][0]), [request for _, request in batch])
+            yield leader.decide(microseconds(batch[-1][0]), [request for _, request in batch])
 
 
 def main(arguments: Sequence[str]) -> None:
