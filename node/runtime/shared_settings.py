@@ -26,7 +26,7 @@ LOCAL: Final = (
     *("http_host", "http_port", "peer_bind", "client_bind"),
     *("access_file", "tls_certificate", "tls_key", "insecure_http", "insecure_clients"),
     *("max_chain_format", "initial_chain_format", "initial_recovery_key"),
-    *("queue_transactions", "queue_bytes", "event_streams"),
+    *("queue_transactions", "queue_bytes", "event_streams", "index_filter_bytes"),
     *("map_bytes", "max_map_bytes", "reserve_bytes", "scrub_mb_per_s", "scrub_pause_s"),
 )
 """Settings that depend on a node's machine or role."""
