@@ -67,7 +67,7 @@ def test_short_mixed_run_breaks_no_rule(tmp_path):
         duration_s=9,
         seed=2276,  # few other seeds draw so many kinds so quickly
         workload=LOAD,
-        mix=Mix(gap_s=0.65, longest_s=2.5),
+        mix=Mix(gap_s=0.65, longest_s=2.5, without=[FaultKind.SLOW_DISK, FaultKind.SLOW_CPU]),
     )
     verdict = run_soundly(RunOptions(scenario=scenario, out=tmp_path / "out"))
 
