@@ -397,7 +397,7 @@ async function readDisclosure(field, given, block) {
   const [state, change, facts, amounts, lock] = ["1", "2", "3", "4", "5"].map((type) => results.find((one) => one.type === type) ?? null);
   if (amounts !== null && verdict !== "itemized") fail(where, `A decision has itemized amounts, but its verdict is ${verdict}.`);
   const [itemized, remaining] = [amounts?.postings ?? null, change?.remainder?.postings ?? []];
-  return { id, verdict, operation, state, facts, itemized, remaining, lockedThrough: lock?.through, withheld: hashes.length - 1 - results.length };
+  return { id, verdict, operation, state, facts, itemized, remaining, deadline: change?.deadline_us, lockedThrough: lock?.through, withheld: hashes.length - 1 - results.length };
 }
 
 async function checkSignatures(field, { signatures, content }, clusterId) {
@@ -464,6 +464,7 @@ function describeDecision(read) {
     fields: shown && [...toFields(shown), ...postings],
     signed_by: signedBy(read),
     state: read.state && describeState(read.state),
+    deadline_us: read.deadline?.toString() ?? null,
     discloses: read.state?.name ?? facts?.account ?? null,
     withheld_results: withheld,
   };

@@ -439,4 +439,4 @@ async function checkConsistency(old, current, consistency) {
 }
 
 // The public functions are checkProof, checkHead, parseHead and showTime. The other names serve the verifiers of accounts.
-export { POLICY_STEPS, checkHead, checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, showTime, verifyAnchor, verifySigner };
+export { POLICY_STEPS, checkHead, checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, readPolicy, showTime, verifyAnchor, verifySigner };

@@ -10,6 +10,7 @@ import os
 import re
 import shutil
 import sys
+from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -94,8 +95,13 @@ def copy_package(target):
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
     """A copy of the package, with the client and its tests compiled."""
+    return build_once(tmp_path_factory.getbasetemp() / "typescript")
+
+
+@cache
+def build_once(directory):
     modules = require_npm_packages("typescript", "@types/node", "standardwebhooks")
-    package = copy_package(tmp_path_factory.mktemp("typescript") / "package")
+    package = copy_package(directory / "package")
     (package / "node_modules").symlink_to(modules)
     for project in (".", "test"):
         asyncio.run(run(modules / ".bin/tsc", "--strict", "--project", project, cwd=package))
@@ -307,6 +313,7 @@ def test_the_tarball_has_the_licence(project):
     assert not (ROOT / PACKAGE / "LICENSE").is_symlink(), "npm pack skips symbolic links"
     installed = project / "node_modules/bitnexus-ledger-client/LICENSE"
     assert (ROOT / "LICENSE").read_bytes() == installed.read_bytes()
+    assert "MIT" in (installed.parent / "dist/web/vendor/noble.LICENSE.txt").read_text()
 
 
 def test_the_guide_shares_only_identical_payments_with_the_readme():

@@ -1,9 +1,12 @@
 // Checks arguments before anything is sent, and encodes them. JSON.stringify turns NaN into null and drops undefined,
 // and a node reads both as an absent field: a hold would become a payment, and a partial refund a full refund.
+import { isUint8Array } from "node:util/types";
 import { InvalidContentError } from "./errors.js";
 import { RULES } from "./generated.js";
 
 const CALL_OPTIONS = { "signal?": "signal", "timeout_ms?": "duration" };
+const TRUST = { "cluster_id?": "hash", "policy?": "Policy" };
+const ACCOUNT_PROOF = { "by?": "string", "short?": "boolean", "at_index?": "integer", "policy?": "Policy" };
 const SHAPES: Record<string, Record<string, string>> = {
   ...RULES,
   CallOptions: CALL_OPTIONS,
@@ -12,6 +15,15 @@ const SHAPES: Record<string, Record<string, string>> = {
     urls: "string[]", "token?": "string", "ca?": "string", "cluster_id?": "hash", "incarnation?": "hash",
     "timeout_ms?": "duration", "attempt_timeout_ms?": "duration",
   },
+  Policy: {
+    cluster_id: "hash", "keys?": "string[]", "threshold?": "json", "accepted_recoveries?": "string[]", "witnesses?": "string[]", "witness_threshold?": "json",
+  },
+  Trust: TRUST,
+  ExpectedDecision: { ...TRUST, "allow?": "string[]", "signed_by?": "hash[]" },
+  ExpectedPayment: { ...TRUST, account: "string", amount: "string", currency: "string", "reference?": "string", "hold?": "document", "signed_by?": "hash[]" },
+  DecisionProofRequest: { "account?": "string", "balance?": "boolean", "allow?": "string[]", "policy?": "Policy" },
+  BalanceProofRequest: { "at?": "string", ...ACCOUNT_PROOF },
+  StatementProofRequest: { "from?": "string", "to?": "string", ...ACCOUNT_PROOF },
 };
 const SCALARS: Record<string, [expected: string, test: (value: unknown) => boolean]> = {
   string: ["a string", (value) => typeof value === "string"],
@@ -20,10 +32,11 @@ const SCALARS: Record<string, [expected: string, test: (value: unknown) => boole
   scalar: ["a string, a number or a boolean", (value) => /string|boolean/.test(typeof value) || Number.isFinite(value)],
   hash: ["64 lower-case hex digits", (value) => typeof value === "string" && /^[0-9a-f]{64}$/.test(value)],
   duration: ["a number above 0", (value) => typeof value === "number" && value > 0],
+  document: ["a proof's JSON text, as a string or as bytes", (value) => typeof value === "string" || isUint8Array(value)],
   signal: ["an AbortSignal", (value) => value instanceof AbortSignal],
 };
 /** The fields whose absence changes neither what a write moves nor whose data a read returns. */
-const MAY_BE_UNDEFINED = /^(\w+Options\.(?!dry_run)|\w+Query\.(?!account$|under$|match$|\w*prefix$)|\w+\.(memo|reference|metadata)$)/;
+const MAY_BE_UNDEFINED = /^(\w+Options\.(?!dry_run)|\w+Query\.(?!account$|under$|match$|\w*prefix$)|\w+\.(memo|reference|metadata|hold)$)/;
 const MAX_DEPTH = 64;
 
 /** Returns a copy of `value` if it follows `rule`, which has the syntax of `RULES`. Throws InvalidContentError. */

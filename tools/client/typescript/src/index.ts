@@ -5,4 +5,8 @@ export type * from "./generated.js";
 export { idToUuid } from "./ids.js";
 export { Ledger, type ListOptions, type Operation, type Result, type TransferRequest } from "./ledger.js";
 export type { CallOptions, LedgerOptions } from "./nodes.js";
+export { verifyPayment } from "./payments.js";
+export * from "./proof_errors.js";
+export type * from "./proof_types.js";
+export { verifyDecision, verifyStatement } from "./proofs.js";
 export { verifyWebhook, WebhookVerificationError, type WebhookEvent } from "./webhooks.js";

@@ -6,6 +6,8 @@ import type * as api from "./generated.js";
 import { idToUuid, memberUuid, newId } from "./ids.js";
 import { type Call, type CallOptions, type LedgerOptions, Nodes, type Request } from "./nodes.js";
 import { errorOf, expectMatch, Failure, kindOf } from "./problems.js";
+import { proveAccount, proveDecision } from "./proof_calls.js";
+import type * as proofs from "./proof_types.js";
 
 type With<Field extends keyof api.NewTransfer> = Required<Pick<api.NewTransfer, Field>>;
 /** A transfer has `postings`, or else a source, a target and an amount. */
@@ -211,6 +213,22 @@ export class Ledger {
   /** Yields each matching block once and in order, without end. To resume, pass `index + 1` as `from`, and `hash` as `previous_hash`. */
   async *events(query: api.EventsQuery = {}, options: CallOptions = {}): AsyncGenerator<LedgerEvent, void> {
     yield* followEvents(this.#nodes, `${BASE}events`, checked(query, "EventsQuery", "query"), checked(options, "CallOptions", "options"));
+  }
+
+  /** Fetches and verifies the proof of a transfer or of another operation. By default, it discloses the payer's balance. */
+  async decisionProof(id: string, request: proofs.DecisionProofRequest = {}, options?: CallOptions): Promise<proofs.ProvedDecision> {
+    return proveDecision(this.#nodes, this.#begin(options), id, checked(request, "DecisionProofRequest", "request"));
+  }
+
+  /** Fetches and verifies the proof of an account's balance, which is the result's `closing_balance`. */
+  async balanceProof(account: string, request: proofs.BalanceProofRequest = {}, options?: CallOptions): Promise<proofs.ProvedStatement> {
+    const { at, ...rest } = checked(request, "BalanceProofRequest", "request");
+    return proveAccount(this.#nodes, this.#begin(options), account, { ...rest, to: at, balance_only: true });
+  }
+
+  /** Fetches and verifies the proof of all entries in a period. */
+  async statementProof(account: string, request: proofs.StatementProofRequest = {}, options?: CallOptions): Promise<proofs.ProvedStatement> {
+    return proveAccount(this.#nodes, this.#begin(options), account, { ...checked(request, "StatementProofRequest", "request"), balance_only: false });
   }
 
   #begin(options: CallOptions = {}): Call {

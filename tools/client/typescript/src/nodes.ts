@@ -40,7 +40,7 @@ export interface Request<T> {
   uuids?: string[];
   isStream?: boolean;
   /** Converts a successful response's body, or an unread stream. Throws a Failure to retry. */
-  read(body: never): T;
+  read(body: never, text: string): T;
 }
 
 const CLUSTER_PATH = "/api/v1/cluster";
@@ -99,6 +99,10 @@ export class Nodes {
     this.#picker = new NodePicker(urls.length, { status: (node) => this.#status(node), ping: (node) => this.#ping(node) });
     this.#clusterId = cluster_id;
     this.#incarnation = incarnation ?? cluster_id; // a cluster's id is also its first incarnation
+  }
+
+  get clusterId(): string | undefined {
+    return this.#clusterId;
   }
 
   get incarnation(): string | undefined {
@@ -206,8 +210,8 @@ export class Nodes {
     expectMatch(clientIds.every((echo) => echo === requestId));
     if (incarnation && incarnation !== this.#incarnation) throw new Failure(new UnavailableError("the cluster was recovered during the request"));
     const content = parseJson(text);
-    if (isStream && status === 200 && response.headers["content-type"]?.startsWith("text/event-stream")) return request.read(response as never);
-    if (!isStream && (status === 200 || status === 201) && content && typeof content === "object") return request.read(content as never);
+    if (isStream && status === 200 && response.headers["content-type"]?.startsWith("text/event-stream")) return request.read(response as never, text);
+    if (!isStream && (status === 200 || status === 201) && content && typeof content === "object") return request.read(content as never, text);
 
     const problem = content as Problem;
     const kind = kindOf(problem);

@@ -1,0 +1,88 @@
+// Fetches proofs for `Ledger`, verifies them, and checks that each proof is the requested proof.
+import { pathSegment } from "./arguments.js";
+import { InvalidContentError, UsageError } from "./errors.js";
+import { idToUuid } from "./ids.js";
+import type { Call, Nodes } from "./nodes.js";
+import { expectMatch } from "./problems.js";
+import { NotProvedError, OutcomeError, PaymentError, PolicyError, ProofError } from "./proof_errors.js";
+import type { DecisionProofRequest, Policy, ProvedDecision, ProvedStatement, StatementProofRequest, Trust } from "./proof_types.js";
+import { parsePolicy, verifyDecision, verifyStatement } from "./proofs.js";
+import { withoutBalance } from "./web/account_proof.js";
+import { LATEST_US } from "./web/proof_basics.js";
+
+type Page = { account: string; balance_only: boolean; from_us: number | null; to_us: number | null; size: number; next: string | null };
+
+const BASE = "/api/v1/ledger/";
+const DAY_US = 86_400_000_000;
+
+export async function proveDecision(nodes: Nodes, call: Call, id: string, request: DecisionProofRequest): Promise<ProvedDecision> {
+  const { account, balance = true, allow = [], policy } = request;
+  if (account !== undefined && !balance) throw new UsageError("specify only one of `account` and `balance: false`");
+  const uuid = idToUuid(id);
+  const read = (proof: { id?: string; decision?: { results?: unknown } }, text: string) => {
+    expectMatch(proof.id === uuid && Array.isArray(proof.decision?.results)); // the verifier binds `id`
+    return balance ? text : withoutBalance(text);
+  };
+  const query = { account, ...(await policyQuery(nodes, policy)) };
+  const document = await nodes.send({ path: `${BASE}proofs/${uuid}/decision`, query, read }, call);
+  const proved = await verifyDecision(document, { ...trustOf(nodes, policy), allow }).catch((error) => blameNode(error, call));
+  if (account === undefined) return proved;
+  if ((proved.discloses ?? account) !== account) throw call.identify(new NotProvedError("the node returned the proof of another account"));
+  const isAffected = [...proved.net_amounts, ...proved.held_amounts].some((one) => one.account === account && one.amount !== "0");
+  if (!isAffected && ["posted", "held"].includes(proved.outcome)) throw new PaymentError("account", `the transfer does not affect "${account}"`);
+  return proved;
+}
+
+export async function proveAccount(
+  nodes: Nodes, call: Call, account: string, request: StatementProofRequest & { balance_only: boolean },
+): Promise<ProvedStatement> {
+  const { policy, at_index, ...period } = request;
+  const { from, to, by = "time", short = false } = period;
+  if (short && by !== "date") throw new InvalidContentError("request.short", 'a short proof selects by booking date. Pass by: "date"');
+  const [path, size] = [`${BASE}accounts/${pathSegment(account)}/proof`, at_index === undefined ? undefined : at_index + 1];
+  const { quorum, ...witnesses } = await policyQuery(nodes, policy); // only the first page needs cosignatures
+  let document = "";
+  const read = (page: Page, text: string) => {
+    expectMatch(page.account === account && page.balance_only === period.balance_only);
+    document += `${text.replaceAll("\n", "")}\n`;
+    return page;
+  };
+  let page = await nodes.send({ path, query: { ...period, size, quorum, ...witnesses }, read }, call);
+  while (page.next) page = await nodes.send({ path, query: { ...period, size: page.size, quorum, after: page.next, consistency: "local" }, read }, call);
+
+  const proved = await verifyStatement(document, trustOf(nodes, policy)).catch((error) => blameNode(error, call));
+  const isSamePeriod = by === "date"
+    ? proved.from === (from ?? null) && proved.to === (to ?? null)
+    : page.from_us === microseconds(from, 0) && page.to_us === microseconds(to, DAY_US - 1);
+  if (!isSamePeriod || proved.by !== by || proved.short !== short || proved.head.size !== (size ?? page.size)) {
+    throw call.identify(new NotProvedError("the node returned the proof of another period"));
+  }
+  return proved;
+}
+
+/** Returns the query parameters that request a policy's signatures. */
+async function policyQuery(nodes: Nodes, policy?: Policy): Promise<{ quorum?: string; witnesses?: number; witness_ids?: string }> {
+  if (!policy) return {};
+  const { witnesses, witnessThreshold } = await parsePolicy(policy, nodes.clusterId);
+  return { quorum: "majority", ...(witnessThreshold && { witnesses: witnessThreshold, witness_ids: witnesses.map(({ id }) => id).join() }) };
+}
+
+function trustOf({ clusterId }: Nodes, policy?: Policy): Trust {
+  if (policy) return { policy };
+  if (clusterId) return { cluster_id: clusterId };
+  throw new UsageError("a client with `incarnation` also needs `cluster_id` to verify proofs");
+}
+
+function blameNode(error: unknown, call: Call): never {
+  if (!(error instanceof ProofError) || error instanceof OutcomeError) throw error;
+  const what = error instanceof PolicyError ? "a proof that does not satisfy the policy" : "an invalid proof";
+  throw call.identify(new NotProvedError(`the node returned ${what}: ${error.message}`, { cause: error }));
+}
+
+/** Converts a time, or a day with an offset into that day, to an end of a page's period. */
+function microseconds(moment: string | undefined, dayOffsetUs: number): number | null {
+  if (moment === undefined) return null;
+  const rest = moment.includes(":") ? Number((/\.\d{3}(\d{1,3})/.exec(moment)?.[1] ?? "").padEnd(3, "0")) : dayOffsetUs;
+  const ms = Date.parse(moment);
+  return Number.isNaN(ms) ? NaN : Math.min(Math.max(Number(BigInt(ms) * 1000n + BigInt(rest)), 0), Number(LATEST_US));
+}

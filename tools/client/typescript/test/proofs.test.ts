@@ -1,0 +1,115 @@
+// Fetches proofs from a real cluster, directly and through a proxy that falsifies them. SETUP has the URL, the tokens and the cluster id.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { before, test, type TestContext } from "node:test";
+import { Ledger, verifyDecision, verifyPayment, verifyStatement } from "bitnexus-ledger-client";
+
+const { url, tokens, cluster_id } = JSON.parse(process.env.SETUP ?? "");
+const ledger = new Ledger({ urls: [url], token: tokens.admin });
+const [currency, policy] = ["EUR", { cluster_id }];
+const [ada, shop] = ["ada/ü?&", "shop-proofs"];
+const payment = { account: shop, amount: "5.00", currency };
+
+before(async () => {
+  for (const account of [ada, shop]) await ledger.openAccount({ account, currency, floor: "none" });
+  await ledger.transfer({ id: "sale", postings: [payment, { account: ada, amount: "-5", currency }], date: "2020-03-01" });
+  await ledger.reverse({ id: "refund", original: "sale" });
+  await ledger.transfer({ id: "hold", from: ada, to: shop, amount: "7", currency, hold_s: 600 });
+});
+
+/** Returns a client whose requests get other query parameters, and whose responses are edited. */
+async function proxied(t: TestContext, query: Record<string, string>, edit = (text: string) => text): Promise<Ledger> {
+  const server = createServer(async (request, response) => {
+    const target = new URL(request.url ?? "", url);
+    for (const [name, value] of Object.entries(query)) {
+      if (value) target.searchParams.set(name, value);
+      else target.searchParams.delete(name);
+    }
+    const result = await fetch(target, { headers: { authorization: `Bearer ${tokens.admin}` } });
+    response.writeHead(result.status).end(edit(await result.text()));
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return new Ledger({ urls: [`http://127.0.0.1:${(server.address() as AddressInfo).port}`], cluster_id });
+}
+
+test("a proof discloses the payer, the chosen account or no account", async () => {
+  for (const [request, account] of [[{}, ada], [{ account: shop }, shop], [{ balance: false }, null]] as const) {
+    const { document } = await ledger.decisionProof("sale", request);
+    assert.equal((await verifyPayment(document, { cluster_id, ...payment })).discloses, account);
+    assert.equal(JSON.parse(document).decision.results.length, account ? 1 : 0);
+  }
+});
+
+test("a refund and a hold are not payments", async () => {
+  const { document } = await ledger.decisionProof("refund");
+  await assert.rejects(verifyPayment(document, { cluster_id, ...payment, account: ada }), /PaymentError.*reversal/);
+  await assert.rejects(ledger.decisionProof("hold"), { name: "OutcomeError", outcome: "held" });
+  await assert.rejects(ledger.decisionProof("unknown"), { name: "NotFoundError" });
+});
+
+test("a scoped token gets only its own balance", async () => {
+  const scoped = new Ledger({ urls: [url], token: tokens.shop });
+  assert.equal((await scoped.decisionProof("sale", { policy })).discloses, null);
+  assert.equal((await scoped.balanceProof(shop)).closing_balance, "0.00");
+  await assert.rejects(scoped.decisionProof("sale", { account: ada }), { name: "AccessError" });
+  await assert.rejects(scoped.statementProof(ada), { name: "AccessError" });
+});
+
+test("a majority signs each page of each kind of statement", async (t) => {
+  const paged = await proxied(t, { limit: "2" });
+  for (const request of [{}, { by: "date" }, { by: "date", short: true }] as const) {
+    const proved = await paged.statementProof(ada, { ...request, policy });
+    assert.deepEqual([proved.document.trim().split("\n").length, proved.closing_held], [2, "7.00"]);
+    assert.ok(proved.head.cosigners.length >= 2);
+    assert.deepEqual(await verifyStatement(proved.document, { policy }), proved);
+    await assert.rejects(verifyStatement(proved.document.split("\n")[0], { policy }), { name: "ProofError" });
+  }
+});
+
+test("a balance is selected by a time, a day or a block", async () => {
+  const { timestamp, index } = await ledger.getTransfer("sale");
+  for (const request of [{ at: timestamp }, { at_index: index }]) assert.equal((await ledger.balanceProof(shop, request)).closing_balance, "5.00");
+  for (const at of ["0001-01-01", "2020-03-31", "2020-03-31t10:00:00.1234567+05:30", "2020-03-31T10:00:00.5z", "2999-12-31", "9999-12-31"]) {
+    assert.equal((await ledger.statementProof(shop, { from: at, to: at })).closing_balance, "0.00");
+  }
+  const march = await ledger.balanceProof(shop, { at: "2020-03-31", by: "date" });
+  assert.deepEqual([march.closing_balance, march.recorded_closing_balance], ["5.00", "0.00"]);
+});
+
+test("a forged proof and a valid proof of something else are rejected", async (t) => {
+  const { index } = await ledger.getTransfer("sale");
+  const lies: [Record<string, string>, (node: Ledger) => Promise<unknown>][] = [
+    [{ account: shop }, (node) => node.decisionProof("sale", { account: ada })],
+    [{ quorum: "" }, (node) => node.decisionProof("sale", { policy })],
+    [{ to: "2020-03-31" }, (node) => node.balanceProof(shop)],
+    [{ from: "2020-03-31" }, (node) => node.statementProof(shop, { by: "date" })],
+    [{ by: "date" }, (node) => node.balanceProof(shop)],
+    [{ short: "false" }, (node) => node.statementProof(shop, { by: "date", short: true })],
+    [{ size: "" }, (node) => node.balanceProof(shop, { at_index: index })],
+  ];
+  for (const [query, call] of lies) await assert.rejects(call(await proxied(t, query)), { name: "NotProvedError" }, JSON.stringify(query));
+  const forger = await proxied(t, {}, (text) => text.replace('"position":0', '"position":1'));
+  await assert.rejects(forger.decisionProof("sale"), /NotProvedError.*invalid proof/);
+});
+
+test("files in other encodings pass, and invalid arguments are named", async () => {
+  const { document } = await ledger.decisionProof("sale");
+  for (const file of [`\ufeff${document}`, Buffer.from(`\ufeff${document}\r\n`, "utf16le")]) await verifyPayment(file, { cluster_id, ...payment });
+  const mistakes = [
+    { amount: 5 }, { amount: "5,00" }, { amount: "0.0" }, { amount: "-5" }, { currency: "eur" }, { reference: undefined }, { refrence: "x" },
+    { cluster_id: undefined }, { policy: undefined }, { policy: { cluster_id, threshold: 2 } }, { policy: { cluster_id: "0".repeat(64) } }, { hold: {} },
+  ];
+  for (const mistake of mistakes) {
+    const error = { name: "InvalidContentError", field: new RegExp(Object.keys(mistake)[0]) };
+    await assert.rejects(verifyPayment(document, { cluster_id, ...payment, ...mistake } as never), error);
+  }
+  // @ts-expect-error -- the trusted input is required
+  await assert.rejects(verifyPayment(document, payment), { field: "cluster_id" });
+  await assert.rejects(verifyDecision(JSON.parse(document), { cluster_id }), { field: "document" });
+  await assert.rejects(verifyStatement(document, { cluster_id }), { name: "ProofError", field: "format" });
+  await assert.rejects(ledger.decisionProof("sale", { account: undefined }), { field: "request.account" });
+  await assert.rejects(ledger.decisionProof("sale", { account: ada, balance: false }), { name: "UsageError" });
+});
