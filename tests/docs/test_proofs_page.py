@@ -98,10 +98,10 @@ def test_the_signing_examples(ledger, tmp_path):
     ],
 )
 def test_the_verification_examples(served, ledger, heading):
-    ledger.open_account("ada", currency="EUR", floor=None)
+    ledger.open_account("cleo", currency="EUR", floor=None)
     ledger.open_account("shop", currency="EUR")
-    ledger.transfer("ada", "shop", "19.99", "EUR", id="order-17")
-    ledger.transfer("ada", "shop", "50.00", "EUR", hold_s=600, id="card-5")
+    ledger.transfer("cleo", "shop", "19.99", "EUR", id="order-17")
+    ledger.transfer("cleo", "shop", "50.00", "EUR", hold_s=600, id="card-5")
     ledger.capture("card-5", amount="40.00", id="card-5:capture")
     section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     example = "".join(examples("sh", section))
