@@ -298,10 +298,7 @@ def verify_decision(
     signer = anchor.signer_of("head", anchor.signed)
     block = anchor.check_block("block", proof.block)
     disclosed = check_disclosure("decision", proof.decision, block)
-    if proof.id != str(UUID(bytes=disclosed.id)):
-        raise ProofError("id", "does not match the decision's id")
-    if proof.verdict != disclosed.verdict:
-        raise ProofError("verdict", f"does not match the decision's verdict, {disclosed.verdict}")
+    _check_labels(proof, disclosed)
     outcome, operation, state = disclosed.outcome, disclosed.operation, disclosed.state
     require_signers(signed_by, disclosed.signed_by, is_withheld=operation is None)
     if outcome not in FINAL_OUTCOMES and outcome not in allow:
@@ -352,6 +349,13 @@ def without_balance(raw: bytes) -> bytes:
     except InvalidTransactionError as error:
         raise ProofError(field, str(error)) from None
     return msgspec.json.encode(proof)
+
+
+def _check_labels(proof: DecisionProof, disclosed: Disclosed) -> None:
+    if proof.id != str(UUID(bytes=disclosed.id)):
+        raise ProofError("id", "does not match the decision's id")
+    if proof.verdict != disclosed.verdict:
+        raise ProofError("verdict", f"does not match the decision's verdict, {disclosed.verdict}")
 
 
 def _bound_of(disclosed: Disclosed) -> str | None:
