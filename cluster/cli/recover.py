@@ -53,14 +53,16 @@ from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.bootstrap import load_bootstrap, remembers
 from bitnexus.node.recovery.repository.errors import NotInRepositoryError
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
+from bitnexus.node.system.files.damaged_blocks import load_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.recovery_marker import save_marker
 from bitnexus.node.system.files.saved_alarms import ALARMS_DIRECTORY, clear_alarms, load_alarms
 from bitnexus.node.system.files.staged import require_empty_directory, staged_directory
 from bitnexus.storage.chain.salvage import KnownMembership
+from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.errors import StoreMissingError
+from bitnexus.storage.errors import DamagedBlockError, StoreMissingError
 from bitnexus.storage.index.store import remove_index
 
 if TYPE_CHECKING:
@@ -343,6 +345,8 @@ def _verify(
 ) -> tuple[Tail, Copies]:
     """Compare the chain with its copies, spool their newer blocks, and audit the chain."""
     defers = request.defers_audit
+    if defers and source is None:
+        _warn_of_damage(chain, config.data_dir)
     audit = partial(_trust, chain) if defers else partial(_audit, chain, genesis)
     tail, restored, cut_short = Tail(chain, spool, audit), None, None
     if isinstance(source, RepositorySource):
@@ -369,6 +373,20 @@ def _verify(
     if not is_restored and not tail.landmarks:  # otherwise the first new block started the audit
         audit()
     return tail, copies
+
+
+def _warn_of_damage(chain: ChainStore, data_dir: Path) -> None:
+    """Warn if a block that has raised DAMAGED is still damaged."""
+    try:
+        for index in load_damaged(data_dir):
+            if 0 < index <= chain.last_index:
+                check_signed(chain.block(index))
+    except DamagedBlockError as error:
+        warn(
+            f"this node reported DAMAGED, and --defer-audit keeps the damage: {error}. After the "
+            "recovery, only the backup repository or PostgreSQL can repair it. If neither has "
+            "that block, recover another node"
+        )
 
 
 def _trust(chain: ChainStore) -> ChainAuditor:

@@ -10,10 +10,13 @@ copy. All writes go through the loop's writer thread.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from bitnexus.node.recovery.startup_repair.from_copies import copy_names, read_copies
+from bitnexus.node.system.aio.futures import uninterrupted
+from bitnexus.node.system.files.damaged_blocks import MAX_BLOCKS, save_damaged
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
 
@@ -102,6 +105,18 @@ class DamageHandler:
             return None
         names = sorted(member.name for member in self._fetching.peers.values())
         return self._fetching.block_repair.alarm((*names, *copy_names(self._config)))
+
+    async def save_indexes(self) -> NoReturn:
+        """Save the indexes of the damaged blocks for `node recover`. Runs until cancelled."""
+        assert self._fetching is not None, "`attach` must be called first"
+        saved: list[int] = []
+        while True:
+            await asyncio.sleep(ARCHIVE_PAUSE_S)
+            damaged = self._fetching.block_repair.damaged[:MAX_BLOCKS]
+            if damaged and damaged != saved:
+                with suppress(OSError):  # the next check retries
+                    await uninterrupted(partial(save_damaged, self._config.data_dir, damaged))
+                    saved = damaged
 
     async def ask_archive(self) -> NoReturn:
         """Fetch damaged blocks from the copies if no member has them. Runs until cancelled."""
