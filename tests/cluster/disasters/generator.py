@@ -27,7 +27,8 @@ from bitnexus.node.recovery.repository.repository import open_repository, segmen
 from tests.cluster.disasters import adoptions
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import CommandFailedError, Site, ViolationError, script, wait
-from tests.cluster.disasters.procedures import SITE_LOSS, Operator
+from tests.cluster.disasters.mistakes import MISTAKES, Mistake
+from tests.cluster.disasters.procedures import RECOVERED, SITE_LOSS, Operator
 
 TWISTS = {
     "standby": (None, "database lost"),
@@ -52,6 +53,7 @@ class Scenario:
     has_traffic: bool = False
     adds_members: bool = False
     checks_books: bool = False
+    mistake: str | None = None
 
 
 def draw(seed):
@@ -64,6 +66,12 @@ def draw(seed):
         twist = adoptions.TWISTS[seed // 8 % len(adoptions.TWISTS)]
         return Scenario("adoption", twist, 1 if "standby" in twist else 3, history=tuple(history))
     has_postgres = random.random() < 0.5 and "late mount" not in (twist or "")
+    if seed % 4 == 1:
+        mistake = list(MISTAKES)[seed // 4 % len(MISTAKES)]
+        source = random.choice(["standby", "snapshot", "backup"])
+        voters = 3 if source == "snapshot" or "second" in mistake else random.choice([1, 3])
+        events, has_traffic = (*history, "pay", "back_up"), random.random() < 0.5
+        return Scenario(source, None, voters, has_postgres, events, has_traffic, mistake=mistake)
     return Scenario(
         disaster=disaster,
         twist=twist,
@@ -104,11 +112,12 @@ class Run:
             self.site.trace.append(f"# {event}")
             getattr(self, event)()
         self.site.trace.append(f"# disaster: {scenario.disaster}")
-        held = getattr(self, f"strike_{scenario.disaster}")()
+        strike = getattr(self, f"strike_{scenario.disaster}")
+        held = strike() if scenario.mistake is None else Mistake(self).strike(strike)
         node = self.voters[0]
         self.operator.connect(node)
         ledger.check_kept(node, held)
-        if scenario.disaster in {"snapshot", "backup"}:
+        if scenario.disaster in {"snapshot", "backup"} and node is self.site.machine(RECOVERED):
             self.token = self.operator.restore_tokens(creates=scenario.disaster == "backup")
         ledger.check_retries(node, self.token)
         self.back_up()
@@ -130,10 +139,10 @@ class Run:
         else:
             self.site.shell("bitnexus transfer-leadership")
 
-    def back_up(self):
-        self._wait_for("backup_index", self.voters[0])
+    def back_up(self, voter=None):
+        self._wait_for("backup_index", voter or self.voters[0])
         if self.site.dsn is not None:
-            self._wait_for("checkpointed_index", self.voters[0])
+            self._wait_for("checkpointed_index", voter or self.voters[0])
 
     def snapshot(self):
         for voter in self.voters:
@@ -153,6 +162,17 @@ class Run:
         self.operator.take_over(self.standby)
         self.voters = [self.standby]
         return held
+
+    def strike_switchover(self):
+        standby = self.operator.add_standby()
+        self.site.follow("switchover.md", "Prepare the second site")
+        with self.ledger.traffic(standby):
+            self.site.follow("switchover.md", "Switch over")
+        for voter in self.voters:
+            voter.stop()
+        standby.stop()  # the other two nodes must be a majority
+        self.voters = [self.site.machine("10.0.1.2")]
+        return set(self.ledger.acknowledged)
 
     def strike_snapshot(self):
         self.site.shell(script(SITE_LOSS, "Restore the tokens")[0])  # the snapshot lacks this token

@@ -70,7 +70,7 @@ class Machine:
         self.site, self.directory, self.log = site, directory, directory.with_suffix(".log")
         self.peer_port, self.http_port = ports
         self.url = f"https://127.0.0.1:{self.http_port}"
-        self.process = None
+        self.process, self.desk = None, site.desk
 
     def configure(self, **settings):
         file = self.directory / "node.toml"
@@ -123,7 +123,7 @@ class Machine:
 
     def request(self, path, body=None, *, token=None):
         """Return the response, or None if the node cannot be reached."""
-        desk = self.site.desk
+        desk = self.desk
         token = token or (desk / "administrator.token").read_text().strip()
         headers = {"authorization": f"Bearer {token}"}
         if pin := self.site.env.get("BITNEXUS_INCARNATION"):
@@ -152,8 +152,11 @@ class Site:
         self.base, self.server = base, server
         self.desk = base / "ledger"
         """The cluster directory."""
-        self.cwd, self.machines, self.trace = base, {}, []
+        self.cwd, self.machines, self.trace, self.output = base, {}, [], ""
         self.repository = self.dsn = None
+        self.interfere = self.type
+        """Runs each line of the manual. A mistake replaces it."""
+        self.needs_recovery_key = False
         self._ports, self._copies = [], 0
         self.env = {k: v for k, v in os.environ.items() if not k.startswith(("BITNEXUS_", "AWS_"))}
         self.env["PATH"] = f"{Path(sys.executable).parent}:{self.env['PATH']}"
@@ -195,7 +198,7 @@ class Site:
         """Run the commands under a heading, line by line. `on` is the machine that they run on."""
         self.trace.append(f"# {page}: {heading}")
         return [
-            self.type(line.strip(), on)
+            self.interfere(line.strip(), on)
             for block in script(page, heading)[blocks]
             for line in block.strip().splitlines()
         ]
@@ -229,6 +232,8 @@ class Site:
             line = re.sub(r"/var/lib/bitnexus/node|\bnode1\b", str(on.directory), line)
         if self.dsn and line.startswith("bitnexus cluster restore"):
             line += ' --postgres "$DSN"'
+        if self.needs_recovery_key and re.search("node recover .* --from-backup", line):
+            line += f" --recovery-key {self.base}/recovery.key"
         line = re.sub(rf"--node ({_ADDRESS})", node_options, line)
         line = re.sub(rf"https://({_ADDRESS}):8001", lambda at: self.machine(at[1]).url, line)
         line = re.sub(r"s3://acme-backups/ledger(-2)?", str(self.repository), line)
@@ -248,6 +253,7 @@ class Site:
             timeout=2 * DEADLINE_S,
         )
         self.trace += done.stderr.splitlines()
+        self.output += done.stdout
         if done.returncode:
             raise CommandFailedError(command, done)
         self.env = dict(one.split("=", 1) for one in state.read_text().split("\0") if one)

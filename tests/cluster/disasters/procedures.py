@@ -151,8 +151,12 @@ class Operator:
         if site.machines.get(RECOVERED) is machine:
             wait(lambda: machine.request("/readyz").is_success, "the recovered node")
             site.follow(SITE_LOSS, "Connect")
-            if not re.fullmatch("[0-9a-f]{64}", site.env["BITNEXUS_INCARNATION"]):
+            pin = site.env["BITNEXUS_INCARNATION"]
+            if not re.fullmatch("[0-9a-f]{64}", pin):
                 raise ViolationError("the manual's commands did not pin the clients")
+            is_recovered = pin != machine.request("/api/v1/cluster").json()["cluster_id"]
+            if is_recovered and not re.search(f"(?m)^Done: .*{pin}", site.output):
+                raise ViolationError(f"no command has printed the incarnation {pin}")
         for directory in self.abandoned:
             (work := directory.with_suffix(".work")).mkdir()
             (reconcile,) = script(FORCED, "Reconcile the abandoned history")

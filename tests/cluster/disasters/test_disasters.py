@@ -9,6 +9,7 @@ import pytest
 import bitnexus
 from tests.cluster.disasters.generator import Scenario, draw, run
 from tests.cluster.disasters.machines import ViolationError
+from tests.cluster.disasters.mistakes import MISTAKES
 from tests.postgres_fixture import postgres
 from tests.programs import require_program
 
@@ -38,6 +39,23 @@ def test_seed(tmp_path, postgres, seed):
     run(draw(seed), tmp_path, server=postgres)
 
 
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        pytest.param(one, marks=() if one == "old site pays before the start" else THOROUGH)
+        for one in MISTAKES
+    ],
+)
+def test_one_site_pays_after_a_mistake_in_a_restore(tmp_path, mistake):
+    voters = 3 if "second" in mistake else 1
+    run(Scenario("backup", voters=voters, history=(), mistake=mistake), tmp_path)
+
+
+@THOROUGH
+def test_a_switchover_loses_no_payment(tmp_path):
+    run(Scenario("switchover", voters=3, history=()), tmp_path)
+
+
 def loses_payments(scenario):
     later = scenario.history[scenario.history.index("snapshot") :]
     return "pay" in later and "back_up" in later[later.index("pay") :]
@@ -45,9 +63,39 @@ def loses_payments(scenario):
 
 FAULTS = {
     "an empty block hides the repository's payments": (
-        {"cluster/cli/recover_copies.py": ("    if fork is not None:\n", "        return None\n")},
+        {
+            "cluster/cli/recover_copies.py": (
+                "    if (fork := repository.find_fork())",
+                "        return None\n",
+            ),
+            "node/runtime/monitors/rollback_monitor.py": (
+                "def _is_of_old_site(",
+                "        return False\n",
+            ),
+        },
         lambda one: one.twist == "late mount" and one.voters == 3 and loses_payments(one),
         "discarded payments that a copy held",
+    ),
+    "an unreadable repository only warns": (
+        {"cluster/cli/recover_copies.py": ("    dsn = None if", "    ignores_repository = True\n")},
+        lambda one: (
+            (one.mistake, one.disaster, one.has_postgres)
+            == ("wrong credentials", "snapshot", False)
+        ),
+        "skipped an unreadable repository",
+    ),
+    "a recovered node ignores the old site's payments": (
+        {
+            "node/runtime/monitors/rollback_monitor.py": (
+                "def _is_of_old_site(",
+                "        return False\n",
+            )
+        },
+        lambda one: (
+            (one.mistake, one.disaster, one.voters)
+            == ("old site pays before the start", "backup", 1)
+        ),
+        "a recovery that lacks payments pays",
     ),
     "an idle clone halts production": (
         {"node/recovery/repository/divergence.py": ("def _is_harmless(", "    return False\n")},

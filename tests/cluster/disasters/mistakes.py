@@ -1,0 +1,239 @@
+"""The operator's mistakes during the recovery from a lost site, and the advice that corrects them.
+
+A mistake interferes with the manual's commands as they are typed. Afterwards the operator follows
+the alarms, which must leave exactly one site that accepts payments.
+"""
+
+import re
+import signal
+import threading
+from contextlib import ExitStack, contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+from tests.cluster.disasters.machines import CommandFailedError, ViolationError, wait
+from tests.cluster.disasters.procedures import RECOVERED
+
+_PLAN, _RECOVERY = "node recover|cluster restore", "--yes|cluster restore"
+_START = "systemctl start|install-service"
+_STARTED, _PAID = "^started$", "^paid$"
+MISTAKES = {
+    "wrong credentials": {_PLAN: "use_stale_key"},
+    "unmounted repository": {_PLAN: "unmount"},
+    "empty mount point": {_PLAN: "leave_mount_point"},
+    "old site pays before the plan": {_PLAN: "pay_elsewhere"},
+    "old site pays before the recovery": {_RECOVERY: "pay_elsewhere"},
+    "old site pays before the start": {_START: "pay_elsewhere"},
+    "old site pays and is lost again": {_START: "pay_and_fail"},
+    "old site elects before the start": {_START: "elect_elsewhere"},
+    "old site returns after the start": {_STARTED: "start_others"},
+    "old site returns after a payment": {_PAID: "start_others"},
+    "second recovery starts first": {_RECOVERY: "recover_rival", _START: "pay_elsewhere"},
+    "second recovery starts last": {_RECOVERY: "recover_rival", _PAID: "start_others"},
+}
+"""Each mistake's methods of `Mistake`, by the pattern of the step that they precede."""
+_HALTS = ("ROLLEDBACK", "SUPERSEDED")
+_BRANCH = "SPLITBRAIN: the copy"
+_COMPARISONS = 8
+"""The number of failed backup runs after which a node must have reacted to another branch."""
+
+
+class Mistake:
+    def __init__(self, run):
+        self.run, self.site, self.ledger, self.operator = run, run.site, run.ledger, run.operator
+        self.source = run.scenario.disaster
+        self.events = dict(MISTAKES[run.scenario.mistake])
+        self.others = run.voters[:-1] if self.source == "snapshot" else run.voters
+        """The voters of the old site, or the node of the second recovery."""
+        self.held = set()
+        self.outage, self.is_unreadable = ExitStack(), False
+
+    def strike(self, disaster):
+        """Run a disaster with this mistake. Return the payments that must survive."""
+        self.site.interfere = self._type
+        with self.outage:
+            held = disaster()
+        self._settle(self.run.voters[0])
+        return held | self.held
+
+    def _type(self, line, on):
+        if re.search(_START, line):
+            self._end_outage()
+        self._reach(line)
+        try:
+            return self.site.type(line, on)
+        except CommandFailedError as refusal:
+            if "other members still respond" in refusal.text:
+                self._abandon(self.others)
+            elif refusal.code == 30 or "is not a backup: it does not exist" in refusal.text:
+                self.outage.close()
+            else:
+                raise
+        return self.site.type(line, on)
+
+    def _reach(self, step):
+        for pattern in [one for one in self.events if re.search(one, step)]:
+            self.site.trace.append(f"# mistake: {self.events[pattern]}")
+            getattr(self, self.events.pop(pattern))()
+
+    def _end_outage(self):
+        """Make the repository readable, as it is for the service, and check the recovered chain."""
+        self.outage.close()
+        if self.is_unreadable and (lost := self._lacked_by(self.site.machine(RECOVERED))):
+            raise ViolationError(f"the recovery skipped an unreadable repository: {sorted(lost)}")
+
+    def _lacked_by(self, node):
+        return self.ledger.in_copies(self.site) - self.ledger.in_directory(node.directory)
+
+    # The mistakes
+
+    def use_stale_key(self):
+        """Replace the repository with a bucket that rejects the shell's key."""
+        self.is_unreadable = True
+        self.site.env |= self.outage.enter_context(_rejecting_s3())
+        self.outage.callback(self._locate, self.site.repository)
+        self._locate("s3://bucket/ledger")
+
+    def _locate(self, repository):
+        self.site.repository = repository
+        if self.source != "backup":
+            self.site.machine(RECOVERED).configure(**self.site.copies)
+
+    def unmount(self):
+        volume, self.is_unreadable = self.site.base / "volume", True
+        self.outage.callback(volume.rename(volume.with_name("unmounted")).replace, volume)
+
+    def leave_mount_point(self):
+        self.unmount()
+        (self.site.base / "volume").mkdir()
+        self.is_unreadable = False
+
+    def recover_rival(self):
+        self.others = self.others[:1]
+        self.site.shell(
+            f"bitnexus node recover --unsafe --yes --data-dir {self.others[0].directory}"
+        )
+
+    def start_others(self):
+        for machine in self.others if self.source == "backup" else ():
+            machine.desk = self.site.base / "lost-ledger"
+        self.operator.start(self.others)
+
+    def elect_elsewhere(self):
+        self.start_others()
+        other = self.others[0]
+        wait(lambda: other.request("/readyz").is_success, "the old site")
+        wait(lambda: other.metric("backup_index") >= other.metric("applied_index"), "its backup")
+
+    def pay_elsewhere(self):
+        self.start_others()
+        self.ledger.must_pay(self.others[0])
+        self.run.back_up(self.others[0])
+        self.held |= self.ledger.in_copies(self.site)
+
+    def pay_and_fail(self):
+        self.pay_elsewhere()
+        for machine in self.others:
+            machine.signal(signal.SIGKILL)
+
+    # The alarms
+
+    def _settle(self, node):
+        """Require the alarms that are due, follow their advice, and count the sites that pay."""
+        before = set(self.ledger.acknowledged)
+        self._reach("started")
+        if self._lacked_by(node):
+            self._require(node, lambda: node.alarm(_HALTS), "a recovery that lacks payments pays")
+            self._follow_halt(node)
+        else:
+            self.ledger.must_pay(node)
+            self._reach("paid")
+            if self.others[0].is_running:
+                self._require(
+                    node, lambda: self._is_noticed(node), "both sites pay without an alarm"
+                )
+                self._abandon(self.others)
+        self.ledger.must_pay(kept := self.run.voters[0])
+        if self.ledger.pay(self.others[0] if kept is node else node):
+            raise ViolationError("both sites pay after the operator has followed the alarms")
+        self.held |= self.ledger.acknowledged - before
+        if not self._continues_copies(kept):
+            self.operator.replace_copies(self.run.voters)
+
+    def _require(self, node, condition, violation):
+        limit = node.metric("backup_errors_total") + _COMPARISONS
+        wait(lambda: condition() or node.metric("backup_errors_total") > limit, "an alarm")
+        if not condition():
+            raise ViolationError(violation)
+
+    def _is_noticed(self, node):
+        """Pay at the other site, like a client without a pin, and check for either alarm."""
+        self.ledger.pay(self.others[0])
+        return self._has_other_halted() or node.alarm(_BRANCH)
+
+    def _has_other_halted(self):
+        return any(machine.alarm(_HALTS) for machine in self.others)
+
+    def _follow_halt(self, node):
+        alarm, other = node.alarm(_HALTS), self.others[0]
+        if self.ledger.pay(node):
+            raise ViolationError(f"the node pays despite its alarm: {alarm}")
+        node.stop()
+        if other.is_running:
+            wait(lambda: self._has_other_halted() or self.ledger.pay(other), "the other site")
+            if not self._has_other_halted():
+                return self._keep_others(node)
+            self._abandon(self.others)
+        if not (setting := re.search(r'add ignored_recoveries = \["(\w+)"\]', alarm)):
+            raise ViolationError(f"no site pays, and the advice does not change that: {alarm}")
+        node.configure(ignored_recoveries=[setting[1]])
+        self.site.needs_recovery_key = self.source == "backup"
+        return self.operator.take_over(node)
+
+    def _keep_others(self, node):
+        self._abandon([node])
+        self.run.voters = self.others
+        if self.source == "backup":
+            self.site.shell("cd .. && mv ledger unused && mv lost-ledger ledger && cd ledger")
+            for machine in self.others:
+                machine.desk = self.site.desk
+
+    def _abandon(self, machines):
+        for machine in machines:
+            machine.stop()
+            self.operator.abandoned.append(machine.directory)
+
+    def _continues_copies(self, node):
+        """Return False if an alarm reports that the other site has written to a copy."""
+        ends = ["backup_index", *["checkpointed_index"] * bool(self.site.dsn)]
+
+        def has_failed():
+            has_branch = "another branch" in (node.alarm("BACKUP") or "")
+            return has_branch or node.alarm((_BRANCH, "PostgreSQL differs"))
+
+        wait(
+            lambda: has_failed() or min(map(node.metric, ends)) >= self.ledger.last_index,
+            "the copies",
+        )
+        return not has_failed()
+
+
+class _Rejection(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response_only(403)
+        self.end_headers()
+        self.wfile.write(b"<Error><Code>InvalidAccessKeyId</Code><Message>stale</Message></Error>")
+
+
+@contextmanager
+def _rejecting_s3():
+    """Run a server that rejects every key, and yield the variables that select it."""
+    with HTTPServer(("127.0.0.1", 0), _Rejection) as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        try:
+            yield {
+                "AWS_ENDPOINT_URL": f"http://127.0.0.1:{server.server_port}",
+                "AWS_ACCESS_KEY_ID": "stale",
+                "AWS_SECRET_ACCESS_KEY": "stale",
+            }
+        finally:
+            server.shutdown()
