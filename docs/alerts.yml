@@ -49,6 +49,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.code }}, so money could be spent twice: run `bitnexus status` for details"
           runbook_url: docs/metrics.md#chain
+      - alert: LedgerWithoutRedundancy
+        # Remove this rule if you run fewer than three voters on purpose.
+        expr: max by (job) (bitnexus_voters and bitnexus_forced_recoveries > 0) < 3
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster still has fewer than three voters after a recovery, so one failure stops payments: add members"
+          runbook_url: docs/site-loss.md#add-members
       - alert: LedgerDiskFull
         expr: bitnexus_alarm_active{code="NOSPACE"} > 0
         for: 1m

@@ -90,6 +90,8 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
         ),
     },
     "Consensus": {
+        "voters": "Voting members, according to this node's chain.",
+        "forced_recoveries": "Forced recoveries in this node's chain.",
         "is_leader": "1 on the leader and 0 on other nodes.",
         "members_silent": (
             "Members from which this node has received nothing for 3 s, or for 1.5 s if the "

@@ -562,6 +562,8 @@ class Node(AccountMethods):
         own["log_lines_dropped_total"] = 0 if parts.log_queue is None else parts.log_queue.dropped
         own["clock_step_s"] = parts.clock.step_s
         own["disk_sync_us"] = parts.disk_space.sync_us
+        own["voters"] = len(parts.raft.voters)
+        own["forced_recoveries"] = len(parts.raft.log.roster.recoveries)
         own["audit_pending_blocks"] = len(parts.audit.pending)
         own["scrub_completed_unix_s"] = parts.indexer.scrub_completed_s
         numbers |= scrub_metrics(parts.indexer.scrubbed, parts.repairs.rows_repaired)

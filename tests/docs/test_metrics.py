@@ -116,6 +116,9 @@ FIRING = [
         "50000x200",
         {"TokenExpires": "warning", "TokenExpiresSoon": "critical"},
     ),
+    ("bitnexus_voters", "1x200", {}),
+    ("bitnexus_voters bitnexus_forced_recoveries", "2x200", {"WithoutRedundancy": "warning"}),
+    ("bitnexus_voters bitnexus_forced_recoveries", "1x100 3x100", {}),
     (_401, "0+10x200", {}),
     (_401, "0+10x160 1700+100x40", {"AuthenticationFails": "critical"}),
     (_401, "_x160 1+10x40", {"AuthenticationFails": "critical"}),
@@ -127,7 +130,7 @@ def test_alerts_tell_an_outage_from_a_nuisance(tmp_path):
     tests = [
         {
             "interval": "1m",
-            "input_series": [{"series": series, "values": values}],
+            "input_series": [{"series": one, "values": values} for one in series.split()],
             "promql_expr_test": [
                 {
                     "expr": 'count by (alertname, severity) (ALERTS{alertstate="firing"})',

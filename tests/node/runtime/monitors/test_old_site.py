@@ -127,6 +127,7 @@ async def test_the_advice_ends_the_halt_and_keeps_the_old_sites_write(sites, tmp
         await record(node)
         assert (receipt.block_hash, []) == ((await node.block(receipt.index)).hash, codes(node))
         await until(lambda: sites.published)
+        assert (1, 1) == (node.metrics["voters"], node.metrics["forced_recoveries"])
 
 
 @pytest.mark.parametrize(
