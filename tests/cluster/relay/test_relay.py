@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import re
 import shutil
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 
 import pytest
 
@@ -26,6 +28,7 @@ class Receiver:
         self.queue, self.is_waiting = asyncio.Queue(), False
 
     async def deliver(self, webhook):
+        self.last = webhook
         self.queue.put_nowait(json.loads(webhook.body)["data"])
         await self.queue.join()
 
@@ -72,6 +75,30 @@ async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
         await ledger.open_account("new", currency="EUR")
         with pytest.raises(PositionError, match="restored from a backup"):
             await asyncio.wait_for(Relay(ledger, Receiver(), file).run(30, print), 30)
+
+
+async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tmp_path):
+    page, manual = (Path(__file__).parents[3] / "docs/webhooks.md").read_text(), {}
+    exec(re.search(r"(?s)def event_key.*?(?=```)", page)[0], manual)  # noqa: S102 - our own page
+    (config,), keys, ids = cluster_folders(tmp_path, 1), set(), set()
+    backup = shutil.copytree(config.data_dir, tmp_path / "backup")
+    for history in "lost", "recovered":
+        shutil.rmtree(config.data_dir)
+        shutil.copytree(backup, config.data_dir)
+        async with (
+            served(config) as ledger,
+            running(ledger, tmp_path / f"{history}.json") as (_, receiver),
+        ):
+            for name in "ab":
+                await ledger.open_account(name, currency="EUR", floor=None, id=name)
+            await ledger.transfer("a", "b", "1", "EUR", id="payment")
+            await ledger.transfer("a", "b", "1", "EUR", id="hold", hold_s=1)
+            for _ in range(5):
+                await receiver.next()
+                ids.add(receiver.last.id)
+                for webhook in receiver.last, receiver.last.shortened():
+                    keys.add(manual["event_key"](json.loads(webhook.body)))
+    assert (5, 10) == (len(keys), len(ids))
 
 
 async def test_lag_counts_from_the_oldest_undelivered_webhook(tmp_path):
