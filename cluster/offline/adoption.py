@@ -17,6 +17,7 @@ from bitnexus.node.keys.identity import is_unused, load_identity
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
+from bitnexus.node.system.files.damaged_blocks import load_damaged
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.saved_alarms import load_alarms
@@ -75,7 +76,8 @@ class Adoption:
         """Verify the parts that a start needs. Return the index's record if there is an index."""
         donor = self._donor
         chain.term_starts()
-        for index in chain.change_indexes():
+        reported = [one for one in load_damaged(donor.data_dir) if one <= chain.last_index]
+        for index in (*chain.change_indexes(), *reported):
             chain.block(index)
         newest = _newest_blocks(chain)
         if chain.owner == _RELEASED:

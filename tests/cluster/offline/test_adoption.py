@@ -24,6 +24,7 @@ from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, open_chain
 from bitnexus.node.runtime.deferred_audit import DeferredAudit
+from bitnexus.node.system.files.damaged_blocks import save_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.saved_alarms import save_alarm
@@ -155,6 +156,13 @@ def test_refusal_changes_nothing(stage, words):
     refused = stage.adopt("--timeout", 2 if words == "no majority" else 60)
     assert (code, True) == (refused.code, words in refused.stderr), refused.stderr
     assert before == stage.files()
+
+
+def test_old_block_that_the_donor_reported_as_damaged_is_checked(stage, monkeypatch):
+    monkeypatch.setattr("bitnexus.cluster.offline.adoption.CHECKED_BLOCKS", 1)
+    flip(stage.old / "chain/data.mdb", id_in(stage.blocks[-9]))
+    save_damaged(stage.old, [stage.blocks[-9].index])
+    assert ExitCode.CORRUPT == stage.adopt().code
 
 
 def test_directory_of_a_running_node_is_refused(stage):
