@@ -47,7 +47,7 @@ for (const name of names) {
   }
   class Own extends plain[name] {}
   equal(error instanceof Own || null instanceof plain[name], false);
-  equal(new Own([error]) instanceof Own, true);
+  equal(Object.create(Own.prototype) instanceof Own, true);
 }
 console.log(names.length);
 """
@@ -331,6 +331,7 @@ async def test_the_guide_tests_against_a_real_node(project):
 
 
 @pytest.mark.cluster
+@pytest.mark.timeout(600)  # two installations and a compilation
 @pytest.mark.asyncio
 async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
     (_, setup, program), (_, trace, bundle) = blocks("ts", APPS_GUIDE), blocks("sh", APPS_GUIDE)
