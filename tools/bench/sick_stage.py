@@ -7,12 +7,12 @@ import os
 import signal
 import tempfile
 import time
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus import LedgerClient
+from bitnexus import ChangeRefusedError, LedgerClient
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import wait_until
 from bitnexus.cluster.chaos import world
@@ -110,8 +110,15 @@ async def start_cluster(
     async with _administrator(site) as ledger:
         await ledger.open_account("bank", currency="EUR", floor=None)
         await ledger.open_account("shop", currency="EUR")
-        if (await ledger.cluster()).leader != NAMES[0]:
-            await ledger.transfer_leadership(NAMES[0])
+
+        async def is_leading() -> bool:
+            if (await ledger.cluster()).leader == NAMES[0]:
+                return True
+            with suppress(ChangeRefusedError):  # the node may still be catching up
+                await ledger.transfer_leadership(NAMES[0])
+            return False
+
+        await wait_until(is_leading, what="node1 to lead", timeout_s=_START_S, poll_s=0.2)
     return site
 
 
