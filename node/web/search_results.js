@@ -44,7 +44,7 @@ export function MatchingAccounts({ text, linkTo }) {
           ${linkTo ? html`<a href=${linkTo(row.account)}><bdi>${row.account}</bdi></a>` : html`<${AccountLink} account=${row.account} />`} <${AccountTags} account=${row} /></td>
           <td class="n amount"><${Money} amount=${row.balance} currency=${row.currency} /></td></tr>`)}</tbody></table>`}
         ${scan.isBusy && html`<p class="loading" role="status">Searching${scan.next && html` the names after <bdi>${scan.next}</bdi>`}…</p>`}
-        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft">No account's name contains this text.</p>`}
+        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft no-match">No account's name contains this text.</p>`}
         ${scan.resume && html`<p class="rest"><button type="button" class="link" onClick=${scan.resume}>Show more accounts</button></p>`}</div>
       ${scan.problem && html`<${ErrorNote} problem=${scan.problem} />`}
     </section>`;
@@ -58,7 +58,7 @@ function FilteredTransfers({ title, query, nothing }) {
       ${scan.rows.length > 0 && html`<a href=${addressOf("transfers", null, query)}>Refine or download</a>`}</div>
       <div class="panel">${scan.rows.length > 0 && html`<${TransferTable} rows=${scan.rows} />`}
         ${scan.isBusy && html`<p class="loading" role="status">Searching…</p>`}
-        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft">${nothing}</p>`}
+        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft no-match">${nothing}</p>`}
         ${scan.resume && html`<p class="rest"><span class="soft">The search is incomplete. </span>
           <button type="button" class="link" onClick=${scan.resume}>Search older transfers</button></p>`}</div>
       ${scan.problem && html`<${ErrorNote} problem=${scan.problem} />`}
@@ -79,5 +79,5 @@ function Transfers({ text }) {
       ${data.next && html`<a href=${addressOf("transfers", null, { reference: text })}>All transfers with this reference</a>`}</div>
       <div class="panel">${data.rows.length > 0
         ? html`<${TransferTable} rows=${data.rows} />`
-        : html`<p class="rest soft">No transfer has exactly this reference or id.</p>`}</div></section>`;
+        : html`<p class="rest soft no-match">No transfer has exactly this reference or id.</p>`}</div></section>`;
 }

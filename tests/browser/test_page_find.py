@@ -118,6 +118,8 @@ def test_the_search_box_finds_amounts_and_memos(page, books):
         expect(page.get_by_role("heading", level=1)).to_contain_text(text)
         expect(page.locator(".transfers .what a")).to_have_text(memos)
     assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+    expect(page.get_by_text("No account's name")).to_be_attached()
+    expect(page.get_by_text("No account's name")).to_be_hidden()
     search(page, "1249.90 usd")
     expect(page.get_by_text("No transfer has this amount.")).to_be_visible()
 
