@@ -1,6 +1,7 @@
 """`bitnexus up --demo` with a real node."""
 
 import datetime as dt
+import re
 import shlex
 from collections import Counter
 from pathlib import Path
@@ -9,7 +10,7 @@ import httpx
 import pytest
 
 from tests.cluster.up_stage import DEADLINE_S, running
-from tests.docs.test_bookkeeping_page import BLOCKS
+from tests.docs.test_closing_page import PAGE
 from tests.node.cli_stage import run
 
 pytestmark = pytest.mark.cluster
@@ -23,9 +24,13 @@ def demo(data_dir):
 
 
 def reconcile_as_the_guide_does(data_dir, node):
-    for line in dict(BLOCKS)["bash"].replace("data/", f"{data_dir}/").splitlines():
+    (commands,) = re.findall(r"(?s)```bash\n(.*?)```", PAGE)
+    for line in commands.replace("data/", f"{data_dir}/").splitlines():
         result = run(*shlex.split(line, comments=True)[1:], env={"BITNEXUS_NODES": node})
         assert int(line.partition("# exit code")[2] or 0) == result.code, result.stdout
+        if "--output demo.csv" in line:
+            draft = Path("demo.csv").read_bytes()
+            Path("demo.csv").write_bytes(re.sub(rb"\nbank_only,.*,", rb"\g<0>book fees:eur", draft))
     assert 3 == len(Path("charges.csv").read_bytes().splitlines())
 
 

@@ -72,6 +72,8 @@ class Generator:
         edges = [first, last, last - DAYS, last - DAYS + DAY]
         self._recur("LEASE-4711", Decimal(-1500), last + DAY, first)
         self._recur("POLICY-815", Decimal(-320), last - 2 * DAY, first)
+        edge = last, Decimal("7.77"), f"EDGE-{number}"  # Its entry is on the window's last day.
+        self.payments.append(Payment(last + DAYS, edge[2], [edge[1]], edge))
         weights = (40, *[1] * len(FAULTS))
         for kind in (*FAULTS, *self.random.choices(("paid", *FAULTS), weights, k=count)):
             inner = first + self.random.randrange(last.day) * DAY
