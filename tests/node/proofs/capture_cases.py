@@ -27,13 +27,13 @@ def generated_claims(seed):
             ledger.open_account(name, currency="EUR", floor=None)
         common = {"account": "shop", "currency": "EUR", "cluster_id": ledger.cluster().cluster_id}
         stranger = _proofs(ledger, ledger.transfer("ada", "shop", 99, "EUR", hold_s=600).id)[0]
-        for shape, count in product(SHAPES, (0, 2)):
+        for shape, (count, last) in product(SHAPES, [(0, "rest"), (0, "amount"), (2, None)]):
             postings = random.sample(shape, len(shape))
             hold = ledger.transfer(postings=_scaled(postings, 50), hold_s=600)
             held = _proofs(ledger, hold.id)
             whole = sum(50 * amount for name, amount in shape if name == "shop")
             others = [None, stranger, *held[2:]]
-            for name, received in _follow_ups(ledger, random, hold.id, postings, count):
+            for name, received in _follow_ups(ledger, random, hold.id, postings, count, last):
                 proofs = _proofs(ledger, name)
                 pairs = [(proof, random.choice(held[:2])) for proof in proofs]
                 pairs += [(random.choice(proofs), other) for other in others]
@@ -44,13 +44,16 @@ def generated_claims(seed):
                 others.append(proofs[0])
 
 
-def _follow_ups(ledger, random, hold_id, postings, count):
-    """Yield the ids of `count` follow-ups and a capture, each with the shop's actual gain."""
+def _follow_ups(ledger, random, hold_id, postings, count, last):
+    """Yield the ids of `count` follow-ups and a capture, each with the shop's actual gain.
+
+    `last` names the part that the capture takes, or is None for a random part.
+    """
     actions = [*random.choices(["increase", "void", "capture"], k=count), "capture"]
     for number, action in enumerate(actions):
         size, name = random.choice([1, 20, 49]), f"{hold_id}:{number}"
-        parts = [{"amount": size}, {"postings": _scaled(postings, size)}]
-        options = random.choice(parts + [{}, {}] * (number == count))
+        parts = {"amount": {"amount": size}, "postings": {"postings": _scaled(postings, size)}}
+        options = parts.get(last or random.choice([*parts, *["rest"] * 2 * (number == count)]), {})
         if action == "capture":
             options["final"] = number == count
         before = ledger.account("shop").balance
