@@ -14,7 +14,7 @@ import json
 import multiprocessing
 import sys
 import time
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import replace
 from functools import partial
 from itertools import chain, count, cycle, islice
@@ -209,8 +209,13 @@ def _run_workers(
     """Fork the workers. The count includes their warm-up, as the servers' CPU time does."""
     workers, context = application.processes, multiprocessing.get_context("fork")
     with context.Manager() as manager, ProcessPoolExecutor(workers, context) as pool:
-        work = partial(_work, calls_of, manager.Barrier(workers), application, seconds)
-        starts, ends, latencies_s = zip(*pool.map(work, range(workers)), strict=True)
+        ready = manager.Barrier(workers)
+        work = partial(_work, calls_of, ready, application, seconds)
+        try:
+            done = as_completed([pool.submit(work, number) for number in range(workers)])
+            starts, ends, latencies_s = zip(*(one.result() for one in done), strict=True)
+        finally:
+            ready.abort()  # if a worker has failed, the other workers must not wait for it
     timings = Timings.of(chain(*latencies_s), elapsed_s=max(ends) - min(starts))
     return replace(timings, count=timings.count + application.warm_up_calls * workers)
 

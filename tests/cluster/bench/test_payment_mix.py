@@ -43,3 +43,15 @@ def test_the_workers_share_the_rate():
     application = payments.Application(processes=4, per_s=200)
     done = [payments._work(repeat, Barrier(1), application, 10, number) for number in range(4)]
     assert pytest.approx(2_000, rel=0.1) == sum(len(latencies_s) for *_, latencies_s in done)
+
+
+def calls_of_which_the_second_worker_fails(number):
+    if number:
+        raise ConnectionError("the cause")
+    return repeat(None)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_failure_during_the_warm_up_is_reported_with_its_cause():
+    with pytest.raises(ConnectionError, match="the cause"):
+        payments._run_workers(payments.Application(2), 0.1, calls_of_which_the_second_worker_fails)
