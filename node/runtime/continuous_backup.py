@@ -227,9 +227,12 @@ class ContinuousBackup:
             return f"cannot start the backup process: {error}"
         async with aclosing(child):
             try:
-                while report := await asyncio.wait_for(child.receive(), STALL_S):
-                    self._note_report(report)
-                code = await asyncio.wait_for(child.wait(), STALL_S)
+                # In Python 3.11, `wait_for` loses a cancellation that coincides with a result.
+                async with asyncio.timeout(STALL_S) as stall:
+                    while report := await child.receive():
+                        self._note_report(report)
+                        stall.reschedule(asyncio.get_running_loop().time() + STALL_S)
+                    code = await child.wait()
             except (ValueError, msgspec.DecodeError) as error:
                 return f"the backup process sent an invalid message: {error}"
             except TimeoutError:

@@ -50,7 +50,8 @@ async def read_copies(
             read = worker.submit(partial(_read_repository, config.backup_repository, list(indexes)))
             found = None
             with suppress(TimeoutError):
-                found = await asyncio.wait_for(asyncio.wrap_future(read), REPOSITORY_TIMEOUT_S)
+                async with asyncio.timeout(REPOSITORY_TIMEOUT_S):
+                    found = await asyncio.wrap_future(read)
         if not isinstance(found, list):
             _log.warning("archive_unusable", error=found or "the repository does not respond")
             return

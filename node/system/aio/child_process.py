@@ -93,7 +93,8 @@ class ChildProcess(Generic[_Message]):
         self.process.kill()
         try:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self.wait(), EXIT_S)
+                async with asyncio.timeout(EXIT_S):
+                    await self.wait()
         finally:
             for writer in self._writers:
                 writer.close()
