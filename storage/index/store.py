@@ -91,6 +91,7 @@ if TYPE_CHECKING:
     from bitnexus.storage.lmdb.environment import Databases, Transaction
     from bitnexus.storage.lmdb.readers import Reader
     from bitnexus.storage.sorted_runs.columns import Columns
+    from bitnexus.storage.sorted_runs.runs import ReadSlice
 
 DEFAULT_MAP_BYTES: Final = 64 * MIB
 DEFAULT_RESERVE_BYTES: Final = 32 * MIB
@@ -105,7 +106,7 @@ _USERS: Final = "users"
 _NAMES: Final = "names"
 _ROW_OFFSETS: Final = "stretches"  # the name in existing index files
 _TABLES: Final = (*databases_of(_IDS), *databases_of(_USERS), _NAMES, _ROW_OFFSETS)
-_LAYOUT: Final = Layout("index", 10, _TABLES)
+_LAYOUT: Final = Layout("index", 10, _TABLES, readahead=False)
 _CLUSTER_KEY: Final = b"cluster"
 _SALT_KEY: Final = b"salt"
 _SALT_BYTES: Final = 16
@@ -162,9 +163,14 @@ class IndexStore:
         self._databases = environment.databases
         self._keys = keys
         ids_key, users_key = (None, None) if keys is None else (keys.ids, keys.users)
-        self._ids = RunReader(_IDS, self._databases, sum_key=ids_key, filter_bytes=filter_bytes)
+        read_slice = environment.read_slice
+        self._ids = RunReader(
+            _IDS, self._databases, sum_key=ids_key, filter_bytes=filter_bytes, read_slice=read_slice
+        )
         self._users: RunReader = RunReader(_USERS, self._databases, sum_key=users_key)
-        self._writers = () if keys is None else _writers(self._databases, keys, filter_bytes)
+        self._writers = (
+            () if keys is None else _writers(self._databases, keys, filter_bytes, read_slice)
+        )
         names_key = NO_KEY if keys is None else keys.names
         self._names = NameWriter(_NAMES, self._databases, sum_key=names_key)
         self.lists_users = True
@@ -620,12 +626,22 @@ def _read_keys(environment: Environment, secret: bytes | None) -> _Keys | None:
 
 
 def _writers(
-    databases: Databases, keys: _Keys, filter_bytes: int = DEFAULT_FILTER_BYTES
+    databases: Databases,
+    keys: _Keys,
+    filter_bytes: int = DEFAULT_FILTER_BYTES,
+    read_slice: ReadSlice = lambda *_: b"",
 ) -> tuple[RunWriter, RunWriter]:
     """Return the writers of the id table and the user table."""
     return (
-        RunWriter(_IDS, databases, filtered=True, sum_key=keys.ids, filter_bytes=filter_bytes),
-        RunWriter(_USERS, databases, filtered=False, sum_key=keys.users),
+        RunWriter(
+            _IDS,
+            databases,
+            filtered=True,
+            sum_key=keys.ids,
+            filter_bytes=filter_bytes,
+            read_slice=read_slice,
+        ),
+        RunWriter(_USERS, databases, filtered=False, sum_key=keys.users, read_slice=read_slice),
     )
 
 

@@ -109,6 +109,8 @@ class Layout:
     """Maps each format version to the migration that upgrades it to the next version."""
     later_versions: tuple[int, ...] = ()
     """Newer versions that are opened as they are, because only the stored content differs."""
+    readahead: bool = True
+    """If false, a page fault reads only one page. `read_slice` can prefetch a range."""
 
     @property
     def newest_version(self) -> int:
@@ -185,6 +187,7 @@ class Environment:
                 readonly=readonly,
                 create=False,
                 lock=locked,
+                readahead=layout.readahead,
                 max_dbs=len(layout.names) + _OLD_DATABASES,
                 lib_version=_FORMAT_09,
             )

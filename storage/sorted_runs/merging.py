@@ -53,6 +53,7 @@ if TYPE_CHECKING:
 
     from bitnexus.storage.lmdb.environment import Databases, Transaction
     from bitnexus.storage.sorted_runs.columns import Columns
+    from bitnexus.storage.sorted_runs.runs import ReadSlice
 
 MERGED_RUNS: Final = 4
 SMALL_RUN: Final = 6 * CHUNK_RECORDS
@@ -67,6 +68,8 @@ _SOURCE_CHUNKS: Final = 48
 _DELETED_CHUNKS: Final = 1_000
 
 _CHUNK_BYTES: Final = CHUNK_RECORDS * RECORD_BYTES
+_PREFETCHED_BYTES: Final = _SOURCE_CHUNKS * _CHUNK_BYTES
+"""Consecutive chunks are usually adjacent in the file."""
 _SALT_BYTES: Final = 8
 _Row = tuple[bytes, bytes]
 
@@ -163,8 +166,10 @@ class _Source:
         if self.records.size or not self.has_more:
             return
         keys = _keys_from(cursor, self._next_key, self._run.number)
-        chunks = []
+        chunks: list[bytes] = []
         for key in islice(keys, _SOURCE_CHUNKS):
+            if not chunks and self._run.level:  # a new run is still in the page cache
+                self._reader.prefetch_chunks(key, 0, _PREFETCHED_BYTES)
             chunks.append(self._reader.chunk_at(cursor, self._run)[RECORD_BYTES:])
             self._next_key = key + b"\x00"
         self.records = columns_of(b"".join(chunks))
@@ -251,13 +256,16 @@ class RunWriter(RunReader):
         filtered: bool,
         sum_key: bytes = NO_KEY,
         filter_bytes: int = DEFAULT_FILTER_BYTES,
+        read_slice: ReadSlice = lambda *_: b"",
     ) -> None:
         """Open the table named `table` for writing.
 
         A `filtered` table has unique keys and a Bloom filter per run, for lookups that mostly miss.
         Duplicate keys are detected when a sort or merge makes them adjacent.
         """
-        super().__init__(table, databases, sum_key=sum_key, filter_bytes=filter_bytes)
+        super().__init__(
+            table, databases, sum_key=sum_key, filter_bytes=filter_bytes, read_slice=read_slice
+        )
         self._write_key = sum_key
         self._filtered = filtered
         self._merges: list[_Merge] = []
@@ -379,6 +387,8 @@ class RunWriter(RunReader):
             keys = list(islice(_keys_from(cursor, first, number), budget + 1))
             plan.deleted_chunks += keys[:budget]
             if len(keys) > budget:
+                for key in keys[:budget:_SOURCE_CHUNKS]:  # LMDB reads a page before it frees it
+                    self.prefetch_chunks(key, 0, _PREFETCHED_BYTES)
                 left.append(number)
             else:
                 plan.deleted_filters += _keys_from(filters, first, number)

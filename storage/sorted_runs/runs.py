@@ -44,16 +44,24 @@ from bitnexus.storage.index.keyed_sums import NO_KEY, SUM_BYTES, keyed_sum
 from bitnexus.storage.lmdb.environment import META
 from bitnexus.storage.sorted_runs import lazy_numpy as np
 from bitnexus.storage.sorted_runs.columns import bytes_of
-from bitnexus.storage.sorted_runs.filters import CELL_BYTES, count_cells, fitting_cells, make_sieve
+from bitnexus.storage.sorted_runs.filters import (
+    CELL_BYTES,
+    PART_CELLS,
+    count_cells,
+    fitting_cells,
+    make_sieve,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     import lmdb
 
     from bitnexus.storage.lmdb.environment import BufferTransaction, Databases, Transaction
     from bitnexus.storage.sorted_runs.columns import Columns
 
+    ReadSlice = Callable[[str, bytes, int, int], bytes]
+    """See `Environment.read_slice`."""
     _Cursor = lmdb.Cursor[bytes] | lmdb.Cursor[memoryview]
 
 KEY_BYTES: Final = 16
@@ -149,12 +157,15 @@ class RunReader:
         *,
         sum_key: bytes | None = NO_KEY,
         filter_bytes: int = DEFAULT_FILTER_BYTES,
+        read_slice: ReadSlice = lambda *_: b"",
     ) -> None:
         """Open a table. If `sum_key` is None, MACs are skipped and the caller verifies results."""
         self.key = table.encode()
         self.meta = databases[META]
         self.chunks = databases[table]
         self.filters = databases[table + _FILTERS]
+        self.prefetch_chunks = partial(read_slice, table)
+        self._read_filter = partial(read_slice, table + _FILTERS)
         self.sum_key = sum_key
         self.min_applied = b""
         """The lowest acceptable `applied` value, as a u64. A lower value means a rollback."""
@@ -283,6 +294,8 @@ class RunReader:
         while len(loaded.prefix) < loaded.max_bytes and copied_bytes < wanted_bytes:
             assert self.sum_key is not None, "filters are used only if their MACs can be verified"
             key = NUMBER.pack(run.number) + NUMBER.pack(loaded.parts)
+            if run.level:  # prefetch the part, unless it was just written
+                self._read_filter(key, 0, min(run.filter_bytes, CELL_BYTES * PART_CELLS))
             part = bytes(txn.get(key, b"", db=self.filters))
             if keyed_sum(self.sum_key, part) != run.filter_sums[loaded.parts]:
                 raise CorruptRunError(f"the filter of run {run.number} fails its checksum")

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _TABLE: Final = "ids"
-_LAYOUT: Final = Layout("synthetic", 1, databases_of(_TABLE))
+_LAYOUT: Final = Layout("synthetic", 1, databases_of(_TABLE), readahead=False)
 _LOOKUPS: Final = 100
 
 
@@ -72,7 +72,9 @@ def _write(environment: Environment, writer: RunWriter, plan: Plan) -> None:
 
 def _lookups(path: Path, filter_bytes: int) -> Iterator[tuple[str, Figures]]:
     environment = Environment(path, _LAYOUT, readonly=True, reserve_bytes=0)
-    reader = RunReader(_TABLE, environment.databases, filter_bytes=filter_bytes)
+    reader = RunReader(
+        _TABLE, environment.databases, filter_bytes=filter_bytes, read_slice=environment.read_slice
+    )
 
     def look_up(count: int) -> Iterator[object]:
         for _ in range(_LOOKUPS):
@@ -87,7 +89,13 @@ def _lookups(path: Path, filter_bytes: int) -> Iterator[tuple[str, Figures]]:
 def _merge(path: Path, filter_bytes: int) -> Iterator[tuple[str, Figures]]:
     """Merge the largest runs, but omit the last commit, so that the table can be measured again."""
     environment = Environment(path, _LAYOUT, readonly=False, reserve_bytes=0)
-    writer = RunWriter(_TABLE, environment.databases, filtered=True, filter_bytes=filter_bytes)
+    writer = RunWriter(
+        _TABLE,
+        environment.databases,
+        filtered=True,
+        filter_bytes=filter_bytes,
+        read_slice=environment.read_slice,
+    )
     runs, next_plan = (
         environment.read(writer.manifest).runs,
         partial(writer.plan, records=no_records()),
