@@ -88,7 +88,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
     from bitnexus.storage.chain.rows import StoredBody
     from bitnexus.storage.index.records import Records
-    from bitnexus.storage.lmdb.environment import Databases, Transaction
+    from bitnexus.storage.lmdb.environment import BufferTransaction, Databases, Transaction
     from bitnexus.storage.lmdb.readers import Reader
     from bitnexus.storage.sorted_runs.columns import Columns
     from bitnexus.storage.sorted_runs.runs import ReadSlice
@@ -374,7 +374,6 @@ class IndexStore:
         return read.holds.keys()
 
     def _check_ids(self, read: Records, *, in_bulk: bool) -> None:
-        self.load_filters()  # a lookup tests only the filters that are in memory
         step = len(read.ids) // _SAMPLED_IDS if in_bulk else 1
         own = (
             _place(number.to_bytes(_NUMBER_BYTES))
@@ -382,11 +381,15 @@ class IndexStore:
         )
         found = self._find_places(read.ids[::step])
         wrong = next((place for place, at in zip(own, found, strict=True) if place != at), None)
-        if wrong is None and in_bulk:
-            records = in_order(read.id_records)
-            missing = self._lookup(
-                self._environment.read_buffers, lambda txn: self._ids.find_missing(txn, records)
-            )
+
+        def find_missing(txn: BufferTransaction) -> bytes | None:
+            hidden = self._ids.find_hidden(txn, read.id_records[:, ::step])
+            if hidden or not in_bulk:
+                return hidden
+            return self._ids.find_missing(txn, in_order(read.id_records))
+
+        if wrong is None:
+            missing = self._lookup(self._environment.read_buffers, find_missing)
             wrong = None if missing is None else _place(missing[KEY_BYTES:])
         if wrong is not None:
             what = f"the entry for a transaction id in block {wrong.index} is missing or wrong"

@@ -69,6 +69,14 @@ def fitting_cells(cells: int, max_bytes: int) -> int:
     return cells if cells <= limit else limit - limit % PART_CELLS
 
 
+def locate_bits(records: Columns, cells: int) -> Iterator[tuple[int, int, int]]:
+    """Yield the part, the byte offset and the mask of each key, in a filter of `cells` cells."""
+    chosen, masks = _choose(records)
+    for number, mask in zip(chosen.tolist(), masks.tolist(), strict=True):
+        part, cell = divmod(number % cells, PART_CELLS)
+        yield part, CELL_BYTES * cell, mask
+
+
 class FilterBuilder:
     """Builds a filter in windows of at most `max_bytes`. Each window needs a pass over all keys."""
 

@@ -32,6 +32,7 @@ not in memory is searched in the run itself, because a chunk is 128 times smalle
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from functools import partial
@@ -49,6 +50,7 @@ from bitnexus.storage.sorted_runs.filters import (
     PART_CELLS,
     count_cells,
     fitting_cells,
+    locate_bits,
     make_sieve,
 )
 
@@ -240,6 +242,24 @@ class RunReader:
                         return missing
         return bytes_of(records[:, is_left])[:RECORD_BYTES] or None
 
+    def find_hidden(self, txn: BufferTransaction, records: Columns) -> bytes | None:
+        """Return one of `records` that a filter part on disk lacks, or None.
+
+        `find` tests only the parts in memory, but a reader with a larger budget uses the rest too.
+        """
+        for run in self.manifest(txn).runs if self.sum_key is not None else ():
+            if (loaded := self._loaded[run.salt].parts) == len(run.filter_sums):
+                continue
+            own = records[:, (records[2] >= run.first_place) & (records[2] <= run.last_place)]
+            for row, (part, at, mask) in enumerate(locate_bits(own, count_cells(run.records))):
+                key, end = NUMBER.pack(run.number) + NUMBER.pack(part), at + CELL_BYTES
+                if part < loaded or _has_bits(self._read_filter(key, at, end), mask):
+                    continue
+                # A slice is cheap, but only the whole value is reliable.
+                if not _has_bits(txn.get(key, b"", db=self.filters)[at:end], mask):
+                    return bytes_of(own[:, row : row + 1])
+        return None
+
     def scan(
         self, txn: Transaction, key: bytes, *, after: bytes | None, newest_first: bool
     ) -> Iterator[bytes]:
@@ -405,6 +425,10 @@ def encode_manifest(manifest: Manifest, *, applied: bytes, sum_key: bytes) -> by
     """Return the stored form of a manifest. `applied` is the value under `APPLIED_KEY`."""
     value = _MANIFEST_ENCODER.encode(manifest)
     return keyed_sum(sum_key, applied + value) + value
+
+
+def _has_bits(cell: bytes | memoryview, mask: int) -> bool:
+    return int.from_bytes(cell, sys.byteorder) & mask == mask
 
 
 def _check_neighbours(run: Run, earlier: bytes, later: bytes) -> None:

@@ -15,7 +15,12 @@ from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.keys.identity import create_identity, load_identity
 from bitnexus.node.runtime.node import Node
-from bitnexus.storage.errors import DamagedBlockError, DamagedStoreError, IndexUnusableError
+from bitnexus.storage.errors import (
+    DamagedBlockError,
+    DamagedStoreError,
+    IndexMismatchError,
+    IndexUnusableError,
+)
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY
 from bitnexus.storage.index.recent import Lookup, Place, RecentIndex
 from bitnexus.storage.index.row_offsets import row_offsets_of
@@ -41,13 +46,14 @@ class Stage:
         self.index_dir = folder / "index"
         self.ids = [transaction_id(raw) for block in blocks for raw in block.transactions]
 
-    def open_index(self, *, readonly=True, secret=SECRET):
+    def open_index(self, *, readonly=True, secret=SECRET, **options):
         return IndexStore.open(
             self.index_dir,
             cluster_id=self.author.genesis.hash,
             secret=secret,
             reserve_bytes=0,
             readonly=readonly,
+            **options,
         )
 
     @contextmanager
@@ -236,6 +242,22 @@ def test_filter_changed_after_it_was_compared_hides_no_id(stage):
         put(index, "ids-filters", {key: bytes(len(part)) for key, part in filters.items()})
         assert [Place(1, 0)] == index.places(stage.ids[:1])
         assert None not in index.places(stage.ids)
+
+
+@pytest.mark.parametrize("filter_bytes", [0, 1 << 20])
+def test_check_finds_a_wrong_filter_with_a_valid_mac_at_any_budget(
+    stage, monkeypatch, filter_bytes
+):
+    """An audit may have a smaller budget than the node that relies on it."""
+    monkeypatch.setattr("bitnexus.storage.sorted_runs.filters.PART_CELLS", 300)
+    sound, hidden = (stage.author.seal_for(*USERS * 3) for _ in range(2))
+    with closing(stage.open_index(readonly=False, filter_bytes=filter_bytes)) as index:
+        index.apply([sound])
+        monkeypatch.setattr("bitnexus.storage.sorted_runs.filters.FilterBuilder.mark", lambda *_: 0)
+        index.apply([hidden])
+        index.check([sound])
+        with pytest.raises(IndexMismatchError, match=f"id in block {hidden.index} is missing"):
+            index.check([hidden])
 
 
 def test_index_built_without_the_secret_is_rejected(stage):
