@@ -46,7 +46,10 @@ PROGRAMS: Final = (
     "jq kubernetes-validate nft nginx node npm pgbouncer promtool strace systemd-analyze weed wrk "
     "uwsgi_python3 zsh pdftotext soffice go javac openapi-generator-cli"
 )
-NODE_MODULES: Final = "@eslint/js @msgpack/msgpack @types/node globals typescript zeromq"
+NODE_MODULES: Final = (
+    "@eslint/js @msgpack/msgpack @opentelemetry/instrumentation-http @opentelemetry/sdk-trace-node "
+    "@types/node esbuild globals typescript zeromq"
+)
 VERSION_LINES: Final = {
     "pyproject.toml": '^version = "%s"',
     "tools/client/pyproject.toml": '^version = "%s"',

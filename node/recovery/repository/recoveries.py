@@ -113,7 +113,7 @@ def overrides_branch(
     return (
         "backup_repository" in marked_copies(data_dir, own.recovery_index)
         and has_transactions(chain, own.recovery_index + 1, through)
-        and earlier.issuperset(filter(_NAME.fullmatch, repository.objects.names(RECOVERIES)))
+        and earlier >= {one for one in repository.objects.names(RECOVERIES) if _NAME.fullmatch(one)}
         and has_harmless_branch(repository, chain)
     )
 
