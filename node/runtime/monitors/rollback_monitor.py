@@ -165,9 +165,14 @@ class RollbackMonitor:
         )
 
     async def _note_old_site(self, copy: ChainCopy, found: Divergence) -> None:
-        """Halt the node if it has not used its recovery yet. Otherwise raise SPLITBRAIN."""
+        """Halt the node if it has not used its recovery yet. Otherwise raise SPLITBRAIN.
+
+        A branch that an earlier recovery dropped halts nothing, because the cluster may have paid
+        between the two recoveries.
+        """
         log = self._raft.log
-        if copy.setting in self._marked:
+        dropped_at = min(index for index, _, _ in log.roster.recoveries if index >= found.index)
+        if copy.setting in self._marked and dropped_at == self._recovered_at:
             await self._pause_and_confirm(copy)
             if not await self._has_transactions(self._recovered_at + 1, log.last_index):
                 self._loop.halt(_outdated_recovery_alarm(copy, found, log.roster.incarnation))

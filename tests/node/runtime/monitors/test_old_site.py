@@ -157,6 +157,21 @@ async def test_a_site_that_may_be_the_only_one_never_halts(sites, copy, case):
         assert sites.evidence_from(node)
 
 
+async def test_a_second_recovery_does_not_halt_for_the_site_that_the_first_replaced(
+    sites, tmp_path
+):
+    await sites.restore()
+    receipt = await write_session([sites.new])
+    command("backup", "--data-dir", sites.new.data_dir, "--repository", sites.backup)
+    sites.new.chain_dir.rename(tmp_path / "lost")
+    sites.recover("--yes", "--from-backup", sites.backup)
+    await write_session([sites.old], **sites.repository)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        assert receipt.block_hash == (await node.block(receipt.index)).hash
+        assert "SPLITBRAIN" in codes(node)
+        await record(node)
+
+
 async def test_a_running_node_ignores_forged_blocks_and_continues_after_its_first_write(sites):
     await sites.restore()
     async with Node(sites.new) as node:
