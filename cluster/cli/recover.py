@@ -362,7 +362,7 @@ def _verify(
         restored=restored,
         cut_short=cut_short,
     )
-    if copies.is_repository_empty and source is None:
+    if copies.is_repository_empty:
         warn(f"{config.backup_repository} has no blocks. Check its location and its mount")
     if copies.refusal is not None:
         if request.is_confirmed:

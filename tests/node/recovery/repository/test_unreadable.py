@@ -115,6 +115,13 @@ def test_an_empty_repository_only_warns(survivor):
     assert (0, True, True) == (done.code, "has no blocks" in done.stderr, "IS EMPTY" in done.stdout)
 
 
+def test_an_empty_repository_also_warns_during_a_restore(survivor, tmp_path):
+    back_up(survivor.folder, tmp_path / "older")
+    shutil.rmtree(survivor.folder / "chain")
+    done = survivor.recover("--yes", "--json", "--from-backup", tmp_path / "older")
+    assert (0, True) == (done.code, "has no blocks" in done.stderr)
+
+
 def test_the_option_counts_the_readable_blocks_after_a_gap(survivor, member_chain):
     *_, lost, newest = survivor.back_up(member_chain.blocks)
     (survivor.repository / segment_name(lost)).unlink()
