@@ -48,7 +48,7 @@ def inherited_settings(
         settings["postgres_dsn"] = dsn
     settings |= given
     warnings = [f"lacks the cluster's {one}. Set it" for one in _lacking(status, running, settings)]
-    if not is_complete:
+    if not is_complete or any(_AUDIT not in one for one in reported):
         warnings.append(
             f"may lack shared settings such as {_AUDIT}, because only members newer than 0.6 "
             "report them, and only to a token with the right to administer. Check them"

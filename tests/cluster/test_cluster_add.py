@@ -139,7 +139,7 @@ def test_running_settings_override_the_local_copies(make, tmp_path):
     make(
         "--backup-repository",
         "s3://acme/old",
-        settings={"node1": reported() | leader, "node3": follower},
+        settings={"node1": reported() | leader, "node3": reported() | follower},
     )
     added = run("cluster", "add", tmp_path, "--node", "10.0.0.4")
     assert "" == added.stderr
@@ -217,6 +217,11 @@ def test_audit_log_is_inherited_even_if_the_leader_lacks_it(make, tmp_path):
     make(settings={"node1": reported(), "node2": reported(audit_all_writes=True)})
     run("cluster", "add", tmp_path, "--node", "10.0.0.4")
     assert {"audit_all_writes"} == settings_of(tmp_path / "node4").keys() & INHERITED
+
+
+def test_one_upgraded_member_does_not_hide_that_other_settings_are_unknown(make, tmp_path):
+    make(settings={"node1": {}, "node2": {}, "node3": reported()})
+    assert "may lack shared" in run("cluster", "add", tmp_path, "--node", "10.0.0.4").stderr
 
 
 def test_settings_that_version_0_6_omits_come_from_the_local_copies(make, tmp_path):
