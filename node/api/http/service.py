@@ -317,7 +317,7 @@ class Service:
         fields = {
             "status": status,
             "client": sender.name,
-            "address": self.sources.source(host, forwarded),
+            "address": self.sources.client_address(host, forwarded),
             "route": route and route.operation_id,
         }
         log_denial({**fields, **trace.ids, "suppressed": suppressed})

@@ -35,15 +35,19 @@ class SourceResolver:
         self._is_among_proxies = lru_cache(maxsize=1024)(self._look_up)
 
     def source(self, host: str, forwarded: bytes = b"", client: str | None = None) -> str:
-        """Return the source of a request from peer `host`. `client` is its authenticated name.
-
-        `forwarded` is the `X-Forwarded-For` header. The source is its last address that is not a
-        trusted proxy. If a trusted proxy wrote an invalid entry, the source is that proxy.
-        """
+        """Return the source of a request from peer `host`. `client` is its authenticated name."""
         if client is not None:
             return _CLIENT + client
+        return self.address(self.client_address(host, forwarded))
+
+    def client_address(self, host: str, forwarded: bytes) -> str:
+        """Return the IP address of the client whose request arrived from peer `host`.
+
+        `forwarded` is the `X-Forwarded-For` header. The result is its last address that is not a
+        trusted proxy. If a trusted proxy wrote an invalid entry, the result is that proxy.
+        """
         if not self.is_proxy(host):
-            return self.address(host)
+            return host
         for entry in reversed(forwarded.rsplit(b",", _MAX_HOPS)[-_MAX_HOPS:]):
             address = _parse_entry(entry)
             if address is None:
@@ -51,7 +55,7 @@ class SourceResolver:
             host = str(address)
             if not self.is_proxy(host):
                 break
-        return self.address(host)
+        return host
 
     def is_proxy(self, host: str) -> bool:
         """Return whether an address belongs to a trusted proxy."""

@@ -7,6 +7,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.api.http import service
+from bitnexus.node.api.http.sources import SourceResolver
 from tests.node.access_stage import bearer
 from tests.node.books_stage import pay, served_books
 
@@ -50,6 +51,12 @@ async def test_every_kind_of_denial_is_logged_without_the_token(books, denials, 
         assert response.headers["x-request-id"] == line["request_id"]
         assert "127.0.0.1" == line["address"]
     assert token not in caplog.text
+
+
+async def test_an_ipv6_client_is_logged_with_its_whole_address(books, denials, monkeypatch):
+    monkeypatch.setattr(SourceResolver, "is_proxy", lambda _, host: host == "127.0.0.1")
+    await books.http.get("blocks", headers={"x-forwarded-for": "192.0.2.1, 2001:db8::7"})
+    assert ["2001:db8::7"] == [one["address"] for one in denials()]
 
 
 async def test_a_flood_is_counted_and_hides_no_other_client(books, denials, monkeypatch):
