@@ -251,16 +251,20 @@ class DecisionFile:
     def _unchanged(self, report: Report) -> set[str]:
         """Return the keys of the file's items whose rows are all open, with no row added.
 
-        Rows with another decision leave their item, which can split it. Without the column `item`,
+        An item may split only if rows with another decision leave it. Without the column `item`,
         the rows with one note form an item.
         """
         items = {key: self._items[key] for key in self._undecided - self.marks.keys()}
         notes = ((key, mark.text) for key, mark in self.marks.items() if mark.verb == "explain")
         items |= {key: self._items[key] or note for key, note in notes}
         missing: Counter[str | None] = Counter(items.values())
+        decided = {self._items[key] for key in self.marks.keys() - items.keys()}
+        indivisible = set(self._items.values()) - decided
         for found in report.findings:
             if found.is_open and len(own := {items.get(one.key) for one in found.members}) == 1:
-                missing[own.pop()] -= len(found.members)
+                item = own.pop()
+                if item not in indivisible or missing[item] == len(found.members):
+                    missing[item] -= len(found.members)
         return {key for key, item in items.items() if not missing[item]}
 
     def _findings(self, report: Report, verb: str) -> Iterator[tuple[Finding, list[Item]]]:

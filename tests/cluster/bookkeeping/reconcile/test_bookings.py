@@ -75,6 +75,16 @@ def test_a_run_is_found_among_a_short_and_a_garbled_payment_of_its_day(bank):
     assert ["ambiguous", "ambiguous", "amount_differs"] == statuses(bank.report(CLOSE, DIFFERS))
 
 
+def test_a_note_ends_when_a_new_entry_splits_a_suggested_run(bank):
+    bank.record(("03-10", -812, "PO-1"), ("03-10", -377, "PO-2"))
+    bank.lines.append(("03-11", -1189, "Batch"))
+    bank.report(CLOSE, DIFFERS)
+    options = f"{CLOSE} {bank.decide({'PO-1': 'explain asked the bank'})}"
+    bank.report(options)
+    bank.record(("03-10", -5, "PO-3"))
+    assert [False] * 4 == [one["explained"] for one in bank.report(options, DIFFERS)["items"]]
+
+
 def test_one_import_books_each_marked_line_to_its_account(bank):
     accounts = {"Total fees": "4970", "=Interest": "Zinsen,  März"}
     bank.lines += [("03-30", -4, "Total fees"), ("03-31", 2, "=Interest"), ("03-31", 9, "Wire")]
