@@ -210,12 +210,21 @@ def test_a_cancellation_returns_the_money_and_the_limit_at_any_time(memory_ledge
     assert "insufficient_funds" == reason_of(recipe["pay_within_limit"], "excess", "0.01")
 
 
-def test_a_declined_cancellation_keeps_the_limit_in_use(memory_ledger):
+@pytest.mark.parametrize("final", [True, False])
+def test_a_cancellation_after_a_capture_keeps_the_limit_in_use(memory_ledger, final):
     recipe = Application(memory_ledger, "Rolling spending limit").run()
     recipe["pay_within_limit"]("card", "30.00", 600)
-    memory_ledger.capture("card")
-    assert "not_held" == reason_of(recipe["cancel"], "card")
-    assert 50 == memory_ledger.account("ada:daily").held
+    memory_ledger.capture("card", amount="29.99", final=final)
+    assert ["not_held"] * 2 == [reason_of(recipe["cancel"], "card") for _ in range(2)]
+    assert [50, 0] == [memory_ledger.account(name).held for name in ("ada:daily", "ada:wallet")]
+
+
+def test_a_cancellation_after_a_void_by_the_shop_releases_the_limit(memory_ledger):
+    recipe = Application(memory_ledger, "Rolling spending limit").run()
+    recipe["pay_within_limit"]("card", "30.00", 600)
+    memory_ledger.void("card")
+    recipe["cancel"]("card")
+    assert 20 == memory_ledger.account("ada:daily").held
 
 
 def test_an_exchange_moves_both_currencies_or_neither(memory_ledger):
