@@ -95,6 +95,20 @@ test("a forged proof and a valid proof of something else are rejected", async (t
   await assert.rejects(forger.decisionProof("sale"), /NotProvedError.*invalid proof/);
 });
 
+test("the proof of another transfer or account is rejected, also with an edited label", async (t) => {
+  const [sale, refund, balance] = await Promise.all([ledger.decisionProof("sale"), ledger.decisionProof("refund"), ledger.balanceProof(shop)]);
+  const swaps: [string, object, (node: Ledger) => Promise<{ document: string }>][] = [
+    [sale.document, { id: refund.id }, (node) => node.decisionProof("refund")],
+    [balance.document, { account: ada }, (node) => node.balanceProof(ada)],
+  ];
+  for (const [other, label, call] of swaps) {
+    const responses = [other]; // the client retries, and then receives the real proof
+    const { document } = await call(await proxied(t, {}, (text) => responses.pop() ?? text));
+    assert.deepEqual({ ...JSON.parse(document), ...label }, JSON.parse(document));
+    await assert.rejects(call(await proxied(t, {}, () => JSON.stringify({ ...JSON.parse(other), ...label }))), { name: "NotProvedError" });
+  }
+});
+
 test("files in other encodings pass, and invalid arguments are named", async () => {
   const { document } = await ledger.decisionProof("sale");
   for (const file of [`\ufeff${document}`, Buffer.from(`\ufeff${document}\r\n`, "utf16le")]) await verifyPayment(file, { cluster_id, ...payment });
