@@ -12,7 +12,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
-from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
@@ -66,38 +65,35 @@ class PromotionGuard:
             return ""
         if own not in membership.keys:
             return "this node's chain does not list it as a member yet"
-        if copies := self._copies(own, membership.keys):
+        if copies := self._copies(own):
             return f"this node's index is unaudited, and has the same origin as that of {copies}"
         unknown = [one.name for one in membership.members if self._donors(one.public_key) is None]
-        if 1 + len(unknown) >= majority_of(len(membership.voters) + 1):
+        if unknown:  # even a minority, because a later removal could make it a majority
             return f"this node's index is unaudited, and it has no report from {', '.join(unknown)}"
         return ""
 
     async def check(self, learner: Member) -> None:
-        """Raise ChangeError if a learner shares an unaudited index with a voter."""
+        """Raise ChangeError if a learner shares an unaudited index with another member."""
         key = learner.public_key
         for _ in range(REPORT_POLLS):
             if self._donors(key) is not None or key not in self._connected():
                 break
             await asyncio.sleep(POLL_S)
-        # A donor that is still a learner would not wait for this member's audit.
-        rivals = self._raft.log.roster.latest.voters | set(self._donors(key) or ())
-        if copies := self._copies(key, rivals):
+        # Other learners count too, because they may already have requested their promotion.
+        if copies := self._copies(key):
             raise ChangeError(
                 ChangeRefusal.NOT_CAUGHT_UP,
                 f"{learner.name} and {copies} have copies of one index, which is not audited yet. "
                 "Wait until `bitnexus status` shows no audit",
             )
 
-    def _copies(self, member: MemberId, among: Collection[MemberId]) -> str:
+    def _copies(self, member: MemberId) -> str:
         """Return the names of the other members whose index has the same unaudited origin."""
         origins = {member, *(self._donors(member) or ())}
         return ", ".join(
             one.name
             for one in self._raft.log.roster.latest.members
-            if (key := one.public_key) != member
-            and key in among
-            and origins & {key, *(self._donors(key) or ())}
+            if (key := one.public_key) != member and origins & {key, *(self._donors(key) or ())}
         )
 
     def _donors(self, member: MemberId) -> tuple[MemberId, ...] | None:

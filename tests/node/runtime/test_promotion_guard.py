@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import nullcontext
+from itertools import permutations
 from types import SimpleNamespace
 
 import pytest
@@ -41,9 +42,9 @@ def guard_of(own, voters, learners, donors, *, is_read_replica=False):
         ("ab", "n", {"n": "d", "b": "d"}, True, True),
         ("ab", "n", {"n": "ed", "b": "fd"}, True, True),
         ("ab", "n", {"n": "d", "b": "e"}, False, False),
-        ("ab", "mn", {"n": "d", "m": "d"}, True, False),
+        ("ab", "mn", {"n": "d", "m": "d"}, True, True),
         ("ab", "n", {"n": "d", "b": None}, True, False),
-        ("abce", "n", {"n": "d", "b": None}, False, False),
+        ("abce", "n", {"n": "d", "b": None}, True, False),
         ("ab", "", {"n": "d"}, True, False),
     ],
 )
@@ -51,6 +52,16 @@ def test_automatic_and_requested_promotions(voters, learners, donors, waits, is_
     assert waits == bool(guard_of("n", voters, learners, donors)[1].delay_reason())
     with pytest.raises(ChangeError) if is_refused else nullcontext():
         asyncio.run(guard_of("a", voters, learners, donors)[1].check(member("n")))
+
+
+@pytest.mark.parametrize("order", list(permutations("abm")))
+def test_second_copy_waits_whichever_report_arrives_last(order):
+    """If n voted, the removal of a or b would make m and n a majority."""
+    donors = {"n": "d", **dict.fromkeys(order)}
+    _, guard = guard_of("n", "abm", "n", donors)
+    for sender in order:
+        donors[sender] = "d" if sender == "m" else ""
+        assert guard.delay_reason()
 
 
 @pytest.mark.parametrize("is_read_replica", [False, True])
