@@ -28,7 +28,7 @@ from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptio
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
-from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
+from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped
 from bitnexus.cluster.bookkeeping.imports.totals import Totals
 from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
 from bitnexus.cluster.bookkeeping.imports.transfer_recording import TransferRecorder
@@ -197,6 +197,10 @@ class TransferImport(TableImport):
         if options.fee_account is not None and "fee" not in table.columns.roles:
             detail = "--fee-account needs a column of fees. Pass `--fee COLUMN`"
             raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
+        if options.counter_account is not None and tuple(table.header.cells) == BOOKING_COLUMNS:
+            detail = "the column `book` names each row's counter-account"
+            advice = "Pass `--from book` instead of `--counter-account`"
+            raise CommandError(f"{report.file}: {detail}. {advice}", ExitCode.USAGE)
         super().__init__(table, scratch, request, report)
         self._matcher = TransferMatcher(
             table,

@@ -72,10 +72,10 @@ def safe_matches(
     disputed = [one for one in lines if one.key in decisions.rejected]
     rejected = {key for one in disputed for key in decisions.rejected[one.key]}
     allowed = [one for one in entries if one.key not in rejected]
-    recorded = {_imported_fields(one) for one in allowed if not one.partner} if doubtful else ()
-    first = [*disputed, *(one for one in doubtful if _imported_fields(one) in recorded)]
-    imported = set(map(_imported_fields, first))
-    imports = [one for one in allowed if _imported_fields(one) in imported] if first else []
+    recorded = {imported_fields(one) for one in allowed if not one.partner} if doubtful else ()
+    first = [*disputed, *(one for one in doubtful if imported_fields(one) in recorded)]
+    imported = set(map(imported_fields, first))
+    imports = [one for one in allowed if imported_fields(one) in imported] if first else []
     rounds = (
         (list(dict.fromkeys(first)), imports),
         ([one for one in lines if one.key not in decisions.rejected], entries),
@@ -109,13 +109,19 @@ def upcoming_entries(entries: list[Item], window: Window) -> set[str]:
 def is_premature(lines: list[Item], entries: list[Item], upcoming: set[str], days: int) -> bool:
     """Return whether a line precedes its upcoming entry by more than `days`.
 
-    Such a line may repeat an earlier payment. Both lists must be sorted by day.
+    Such a line may repeat an earlier payment. So may a line that is nearer to the preceding entry
+    of a recurring payment. Both lists must be sorted by day.
     """
     own_lines = lines if len(lines) == len(entries) else lines[:1] * len(entries)
-    return any(
-        entry.key in upcoming and entry.day - line.day > days
-        for line, entry in zip(own_lines, entries, strict=True)
-    )
+    preceding: dict[tuple[str, int], int] = {}
+    for line, entry in zip(own_lines, entries, strict=True):
+        series = entry.reference, entry.amount
+        limit = min(days, abs(line.day - preceding[series])) if series in preceding else days
+        if entry.key in upcoming and entry.day - line.day > limit:
+            return True
+        if entry.reference and len(lines) > 1:
+            preceding[series] = entry.day
+    return False
 
 
 def is_guess(found: Match) -> bool:
@@ -125,11 +131,11 @@ def is_guess(found: Match) -> bool:
 
 def is_imported(lines: list[Item], entries: list[Item]) -> bool:
     """Return whether the entries have exactly the dates, amounts and texts of the lines."""
-    is_equal = sorted(map(_imported_fields, lines)) == sorted(map(_imported_fields, entries))
+    is_equal = sorted(map(imported_fields, lines)) == sorted(map(imported_fields, entries))
     return is_equal and all(one.import_memo or one.reference for one in lines)
 
 
-def _imported_fields(item: Item) -> tuple[int, int, str, str]:
+def imported_fields(item: Item) -> tuple[int, int, str, str]:
     """Return the values that a line shares with its import, whose file has escaped formulas."""
     return item.day, item.amount, as_text(item.import_memo), as_text(item.reference)
 

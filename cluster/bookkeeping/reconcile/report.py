@@ -295,9 +295,14 @@ def _add_match(report: Report, found: Match, due: set[Item]) -> None:
 def _add_unmatched_entries(report: Report, entries: list[Item]) -> None:
     ids = {one.transfer for one in entries}
     paid = Counter(one.content for found in report.findings if found.lines for one in found.entries)
+    # The import of a line is not in transit, even if another entry has matched that line.
+    lines = (one for found in report.findings for one in found.lines if one.import_memo)
+    days = {one.day for one in entries}
+    listed = Counter(candidates.imported_fields(one) for one in lines if one.day in days)
     for entry in entries:
         status = "ledger_only"
-        is_duplicate = entry.reference and paid[entry.content] == 1
+        is_import = listed[candidates.imported_fields(entry)] == 1
+        is_duplicate = is_import or (entry.reference and paid[entry.content] == 1)
         if entry.partner in ids:
             status = "reversed"
         elif entry.day > report.window.last - report.window.days and not is_duplicate:

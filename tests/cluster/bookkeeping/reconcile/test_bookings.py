@@ -144,3 +144,42 @@ def test_an_invalid_booking_names_its_row(bank):
     }.items():
         Path("bad.csv").write_text(f"key,decision\n{row}\n")
         assert f"row 2: {text}" in bank.run(f"{CLOSE} --decisions bad.csv", ExitCode.INPUT).error
+
+
+@pytest.mark.parametrize("second", ["03-30", "04-02", "--again"])
+def test_a_booked_line_that_is_recorded_again_is_not_in_transit(bank, second):
+    bank.lines.append(("03-29", 500, "Payment INV-55"))
+    bank.report(CLOSE, DIFFERS)
+    options = f"{CLOSE} {bank.decide({'Payment INV-55': f'book {bank.other}'})}"
+    bank.report(options, DIFFERS)
+    import_booked(bank)
+    if second == "--again":
+        import_booked(bank, second)
+    else:
+        bank.record((second, 500, "INV-55"))
+    item = bank.report(options, DIFFERS)["items"][0]
+    assert ("ledger_only", "-500.00") == (item["status"], item["difference"])
+    bank.ledger.reverse(item["ledger"][0]["transfer"], date="2026-03-31")
+    bank.report(options)
+
+
+def test_a_double_debit_does_not_shift_weekly_lines_to_the_next_entries(bank):
+    bank.record(*((day, -300, "LEASE-4711") for day in ("03-14", "03-21", "03-28", "04-04")))
+    bank.lines += [(day, -300, "LEASE-4711") for day in ("03-16", "03-23", "03-30")]
+    bank.report(CLOSE)
+    bank.lines.append(("03-17", -300, "Again LEASE-4711"))
+    assert ["ambiguous"] == statuses(bank.report(CLOSE, DIFFERS))
+    bank.report(f"{CLOSE} {bank.decide({'Again LEASE-4711': 'reject'})}", DIFFERS)
+    options = f"{CLOSE} {bank.decide({'Again LEASE-4711': f'book {bank.other}'})}"
+    bank.report(options, DIFFERS)
+    import_booked(bank, "--similar record")
+    bank.report(options)
+
+
+def test_a_counter_account_does_not_override_the_booked_accounts(bank):
+    bank.lines.append(("03-31", -4, "Fee"))
+    bank.report(CLOSE, DIFFERS)
+    bank.report(f"{CLOSE} {bank.decide({'Fee': 'book fees'})}", DIFFERS)
+    line = f"import 2-new.csv --account {bank.name} --counter-account {bank.other}"
+    assert "Pass `--from book`" in bank.command(line, ExitCode.USAGE).error
+    assert 0 == bank.ledger.account(bank.name).balance
