@@ -89,11 +89,12 @@ def adopt_command(
         warn(f"the old key {donor.identity_file} was kept, because it is outside {donor.data_dir}")
     donors = () if inheritance is None else inheritance.donors
     members = [one.name for one in cluster.members if bytes.fromhex(one.public_key) in donors]
+    action = "can be promoted" if new.read_replica else "votes"
     print_result(
         {"through": last, "hash": last_hash, "has_index": bool(donors), "saved": saved},
         f"{new.name} has adopted the chain of {donor.name} through block {last}, {last_hash}",
         *([f"reconcile the {counted(saved, 'transaction')} in {save_tail}"] if saved else []),
-        *(f"it votes after its audit, or once the old {name} is removed" for name in members),
+        *(f"it {action} after its audit, or once the old {name} is removed" for name in members),
         "next: start the node, and run `bitnexus member replace` or `bitnexus member add`",
         as_json=as_json,
     )

@@ -14,7 +14,7 @@ import pytest
 from bitnexus import Node
 from bitnexus.cluster.cli.init import Introduction, NewNode, init_node
 from bitnexus.consensus.block import transaction_id
-from bitnexus.consensus.membership.changes import ChangeError
+from bitnexus.consensus.membership.changes import ChangeError, Membership
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.node.config import load_config
 from bitnexus.node.index.range_audit import audit_range
@@ -105,6 +105,15 @@ def test_new_key_gets_the_chain_and_the_index_and_audits_both(stage):
         assert not (stage.path / name).exists()
     index_blocks(stage.new, stage.blocks)
     assert last.index + 1 == stage.audit().next_index
+
+
+@pytest.mark.parametrize("is_replica", [False, True])
+def test_output_promises_no_vote_to_a_read_replica(stage, is_replica):
+    stage.node.membership = Membership(genesis_of(stage.blocks[0]).members)
+    with (stage.new / "node.toml").open("a") as config:
+        config.write(f"read_replica = {json.dumps(is_replica)}\n")
+    expected = "it can be promoted" if is_replica else "it votes"
+    assert f"{expected} after its audit" in stage.adopt().stdout
 
 
 def flip(file, content):
