@@ -103,10 +103,13 @@ class AccountSnapshots:
                 tried = self._progress
                 await self._save(is_final=False)
 
-    async def close(self) -> None:
-        """Save the last snapshot. Call this after the last block, and before closing the index."""
+    async def close(self, *, may_save: bool) -> None:
+        """Save the last snapshot. Call this after the last block, and before closing the index.
+
+        Unless it `may_save`, the previous snapshot stays, because the index will not catch up.
+        """
         try:
-            if self._progress != self._saved_progress or self._is_suspect():
+            if (may_save and self._progress != self._saved_progress) or self._is_suspect():
                 await self._save(is_final=True)
         finally:
             await asyncio.to_thread(self._thread.shutdown)

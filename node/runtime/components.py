@@ -18,7 +18,7 @@ from bitnexus.node.books.account_reads import AccountReader
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.index.date_handle import DateIndexer
-from bitnexus.node.index.process_handle import Indexer
+from bitnexus.node.index.process_handle import Indexer, IndexerKilledError
 from bitnexus.node.index.scrub_clock import ScrubPace
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.books import DiskReads
@@ -381,12 +381,14 @@ class Components:
             is_suspect=self._may_have_wrong_accounts,
         )
         await self._snapshots.load()
-        opened.push_async_callback(self._snapshots.close)
+        opened.push_async_callback(
+            lambda: self._snapshots.close(may_save=self._node.failed is None)
+        )
 
     def _may_have_wrong_accounts(self) -> bool:
         """Return True after an internal error, corruption, or a disagreement about a block."""
         alarms = alarms_of(self.replica, self.repairs, self.indexer, None)
-        return self._node.failed is not None or any(
+        return not isinstance(self._node.failed, IndexerKilledError | None) or any(
             alarm.startswith(("CORRUPT", "REJECTED")) for alarm in alarms
         )
 

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import shutil
+import signal
 from collections import Counter
 from types import SimpleNamespace
 
@@ -14,6 +15,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.consensus.accounts import table
 from bitnexus.consensus.accounts.results import AccountState, encode_result
+from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.runtime import account_snapshots
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.account_snapshot import (
@@ -249,6 +251,18 @@ async def test_a_full_disk_keeps_the_previous_snapshot(ledger, monkeypatch, is_f
         await ledger.run((3, 4, 20))
     assert "account_snapshot_not_saved" in [one["event"] for one in logs]
     assert [before] == [one.read_bytes() for one in ledger.file.parent.glob(f"{SNAPSHOT_FILE}*")]
+    assert await ledger.restart() is None
+
+
+@pytest.mark.asyncio
+async def test_a_killed_index_process_leaves_a_usable_snapshot(ledger):
+    """Without a snapshot, the node would scan its whole chain for the accounts."""
+    async with Node(ledger.config) as node:
+        os.kill(node._parts.indexer.process_id, signal.SIGSTOP)
+        await ledger.pay(node, 4, 5, 7)
+        os.kill(node._parts.indexer.process_id, signal.SIGKILL)
+        with pytest.raises(NodeFailedError):
+            await node.wait_ended()
     assert await ledger.restart() is None
 
 
