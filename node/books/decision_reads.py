@@ -101,9 +101,17 @@ class DecisionReader:
             await charge(len(block.transactions[position]))
             yield await self.with_original(Recorded.at(block, position))
 
-    async def newest_follow_up(self, transfer_id: bytes, index: int) -> Recorded | None:
-        """Return a transfer's last accepted follow-up up to block `index`. It has the remainder."""
-        return await self.newest(TRANSFER + transfer_id.hex(), index)
+    async def newest_follow_up(
+        self, transfer_id: bytes, index: int, place: Place | None = None
+    ) -> Recorded | None:
+        """Return a transfer's last accepted follow-up up to block `index`. It has the remainder.
+
+        With the transfer's `place`, a transfer without follow-ups costs no search of older runs.
+        """
+        subject = TRANSFER + transfer_id.hex()
+        if place and not self.queries.listed(subject, after=place, limit=1, newest_first=False):
+            return None
+        return await self.newest(subject, index)
 
     async def metadata_source(self, state: AccountState) -> Decision | None:
         """Return the decision that has set an account's metadata, if it has metadata."""

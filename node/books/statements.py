@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 from bitnexus.node.books.account_reads import is_locked
 from bitnexus.node.protocol.account_types import Statement, StatementRow
 from bitnexus.node.protocol.input.times import Moment, local_time
+from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from bitnexus.node.books.account_reads import AccountReader, EntryQuery
@@ -66,7 +67,8 @@ async def _row(
     status, ended_by = _FINAL_STATUS.get(entry.kind), None
     if status is None:
         status = "held" if entry.kind == "hold" else "posted"
-        end = await books.decisions.newest_follow_up(UUID(entry.transfer).bytes, index)
+        place = Place(entry.index, entry.position)
+        end = await books.decisions.newest_follow_up(UUID(entry.transfer).bytes, index, place)
         if end is not None and (change := end.decision.status_change) and change.has_ended:
             status, ended_by = change.status.value, str(UUID(bytes=end.receipt.id))
     recorded = local_time(entry.timestamp, zone).isoformat(timespec="seconds")

@@ -267,7 +267,14 @@ class RunReader:
 
         The order is ascending, or descending with `newest_first`.
         """
-        runs = self.manifest(txn).runs
+        runs: Sequence[Run] = self.manifest(txn).runs
+        if after is not None:
+            at = int.from_bytes(after, "big")
+            runs = [
+                one
+                for one in runs
+                if (one.first_place < at if newest_first else at < one.last_place)
+            ]
         with txn.cursor(self.chunks) as cursor:
             for run in reversed(runs) if newest_first else runs:
                 if newest_first:

@@ -128,3 +128,12 @@ def test_a_chunk_that_disappears_between_two_passes_hides_no_key(table):
     table.write(lambda txn: txn.delete(gone, db=table.reader.chunks))
     with pytest.raises(CorruptRunError, match="run 0 has 39831 records"):
         list(merge(table))
+
+
+@pytest.mark.parametrize("newest_first", [True, False])
+def test_a_scan_skips_the_runs_behind_its_cursor(table, reads, newest_first):
+    assert 4 == len(table.manifest.runs)
+    reads.clear()
+    after = RUN_RECORDS if newest_first else 3 * RUN_RECORDS - 1
+    assert [] == table.scan(b"k" * 16, after=after, newest_first=newest_first)
+    assert 1 == reads["chunks"]
