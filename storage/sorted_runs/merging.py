@@ -379,7 +379,7 @@ class RunWriter(RunReader):
     ) -> list[int]:
         """Plan the deletion of some garbage runs and return the numbers of the remaining runs."""
         left = [merge.target.number for merge in self._merges]
-        budget = _DELETED_CHUNKS
+        budget = _DELETED_CHUNKS + len(plan.chunks)  # more than the commit adds
         for number in scrap:
             if number in left:
                 continue

@@ -355,3 +355,11 @@ def numbers_stored(table):
             return {int.from_bytes(key[:4], "big") for key in cursor.iternext(values=False)}
 
     return table.environment.read(work)
+
+
+def test_garbage_does_not_accumulate_under_large_commits(table, monkeypatch):
+    monkeypatch.setattr(bitnexus.storage.sorted_runs.merging, "_DELETED_CHUNKS", 3)
+    random, chunks = Random(10), 8
+    for commit in range(40):
+        table.add(new_records(random, 9_999 * commit, chunks * CHUNK_RECORDS))
+    assert len(chunks_of(table)) < 1.5 * 40 * chunks
