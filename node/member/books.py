@@ -167,6 +167,12 @@ class IndexedBooks:
         self.cache, self._unscanned, self._older_through = contents
         self._scan_credit = 0  # the scan resumes only if reads miss the cache
 
+    def clear(self) -> None:
+        """Free the caches. A stopped node can stay in memory while its successor runs."""
+        index = self._log.applied_index
+        self.restore(CacheContents((AccountTable(), AccountTable()), index, index))
+        self.transfers.clear()
+
     def cached_account(self, name: str) -> AccountState | None:
         """Return an account if it is in the cache. None does not mean that it does not exist."""
         state = self.cache[0].get(name) or self.cache[1].get(name)

@@ -161,8 +161,6 @@ async def _serve_restarting(
                     f"the node stopped after a fatal error: {cause!r}", code
                 ) from cause
         _log.error("node_starts_again_to_heal", error=str(cause))
-        cause = None  # its traceback refers to the old node
-        gc.collect()  # otherwise the old caches would stay in memory alongside the new caches
 
 
 def _may_repair(repairs: list[float], now_s: float) -> bool:

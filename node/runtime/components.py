@@ -221,6 +221,7 @@ class Components:
             ),
         )
         self.disk_space = ChainDiskSpace(self.chain, config)
+        opened.callback(self.replica.books.applied.clear)
         self._open_loop()
         opened.push_async_callback(self.loop.close)
         self.calls = SubmissionTracker(offer=self.loop.submit, expire=self._expire)

@@ -494,6 +494,7 @@ class IndexStore:
     def close(self) -> None:
         """Close the index's files. Calling this twice is safe."""
         self._environment.close()
+        self._ids.unload_filters()
 
     def _check_cluster(self, cluster_id: bytes) -> None:
         found = self._environment.read(lambda txn: txn.get(_CLUSTER_KEY, db=self._databases[META]))

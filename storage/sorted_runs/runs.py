@@ -195,6 +195,10 @@ class RunReader:
         for run in self.manifest(txn).runs:
             self._load_filter(txn, run, run.filter_bytes)
 
+    def unload_filters(self) -> None:
+        """Free the memory of all filters."""
+        self._loaded = {salt: _LoadedFilter() for salt in self._loaded}
+
     def find(
         self, txn: BufferTransaction, keys: Sequence[bytes], *, max_level: int | None = None
     ) -> dict[bytes, bytes]:

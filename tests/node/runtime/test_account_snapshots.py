@@ -263,6 +263,8 @@ async def test_a_killed_index_process_leaves_a_usable_snapshot(ledger):
         os.kill(node._parts.indexer.process_id, signal.SIGKILL)
         with pytest.raises(NodeFailedError):
             await node.wait_ended()
+    assert not any(node._parts.replica.books.applied.cache), "a restart needs the memory"
+    assert not any(one.prefix for one in node._parts.index._ids._loaded.values())
     assert await ledger.restart() is None
 
 
