@@ -180,10 +180,9 @@ class Environment:
         """Hook that runs at the end of every write transaction."""
         _check_file(path)
         try:
-            # A map size of 0 selects the largest size that the map has had.
             self._lmdb = lmdb.open(
                 str(path),
-                map_size=0,
+                map_size=0,  # the largest size that the map has had
                 readonly=readonly,
                 create=False,
                 lock=locked,

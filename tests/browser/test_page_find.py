@@ -103,16 +103,17 @@ def test_search_for_a_number_reports_what_was_searched(page, books):
 @pytest.mark.parametrize("context_options", [PHONE])
 def test_the_search_box_finds_amounts_and_memos(page, books):
     bank, ada, shop = books.run(books.open())
+    markup = MARKUP.replace("tea", "cocoa")  # other tests share the ledger
     for payee, amount, memo in (
         (ada, "1249.90", "KİRA KASIM"),
-        (ada, "1250", MARKUP),
+        (ada, "1250", markup),
         (ada, "1.25", "Stamp"),
         (shop, "1249.90", "Kira of another customer"),
     ):
         books.run(books.node.transfer(bank, payee, amount, "EUR", memo=memo))
     visit(page, books, "accounts", token="ada")
     rent = ("1249.90", "-1.249,90 €", "EUR 1,249.90", "kira", "kas\u0131m")
-    others = {"1,250": ["Stamp", MARKUP], "<I>TEA": [MARKUP]}
+    others = {"1,250": ["Stamp", markup], "<I>COCOA": [markup]}
     for text, memos in ({text: ["KİRA KASIM"] for text in rent} | others).items():
         search(page, text)
         expect(page.get_by_role("heading", level=1)).to_contain_text(text)

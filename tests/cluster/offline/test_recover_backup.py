@@ -179,7 +179,8 @@ def test_recovery_with_a_copy_needs_confirmation_while_a_member_answers(tmp_path
         with (folder / "node.toml").open("a") as file:
             file.write(copy.format(tmp_path))
         refused = recover(folder, *confirmed, "--although-they-answer")
-        assert (ExitCode.REFUSED, True) == (refused.code, "--replace-production" in refused.error)
+        error = refused.stderr.splitlines()[-1]  # after the warning about an empty repository
+        assert (ExitCode.REFUSED, True) == (refused.code, "--replace-production" in error)
         assert not (folder / "chain").exists()
         assert 0 == recover(folder, *confirmed, "--replace-production").code
 

@@ -128,6 +128,7 @@ def test_with_yes_one_save_makes_the_node_the_only_member_and_leader(survivor):
         "postgres_transactions": None,
         "repository_blocks": None,
         "repository_transactions": None,
+        "repository_error": None,
         "discarded": [],
         "refusal": None,
     } == document

@@ -4,6 +4,7 @@ import json
 import sys
 
 import pytest
+from structlog.testing import capture_logs
 
 from bitnexus.node.api.http.service import EARLY_REJECT_BYTES
 from bitnexus.node.api.problems import full_problem
@@ -176,13 +177,14 @@ async def test_a_node_that_does_not_run_is_unavailable(stage):
 
 
 @pytest.mark.asyncio
-async def test_an_internal_error_gives_500_and_is_reported(stage, capsys):
+async def test_an_internal_error_gives_500_and_is_reported(stage):
     """The exception's message is logged and reported, but is not in the 500 response."""
     stage.node.fault = ZeroDivisionError("a secret")
-    problem = problem_of(await stage.post(GOOD), 500, "internal")
+    with capture_logs() as logs:
+        problem = problem_of(await stage.post(GOOD), 500, "internal")
     assert "secret" not in json.dumps(problem)
     assert [stage.node.fault] == stage.faults
-    assert "ZeroDivisionError" in capsys.readouterr().out
+    assert "ZeroDivisionError" in repr(logs)
     stage.faults.clear()
     stage.node.fault = None
     assert 201 == (await stage.post(GOOD)).status_code

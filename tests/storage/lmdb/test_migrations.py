@@ -11,6 +11,7 @@ from hashlib import sha256
 import lmdb
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 import bitnexus.storage.chain.store
 from bitnexus.node.config import NodeConfig
@@ -142,7 +143,7 @@ def test_newer_chain_is_refused_before_its_rows_are_checked(tmp_path):
         check_pages(path, everything=False)
 
 
-def test_node_logs_the_migration_of_its_chain(tmp_path, monkeypatch, capsys):
+def test_node_logs_the_migration_of_its_chain(tmp_path, monkeypatch):
     """One log line names the directory and the version, and the blocks are unchanged."""
     author = Author()
     blocks = author.blocks(3)
@@ -152,10 +153,10 @@ def test_node_logs_the_migration_of_its_chain(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(bitnexus.storage.chain.store, "LAYOUT", newer)
     create_identity(tmp_path / "identity.key")
     config = NodeConfig(data_dir=tmp_path, name="node-1", http_port=0)
-    with closing(open_chain(config, author.genesis)) as chain:
+    with capture_logs() as logs, closing(open_chain(config, author.genesis)) as chain:
         stored = chain.blocks(1, max_blocks=9, max_bytes=1 << 20)
         assert blocks == stored
 
-    (line,) = [line for line in capsys.readouterr().out.splitlines() if "chain_migrated" in line]
-    assert str(tmp_path / "chain") in line
+    (line,) = [line for line in logs if line["event"] == "chain_migrated"]
+    assert str(tmp_path / "chain") in map(str, line.values())
     assert b"chain/2" == version_of(tmp_path / "chain")
