@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from contextvars import ContextVar
+from time import monotonic
 from typing import Any, Final
 
 import msgspec
@@ -16,6 +17,8 @@ from bitnexus.node.protocol.account_types import encode_exact
 
 STEP_BYTES: Final = 16 << 10
 """The bytes to decode per event-loop iteration, which takes about a millisecond."""
+STEP_S: Final = 0.005
+"""A step also ends after this time, because each index lookup can wait for the disk."""
 RETURNED_BYTES: Final = 4 << 20
 """A page ends with the item that brings its JSON above this size."""
 SEARCHED_BYTES: Final = 2 << 20
@@ -27,14 +30,18 @@ Encoded = list[Any]
 """Items as `msgspec.Raw` JSON, which take the place of their structs in a response."""
 
 _READ_BYTES: Final = ContextVar("read_bytes", default=0)
+_STEP_END_S: Final[ContextVar[float | None]] = ContextVar("step_end_s", default=None)
 
 
 async def charge(size_bytes: int) -> None:
     """Count bytes that the task is about to decode. Yield to the event loop after each step."""
-    before = _READ_BYTES.get()
+    before, end_s = _READ_BYTES.get(), _STEP_END_S.get()
     _READ_BYTES.set(before + size_bytes)
-    if before % STEP_BYTES + size_bytes >= STEP_BYTES:
+    is_late = end_s is not None and monotonic() > end_s
+    if has_ended := is_late or before % STEP_BYTES + size_bytes >= STEP_BYTES:
         await asyncio.sleep(0)
+    if has_ended or end_s is None:
+        _STEP_END_S.set(monotonic() + STEP_S)
 
 
 def encoded(item: object) -> msgspec.Raw:

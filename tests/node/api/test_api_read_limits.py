@@ -60,6 +60,7 @@ async def books(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(results, "decode_stored", counted)
         patch.setitem(FairScheduler.__init__.__kwdefaults__, "clock", meter.clock)
+        patch.setattr("bitnexus.node.books.read_budget.monotonic", lambda: 0)
         async with served_books(tmp_path_factory.mktemp("books")) as served:
             node, names = served.node, [f"ada-{number}" for number in range(500)]
             await asyncio.gather(

@@ -55,6 +55,7 @@ class WorkMeter:
         self._units, self._cost, self._thread = 0, Cost(), threading.get_ident()
         self._base_bytes = 0
         patch.setitem(FairScheduler.__init__.__kwdefaults__, "clock", lambda: self._units * _UNIT_S)
+        patch.setattr("bitnexus.node.books.read_budget.monotonic", lambda: 0)
         for module in [one for name, one in sys.modules.items() if name.startswith("bitnexus.")]:
             for name, value in list(vars(module).items()):
                 if isinstance(value, msgspec.json.Decoder | msgspec.msgpack.Decoder):
