@@ -106,6 +106,7 @@ async def verify(python, data_dir, *options):
     assert 0 == code, output
 
 
+@pytest.mark.thorough
 @pytest.mark.timeout(600)
 async def test_upgrade_from_0_3_under_load(tmp_path, database, old):
     releases = Releases(tmp_path, database, old=old, version="0.3.0")

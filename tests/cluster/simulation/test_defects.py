@@ -1,7 +1,7 @@
 """The simulator detects every planted defect with the intended check.
 
-The defects are listed in the `*defects.py` files. `--thorough` also checks that the same seed
-passes without the defect.
+The defects are listed in the `*defects.py` files. By default, one defect is planted for each kind
+of violation. `--thorough` plants them all, and checks that each seed passes without its defect.
 """
 
 import re
@@ -16,6 +16,9 @@ from tests.cluster.simulation.account_defects import ACCOUNT_DEFECTS
 from tests.cluster.simulation.defects import DEFECTS
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.cluster.simulation.payment_defects import PAYMENT_DEFECTS
+
+ALL = [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS, *PAYMENT_DEFECTS]
+SAMPLE = {defect.found_by: defect for defect in ALL}.values()
 
 
 def find(defect):
@@ -36,7 +39,7 @@ def find(defect):
 
 @pytest.mark.parametrize(
     "defect",
-    [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS, *PAYMENT_DEFECTS],
+    [pytest.param(one, marks=[pytest.mark.thorough] * (one not in SAMPLE)) for one in ALL],
     ids=lambda defect: defect.name,
 )
 def test_a_planted_defect_is_found(defect, pytestconfig):

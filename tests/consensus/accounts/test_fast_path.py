@@ -46,7 +46,7 @@ from tests.consensus.accounts.signers import key_of, signed
 
 pytestmark = pytest.mark.skipif(LIBRARY is None, reason="no C compiler, so Python decides")
 
-SEEDS = [*range(8), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(8, 300))]
+SEEDS = [*range(3), *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(3, 300))]
 NAMES = ["a", "ab", "b", "ü", "\U0010ffff", "x" * 31, "x" * 32, "y" * 256, *'cdefgh%"\\\n']
 AMOUNTS = ["1", "2", "3", "10", "0.5", "0.25"] * 8 + [
     *("0.001", "0." + "0" * 17 + "1", "9" * 15, "9" * 17, "9" * 18, "9" * 36)
