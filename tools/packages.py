@@ -33,7 +33,7 @@ NEWEST_MINOR: Final = 15
 """The newest release of Python 3 that is known. The check `newest` also uses any later release."""
 OLD_COMMIT: Final = "37b5c3b"
 """Release 0.2.0, in which the ledger required the client and they had no file in common."""
-UPGRADED: Final = {"0.2.0": OLD_COMMIT, "0.5.0": "dbab959"}
+UPGRADED: Final = {"0.2.0": OLD_COMMIT, "0.5.0": "dbab959", "0.6.0": "a37ac81"}
 """The releases from which upgrades are checked. Many files have moved since 0.5.0."""
 
 OWN_FILES: Final = {

@@ -26,9 +26,10 @@ from bitnexus.node.config import NodeConfig
 from tests.cluster.client_faults.generator import OUTCOMES, ViolationError, search_at
 from tests.cluster.client_faults.nodes import running_nodes
 from tests.cluster.client_faults.progress import burst, hanging_node, slow_follower
+from tests.cluster.old_release import RELEASE_0_6
 from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
-from tests.programs import require_npm_packages, require_program
+from tests.programs import require_commit, require_npm_packages, require_program
 from tools.packages import cluster
 
 PACKAGE = Path("tools/client/typescript")
@@ -351,9 +352,15 @@ async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
 
 
 @pytest.mark.cluster
+@pytest.mark.parametrize("release", [None, thorough(RELEASE_0_6)], ids=["current", "0.6.0"])
 @pytest.mark.asyncio
-async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path):
-    program, start = "".join(blocks("ts", GUIDE)), blocks("sh", GUIDE)[2].partition("\n")[2]
+async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path, release):
+    """The program of an earlier release's guide must also compile and run."""
+    guide = GUIDE
+    if release:
+        require_commit(release)
+        guide = await run("git", "show", f"{release}:docs/typescript.md", cwd=ROOT)
+    program, start = "".join(blocks("ts", guide)), blocks("sh", GUIDE)[2].partition("\n")[2]
     async with served_books(tmp_path) as books:
         url = str(books.http.base_url.join("/"))
         (project / "shop.mts").write_text(re.sub(r"http://127.0.0.1:800\d", url, program))

@@ -1,0 +1,57 @@
+"""A cluster that release 0.6.0 has recovered from a standby is upgraded under load."""
+
+from contextlib import closing
+
+import pytest
+
+from bitnexus.node import VERSION
+from tests.cluster.disasters.ledger import Ledger
+from tests.cluster.disasters.machines import Site, wait
+from tests.cluster.disasters.procedures import Operator
+from tests.cluster.old_release import RELEASE_0_6, unpack_old_release
+from tests.postgres_fixture import postgres
+from tests.programs import require_program
+
+__all__ = ["postgres"]
+
+pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.thorough]
+
+
+def pay_and_copy(ledger, machine):
+    ledger.must_pay(machine)
+    for metric in ("backup_index", "checkpointed_index"):
+        wait(lambda metric=metric: machine.metric(metric) >= ledger.last_index, metric)
+
+
+@pytest.mark.timeout(600)
+def test_the_upgraded_cluster_keeps_paying(tmp_path, tmp_path_factory, postgres):
+    require_program("jq")
+    unpack_old_release(old := tmp_path_factory.mktemp("release"), RELEASE_0_6)
+    with closing(Site(tmp_path, server=postgres, python_path=old / "tools/src")) as site:
+        operator = Operator(site, ledger := Ledger())
+        (lost,) = operator.create(1)
+        ledger.open_accounts(lost)
+        standby = operator.add_standby()
+        pay_and_copy(ledger, lost)
+        lost.stop()
+        operator.take_over(standby)
+        operator.connect(standby)
+        operator.add_members()
+        pay_and_copy(ledger, standby)
+        voters = [one for one in site.machines.values() if one.is_running]
+        assert ["0.6.0"] * 3 == [one.request("/api/v1/cluster").json()["version"] for one in voters]
+
+        del site.env["PYTHONPATH"]
+        for number, voter in enumerate(voters):
+            with ledger.traffic(voters[number - 1]):
+                voter.stop()
+                operator.start([voter])
+                site.shell(f"bitnexus node wait --data-dir {voter.directory}")
+        ledger.check_kept(standby, ledger.acknowledged)
+        ledger.check_retries(standby)
+        pay_and_copy(ledger, standby)
+        for voter in voters:
+            assert VERSION == voter.request("/api/v1/cluster").json()["version"]
+            assert 1 == voter.metric("forced_recoveries")
+            assert voter.alarm(("BACKUP", "ROLLEDBACK", "SPLITBRAIN", "SUPERSEDED")) is None
+        operator.check_books(standby)
