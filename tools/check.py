@@ -3,7 +3,7 @@
 - `static` runs ruff, its formatter and mypy.
 - `tests` runs every suite once, and then checks that the tests of consensus/ cover 95 % of its
   lines and branches. A failed test is never retried. `tests --thorough` adds all cases of the long
-  searches, and `tests ARGS...` is `pytest ARGS...`.
+  searches, `tests --quick` runs only the main path, and `tests ARGS...` is `pytest ARGS...`.
 - `all`, the default, runs `static` and, if that passes, `tests`.
 - `packages` installs the project in fresh environments; see `tools.packages`.
 - `release` runs every check that a release needs; see `tools.release`.
@@ -118,6 +118,35 @@ REST: Final = suite(
     "tests", *(f"--ignore={one}" for one in ("tests/node", *CLIENTS, *TIMING_INDEPENDENT, *LATE))
 )
 
+QUICK: Final = "--quick"
+QUICK_SUITES: Final = (
+    suite(
+        "tests/cluster/test_failover_real.py",
+        *(f"tests/node/api/test_api_{one}.py" for one in ("accounts", "operations", "proofs")),
+        *(f"tests/node/client/test_client_{one}.py" for one in ("payments", "retries")),
+        "tests/node/api/test_read_sweep.py",
+        "tests/node/member/test_replica.py",
+        "tests/node/testing/test_memory_ledger.py",
+        "tests/node/test_stored_data.py",
+    ),
+    suite(
+        "tests/test_house.py",
+        *(
+            f"tests/consensus/accounts/test_{one}.py"
+            for one in ("blocks", "payment_rules", "rules")
+        ),
+        *(f"tests/consensus/test_raft_{one}.py" for one in ("election", "paper", "replication")),
+        *(f"tests/consensus/test_{one}.py" for one in ("block", "membership", "merkle", "vectors")),
+        "tests/storage/chain/test_chain_contract.py",
+        "tests/storage/index/test_index.py",
+        *(
+            f"tests/docs/test_{one}.py"
+            for one in ("compatibility", "formats", "links", "reference")
+        ),
+    ),
+)
+"""One process per core. They must take under two minutes with only the README's prerequisites."""
+
 STATIC_GATES: Final = (
     ("ruff", "check", "."),
     ("ruff", "format", "--check", "."),
@@ -199,15 +228,11 @@ def run_in_background(*command: str, niceness: int = LOW_PRIORITY) -> tuple[int,
 
 
 def run(*command: str) -> bool:
-    return run_timed(*command) == 0
-
-
-def run_timed(*command: str) -> int:
-    """Run one gate, print its result and duration, and return its exit status."""
+    """Run one gate, print its result and duration, and return True if it has passed."""
     started = time.monotonic()
     status = tool(*command)
     print_verdict(command, status, time.monotonic() - started)
-    return status
+    return status == 0
 
 
 def print_verdict(command: Sequence[str], status: int, seconds: float) -> None:
@@ -223,12 +248,15 @@ def check_static() -> bool:
 
 def check_tests(arguments: list[str]) -> bool:
     """Run pytest with the arguments. Without arguments, run all suites and the coverage gate."""
-    if arguments not in ([], [THOROUGH]):
+    if arguments not in ([], [THOROUGH], [QUICK]):
         return run("pytest", *arguments)
     with tempfile.NamedTemporaryFile("r") as totals:
         os.environ[TOTALS] = totals.name
         try:
-            has_passed = run_suites(arguments) and check_coverage()
+            if arguments == [QUICK]:
+                has_passed = run_quick_suites()
+            else:
+                has_passed = run_suites(arguments) and check_coverage()
         finally:
             del os.environ[TOTALS]
         print_totals([json.loads(line) for line in totals], has_passed=has_passed)
@@ -248,6 +276,14 @@ def print_totals(suites: list[dict[str, Any]], *, has_passed: bool) -> None:
     print(f"{verdict}: {passed} passed, {len(failed)} failed, {skipped.total()} skipped")
 
 
+def run_quick_suites() -> bool:
+    first, *rest = QUICK_SUITES
+    with files_in_memory(), ThreadPoolExecutor() as pool:
+        others = pool.submit(drain_queue, deque(rest), 0)
+        has_passed = run(*first)
+    return print_results(others.result()) and has_passed
+
+
 def run_suites(arguments: list[str]) -> bool:
     waiting = deque((*gate, *arguments) for gate in BACKGROUND_SUITES)
     nodes = deque((*gate, *arguments) for gate in NODES)
@@ -259,18 +295,21 @@ def run_suites(arguments: list[str]) -> bool:
         others = [pool.submit(run_nodes)]
         others += [pool.submit(drain_queue, waiting, LOW_PRIORITY) for _ in range(AT_ONCE)]
         try:
-            rest = (*REST, *arguments)
-            statuses = {rest: run_timed(*rest)}
+            has_passed = run(*REST, *arguments)
             ended = run_nodes()
             ended += [one for other in others for one in other.result()]
         finally:
             waiting.clear()  # start no further suite after Ctrl-C
             nodes.clear()
+    return print_results(ended) and has_passed
+
+
+def print_results(ended: Sequence[GateResult]) -> bool:
+    """Print the output of gates that ran in the background. Return True if all have passed."""
     for command, status, output, seconds in ended:
         print(output, end="")
         print_verdict(command, status, seconds)
-        statuses[command] = status
-    return not any(statuses.values())
+    return not any(one.status for one in ended)
 
 
 @contextmanager

@@ -80,6 +80,15 @@ def test_all_runs_every_gate_and_the_tests_once(monkeypatch, tools):
     assert ALL_TESTS == sorted(tools.ran[len(STATIC) :])
 
 
+@pytest.mark.parametrize("failing", [None, *check.QUICK_SUITES])
+def test_quick_runs_only_its_suites_and_fails_with_each(monkeypatch, tools, failing):
+    tools.failing = {" ".join(failing)} if failing else set()
+    assert bool(failing) == main(monkeypatch, "tests", "--quick")
+    assert sorted(map(" ".join, check.QUICK_SUITES)) == sorted(tools.ran)
+    paths = [word for words in tools.ran for word in words.split() if word.startswith("tests/")]
+    assert {True} == {(check.ROOT / path).is_file() for path in paths}
+
+
 def test_thorough_runs_every_suite_with_all_its_cases(monkeypatch, tools):
     """The option reaches every suite, or only one pytest run if a path is given."""
     assert 0 == main(monkeypatch, "tests", "--thorough")
