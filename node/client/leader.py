@@ -36,6 +36,8 @@ CHECK_INTERVAL_S: Final = 2.0
 """The minimum time between two searches."""
 AVOID_S: Final = 60.0
 """How long a client avoids a follower that it had to leave."""
+_ALARM_CHECK_S: Final = 0.5
+"""The minimum time between two requests for the alarms of a node whose response is late."""
 _TRIAL_PAUSE_S: Final = 10.0
 """The time between a trial that failed and the next trial."""
 _FASTER: Final = 0.8
@@ -55,6 +57,7 @@ class _Status(msgspec.Struct):
     node: str
     leader: str | None
     write_nodes: tuple[str, ...] = ()
+    alarms: tuple[str, ...] = ()
 
 
 class LeaderFinder:
@@ -78,6 +81,9 @@ class LeaderFinder:
         self._former: int | None = None
         """The node that the last trial has left. It may recover, and be nearer than the leader."""
         self._former_due = 0.0
+        self._is_slow: dict[int, bool] = {}
+        self._alarm_check: asyncio.Task[_Status | None] | None = None
+        self._alarm_check_due = 0.0
 
     def is_due(self) -> bool:
         """Return True if a write should start a search."""
@@ -123,10 +129,18 @@ class LeaderFinder:
         status = await self._status(node)
         return status is not None and status.leader is not None
 
+    def is_slow_follower(self, node: int) -> bool:
+        """Return True if a follower's last status had SLOWDISK or SLOWCPU. Refresh that status."""
+        is_idle = self._alarm_check is None or self._alarm_check.done()
+        if is_idle and monotonic() >= self._alarm_check_due:
+            self._alarm_check_due = monotonic() + _ALARM_CHECK_S
+            self._alarm_check = asyncio.ensure_future(self._status(node))
+        return self._is_slow.get(node, False)
+
     async def close(self) -> None:
-        """End a search that is in progress."""
-        if self._search is not None and self._search.cancel():
-            await asyncio.wait([self._search])
+        """End the background requests."""
+        if tasks := [one for one in (self._search, self._alarm_check) if one and one.cancel()]:
+            await asyncio.wait(tasks)
 
     def _may_search(self) -> bool:
         return self._nodes.count > 1 and (self._search is None or self._search.done())
@@ -187,4 +201,7 @@ class LeaderFinder:
         except (RequestError, ClusterMismatchError, *DECODE_ERRORS):
             return None
         self._names[node] = status.node
+        self._is_slow[node] = status.node != status.leader and any(
+            alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in status.alarms
+        )
         return status

@@ -227,6 +227,10 @@ class NodePicker:
         """
         return self.silence_s + 2 * self._usual_s + size_bytes / _SLOWEST_BYTES_PER_S
 
+    def is_slow_follower(self, _node: int, /) -> bool:
+        """Return True if a node whose response is late reports that it alone is slow."""
+        return False
+
     def record_response(self, node: int, silent: Collection[int], *, took_s: float = 0.0) -> None:
         """Record that `node` responded and the `silent` nodes did not, and prefer `node`."""
         self._usual_s = max(min(took_s, _LONGEST_USUAL_S), self._usual_s / 2)
@@ -274,6 +278,10 @@ class HttpNodes(NodePicker):
         if checks := [check for check in self._liveness_checks.values() if check.cancel()]:
             await asyncio.wait(checks)
         await self._http.aclose()
+
+    def is_slow_follower(self, node: int, /) -> bool:
+        """Return True if a node whose response is late reports that it alone is slow."""
+        return not self.waits.is_closed and self._leader.is_slow_follower(node)
 
     async def exchange(
         self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]
@@ -663,8 +671,8 @@ class Attempts:
         unreachable: list[int] = []
         has_response = False
         asked = {first: (self._node, self._began)}
-        wait_s = self._began + hedge_s - self._loop.time()
         try:
+            wait_s = await self._watch(first, hedge_s)
             while True:
                 done, _ = await asyncio.wait(
                     asked,
@@ -702,6 +710,20 @@ class Attempts:
             for call in asked:
                 call.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
+
+    async def _watch(self, first: asyncio.Task[Any], hedge_s: float) -> float:
+        """Wait through most of a long hedge delay, and return the rest of the delay.
+
+        Slow calls lengthen the delay, even beyond the deadline. That spares a busy cluster, but a
+        follower that is slower than the other nodes must be left at once.
+        """
+        step_s = 2 * self._nodes.silence_s
+        while (left_s := self._began + hedge_s - self._loop.time()) > step_s:
+            await asyncio.wait([first], timeout=step_s)
+            if first.done() or self._nodes.is_slow_follower(self._node):
+                return 0.0
+            step_s = self._nodes.silence_s / 2
+        return left_s
 
     def attempt_s(self) -> float:
         """Return the timeout for an attempt that starts now."""

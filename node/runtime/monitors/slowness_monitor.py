@@ -29,8 +29,9 @@ if TYPE_CHECKING:
 _log = get_logger("node")
 
 CHECK_INTERVAL_S: Final = 1.0
-SLOW_S: Final = 10.0
-"""How long a resource must be slow to raise its alarm, and normal to end that alarm."""
+SLOW_S: Final = 8.0
+"""How long a resource must be slow to raise its alarm, and normal to end that alarm. The averages
+follow a fault by about 2 s, and clients need some seconds more to leave a former leader."""
 COOLDOWN_S: Final = 600
 """The time after a transfer in which no member transfers leadership because it is slow."""
 NEW_TERM_S: Final = 5

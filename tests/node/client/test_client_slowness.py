@@ -31,6 +31,7 @@ class Cluster:
         self.run, self.now = runner.run, runner.get_loop().time
         self.latencies_s = [cycle([0.005]) for _ in range(3)]
         self.frozen, self.write_nodes, self.received = set(), [], []
+        self.alarms = []
         self.link, self.bytes_per_s = asyncio.Lock(), 1e9
         self.response, self.handshake_s = (200, b"{}"), 0
         self.client = HttpNodes([f"http://{node}" for node in range(3)], attempt_timeout_s=5)
@@ -92,7 +93,7 @@ class Stream:
     async def _respond(self):
         cluster, node = self.cluster, self.node
         names = {"node": str(node), "leader": str(LEADER), "write_nodes": cluster.write_nodes}
-        response, took_s = (200, json.dumps(names).encode()), 0
+        response, took_s = (200, json.dumps(names | {"alarms": cluster.alarms}).encode()), 0
         if b" /call " in self.request:
             cluster.received.append(node)
             response, took_s = cluster.response, next(cluster.latencies_s[node])
@@ -124,6 +125,17 @@ def test_a_reader_leaves_a_slow_follower_for_the_leader(cluster, latencies_s):
     cluster.latencies_s[0] = cycle(latencies_s)
     cluster.keep_calling(1.5)
     assert {LEADER} == set(cluster.keep_calling(3))
+
+
+@pytest.mark.parametrize(
+    ("node", "alarm", "asked"),
+    [(0, "SLOWCPU: 0", [0, 1]), (0, "DISKFILLS: 0", [0]), (LEADER, "SLOWDISK: 2", [LEADER])],
+)
+def test_only_a_slow_follower_shortens_a_long_hedge_delay(cluster, node, alarm, asked):
+    cluster.client.current, cluster.alarms = node, [alarm]
+    cluster.client.record_response(node, (), took_s=1.3)
+    cluster.latencies_s[node] = cycle([1.9])
+    assert ([], asked) == (cluster.burst(1, timeout_s=2), cluster.received)
 
 
 def test_one_slow_call_starts_no_trial(cluster):

@@ -113,9 +113,9 @@ class Cluster:
         (STALLING | {"cpu": 1}, "SLOWCPU"),
     ],
 )
-def test_slow_leader_hands_over_within_15_s_and_names_the_resource(fault, code, seed):
+def test_slow_leader_hands_over_within_13_s_and_names_the_resource(fault, code, seed):
     cluster = Cluster(fault, seed=seed)
-    assert (0, [[], [], []]) == cluster.run(8)
+    assert (0, [[], [], []]) == cluster.run(6)
     assert (1, [[code], [], []]) == cluster.run(7)
     assert " of node0 " in cluster.hosts[0].monitor.alarms[0]
     cluster.hosts[0].fault = {}

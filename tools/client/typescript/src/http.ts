@@ -139,7 +139,7 @@ export class Endpoint {
         uploadMs ??= Math.min(this.#uploadBytes / SLOWEST_BYTES_PER_MS, leftMs / 2); // the other half remains for a retry
       }
       if (leftMs <= 0 || silentMs >= limits.silenceMs + (uploadMs ?? 0)) return expire(`no response within ${Math.round(performance.now() - began)} ms`);
-      if (silentMs >= SUSPICIOUS_MS) void limits.isFrozen?.().then((isFrozen) => isFrozen && timer && expire("no response to a liveness check"));
+      if (silentMs >= SUSPICIOUS_MS) void limits.isFrozen?.().then((isFrozen) => isFrozen && timer && expire("the node is frozen or reports that it is slow"));
       schedule();
     };
     const stop = () => {

@@ -5,7 +5,7 @@ import { checked, queryString } from "./arguments.js";
 import { CertificateError, LedgerClientError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
 import type { Problem } from "./generated.js";
 import { Endpoint, Exchange } from "./http.js";
-import { NodePicker, SLOW_MS } from "./picker.js";
+import { NodePicker, SLOW_MS, type Status } from "./picker.js";
 import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
 import { MAX_IN_FLIGHT, RequestQueue } from "./queue.js";
 
@@ -234,7 +234,7 @@ export class Nodes {
     return headers;
   }
 
-  async #status(node: number): Promise<{ node: string; leader: string }> {
+  async #status(node: number): Promise<Status> {
     const status = JSON.parse(await this.#probe(node, CLUSTER_PATH));
     expectMatch(status.node && status.leader);
     return status;

@@ -14,9 +14,15 @@ const RETURN_PAUSE_MS = 60_000;
 const LIVENESS_MS = 250;
 const LIVENESS_PAUSE_MS = 500;
 
+export interface Status {
+  node: string;
+  leader: string;
+  alarms?: string[];
+}
+
 export interface Probes {
   /** Resolves with the names of a node and its leader. Rejects if the node does not respond or has no leader. */
-  status(node: number): Promise<{ node: string; leader: string }>;
+  status(node: number): Promise<Status>;
   /** Sends a liveness request. The returned function reports whether the node has sent anything since. */
   ping(node: number): () => boolean;
 }
@@ -41,6 +47,8 @@ export class NodePicker {
   /** The node that the last successful trial has left. It may have recovered, and may be nearer than the leader. */
   #former?: { node: number; retryAt: number };
   readonly #livenessChecks = new Map<number, Promise<boolean>>();
+  /** For each node, whether its last status was that of a follower with SLOWDISK or SLOWCPU. */
+  readonly #isSlowFollower: boolean[] = [];
 
   constructor(count: number, probes: Probes) {
     this.#nodes = [...Array(count).keys()];
@@ -84,7 +92,7 @@ export class NodePicker {
     }
   }
 
-  /** Leaves a node that ignores a liveness request while another node responds. Resolves with true if the node is frozen. */
+  /** Leaves a node that ignores a liveness request or is a slow follower, if another node responds. Resolves with true in that case. */
   leaveIfFrozen(node: number): Promise<boolean> {
     const forget = () => setTimeout(() => this.#livenessChecks.delete(node), LIVENESS_PAUSE_MS).unref();
     const check = this.#livenessChecks.get(node) ?? this.#checkLiveness(node).finally(forget);
@@ -110,18 +118,25 @@ export class NodePicker {
   async #checkLiveness(node: number): Promise<boolean> {
     if (this.#nodes.length === 1) return false;
     const hasResponded = this.#probes.ping(node);
+    const isUsable = () => hasResponded() && !this.#isSlowFollower[node];
+    this.#checkAlarms(node).catch(() => {}); // the liveness request decides
     await sleep(LIVENESS_MS, null, { ref: false });
-    if (hasResponded()) return false;
+    if (isUsable()) return false;
     const began = performance.now();
     const other = await this.#findOther(node, () => true).catch(() => undefined);
     await sleep(performance.now() - began, null, { ref: false }); // a congested link delays both probes
-    if (other === undefined || hasResponded()) return false;
+    if (other === undefined || isUsable()) return false;
     this.leave(node, other);
     return true;
   }
 
+  async #checkAlarms(node: number): Promise<void> {
+    const { node: name, leader, alarms = [] } = await this.#probes.status(node);
+    this.#isSlowFollower[node] = name !== leader && alarms.some((alarm) => /^SLOW(DISK|CPU)/.test(alarm));
+  }
+
   /** Resolves with the first other node that responds with a matching status. */
-  #findOther(node: number, isMatch: (status: { node: string; leader: string }) => boolean): Promise<number> {
+  #findOther(node: number, isMatch: (status: Status) => boolean): Promise<number> {
     const others = this.#nodes.filter((other) => other !== node);
     return Promise.any(others.map(async (other) => (isMatch(await this.#probes.status(other)) ? other : Promise.reject())));
   }

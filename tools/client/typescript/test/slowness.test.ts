@@ -16,6 +16,7 @@ class Cluster {
   now = 0;
   latencyMs = [() => 5, () => 5, () => 5];
   frozen?: number;
+  alarms: string[] = [];
   /** The seconds for which a response arrives, at 2 KiB per second. */
   downloadS = 0;
   /** The node of each payment's request. */
@@ -85,7 +86,7 @@ class Cluster {
         await this.#sleep(1000);
         response.emit("data", Buffer.alloc(2048, " "));
       }
-      const status = { node: `n${node}`, leader: `n${LEADER}`, cluster_id: HASH, incarnation: HASH };
+      const status = { node: `n${node}`, leader: `n${LEADER}`, alarms: this.alarms, cluster_id: HASH, incarnation: HASH };
       response.emit("data", Buffer.from(JSON.stringify(body ? { id: JSON.parse(body).id, postings: [] } : status)));
       response.emit("end");
     };
@@ -172,3 +173,11 @@ scenario("a stall of the application is not the node's fault", async (cluster) =
   setTimeout(() => (cluster.now += 7900), 10);
   assert.deepEqual([await cluster.burst(1), cluster.received], [[], [0]]);
 });
+
+for (const [alarm, received] of [["SLOWCPU: n0", [0, 1]], ["DISKFILLS: n0", [0]]] as const) {
+  scenario(`a late call at a follower with ${alarm} is sent to ${received.length} nodes`, async (cluster) => {
+    cluster.alarms = [alarm];
+    cluster.latencyMs[0] = () => 1900;
+    assert.deepEqual([await cluster.burst(1, { signal: cluster.signal(2000) }), cluster.received], [[], received]);
+  });
+}
