@@ -58,5 +58,20 @@ def test_a_write_waits_for_two_round_trips_and_two_syncs(measure, tmp_path):
     assert 1_000 * float(fastest_s) >= 4 * DELAY_MS
 
 
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ([], "specify a command"),
+        (["--delay-ms=-1", "true"], "from 0 to 1000, not -1"),
+        (["--", "pyhton"], "'pyhton' was not found"),
+    ],
+)
+def test_a_usage_error_names_its_cause(arguments, message):
+    command = sys.executable, "-m", "tools.bench.zones", *arguments
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert result.returncode == 2
+    assert message in result.stderr
+
+
 if __name__ == "__main__":
     sys.stdout.write(str(min(asyncio.run(globals()[sys.argv[1]](Path(sys.argv[2]))))))

@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import ctypes
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -67,13 +68,23 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tools.bench.zones", description="Run a command in emulated zones."
     )
-    parser.add_argument("--delay-ms", type=float, default=1, help="for a round trip and a sync")
-    parser.add_argument("command", nargs=argparse.REMAINDER)
+    parser.add_argument(
+        "--delay-ms",
+        type=float,
+        default=1,
+        help="milliseconds to add to every TCP round trip and every sync (default: 1)",
+    )
+    parser.add_argument("command", nargs=argparse.REMAINDER, help="a program and its arguments")
     arguments = parser.parse_args()
-    if not arguments.command or not 0 <= arguments.delay_ms <= _MAX_DELAY_MS:
-        parser.error(f"specify a command, and a delay from 0 to {_MAX_DELAY_MS} ms")
+    command = arguments.command[1:] if arguments.command[:1] == ["--"] else arguments.command
+    if not 0 <= arguments.delay_ms <= _MAX_DELAY_MS:
+        parser.error(f"--delay-ms must be from 0 to {_MAX_DELAY_MS}, not {arguments.delay_ms:g}")
+    if not command:
+        parser.error("specify a command, such as: .venv/bin/python -m tools.bench --quick")
+    if not shutil.which(command[0]):
+        parser.error(f"the program {command[0]!r} was not found or is not executable")
     try:
-        return run(arguments.command, round(1_000 * arguments.delay_ms))
+        return run(command, round(1_000 * arguments.delay_ms))
     except (OSError, subprocess.CalledProcessError) as error:
         print(f"tools.bench.zones: {error}. It needs root, cc, ip and nft.", file=sys.stderr)
         return 1
