@@ -160,6 +160,15 @@ async def test_a_damaged_index_is_rebuilt_while_reads_succeed(config, damage):
         await check_indexed(node, Random(6), rebuilds=1)
 
 
+async def test_the_log_after_an_upgrade_reports_an_automatic_rebuild(config):
+    set_format_of_0_6(config.data_dir / DATES_DIRECTORY)
+    with patch.object(date_handle, "_log") as log:
+        async with Node(config) as node:
+            await wait_saved(node)
+    (call,) = log.error.call_args_list
+    assert "rebuilds the date index automatically" in call.kwargs["error"]
+
+
 async def test_a_running_node_survives_the_loss_of_the_process_or_its_file(config, original):
     chance, file = Random(7), config.data_dir / DATES_DIRECTORY / "data.mdb"
     older = original[1] / DATES_DIRECTORY / "data.mdb"
