@@ -81,7 +81,7 @@ class LeaderFinder:
         self._former: int | None = None
         """The node that the last trial has left. It may recover, and be nearer than the leader."""
         self._former_due = 0.0
-        self._is_slow: dict[int, bool] = {}
+        self._slow_until: dict[int, float] = {}
         self._alarm_check: asyncio.Task[_Status | None] | None = None
         self._alarm_check_due = 0.0
 
@@ -130,12 +130,12 @@ class LeaderFinder:
         return status is not None and status.leader is not None
 
     def is_slow_follower(self, node: int) -> bool:
-        """Return True if a follower's last status had SLOWDISK or SLOWCPU. Refresh that status."""
+        """Return True if a follower has just reported SLOWDISK or SLOWCPU. Refresh its status."""
         is_idle = self._alarm_check is None or self._alarm_check.done()
         if is_idle and monotonic() >= self._alarm_check_due:
             self._alarm_check_due = monotonic() + _ALARM_CHECK_S
             self._alarm_check = asyncio.ensure_future(self._status(node))
-        return self._is_slow.get(node, False)
+        return monotonic() < self._slow_until.get(node, 0)
 
     async def close(self) -> None:
         """End the background requests."""
@@ -201,7 +201,8 @@ class LeaderFinder:
         except (RequestError, ClusterMismatchError, *DECODE_ERRORS):
             return None
         self._names[node] = status.node
-        self._is_slow[node] = status.node != status.leader and any(
+        is_slow = status.node != status.leader and any(
             alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in status.alarms
         )
+        self._slow_until[node] = monotonic() + CHECK_INTERVAL_S if is_slow else 0
         return status

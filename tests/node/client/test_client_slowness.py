@@ -138,6 +138,15 @@ def test_only_a_slow_follower_shortens_a_long_hedge_delay(cluster, node, alarm, 
     assert ([], asked) == (cluster.burst(1, timeout_s=2), cluster.received)
 
 
+def test_an_old_alarm_causes_no_hedge(cluster):
+    cluster.alarms = ["SLOWCPU: 0"]
+    cluster.run(cluster.client._leader.has_leader(0))
+    cluster.alarms, cluster.latencies_s[0] = [], cycle([1.9])
+    cluster.run(asyncio.sleep(60))
+    cluster.client.record_response(0, (), took_s=1.3)
+    assert ([], [0]) == (cluster.burst(1), cluster.received)
+
+
 def test_one_slow_call_starts_no_trial(cluster):
     cluster.latencies_s[0] = cycle([0.2] + [0.02] * 50)
     assert {0} == set(cluster.keep_calling(5))
