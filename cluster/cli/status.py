@@ -18,6 +18,7 @@ import typer
 from bitnexus.cluster.cli.calls import open_client
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.output import TextTable, counted, print_line, print_table, write_json
+from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.errors import (
     AccessError,
     ClusterMismatchError,
@@ -402,7 +403,9 @@ async def _is_refused(url: str, *, timeout_s: float) -> bool:
 
     The ledger client retries both failures until its timeout, which would show the node as silent.
     """
-    node = HttpNodes([url], attempt_timeout_s=timeout_s)
+    pin = ClusterPin()
+    node = HttpNodes([url], attempt_timeout_s=timeout_s, pin=pin)
+    pin.checked.update(node.urls)  # the check would lack the token, and be logged as a denial
     try:
         await node.attempt(node.urls[0], Request("GET", "/livez"), timeout_s)
     except RequestError as error:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import pytest_asyncio
 
+from bitnexus.cluster.cli.status import take_snapshot
 from bitnexus.node.api.http import service
 from bitnexus.node.api.http.sources import SourceResolver
 from tests.node.access_stage import bearer
@@ -28,6 +29,13 @@ def denials(caplog):
         for line in caplog.messages
         if "access_denied" in line
     ]
+
+
+async def test_status_with_a_valid_token_logs_no_denial(books, denials, monkeypatch):
+    monkeypatch.setenv("BITNEXUS_TOKEN", books.tokens["admin"])
+    snapshot = await take_snapshot([str(books.http.base_url.join("/"))], timeout_s=8)
+    assert snapshot.best.leader
+    assert [] == denials()
 
 
 async def test_every_kind_of_denial_is_logged_without_the_token(books, denials, caplog):
