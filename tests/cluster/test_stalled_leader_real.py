@@ -28,6 +28,9 @@ async def led_by_node1(directory, followers=NEW):
     shape = Shape(nodes=3, http_port=0)
     options = ClusterOptions(data_dir=directory, shape=shape, command=command, restart=False)
     async with LocalCluster(options) as cluster:
+        for url in cluster.urls:  # the cluster has started as soon as a majority runs
+            async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
+                await ledger.record_transaction(user_id="ada", kind="pay", payload=0)
         async with LedgerClient(cluster.urls[0], timeout_s=DEADLINE_S) as ledger:
             if await cluster.leader() != "node1":
                 await ledger.transfer_leadership("node1")
