@@ -48,6 +48,7 @@ if TYPE_CHECKING:
 
     _ListedEntry = tuple[EntryKey, Recorded, AccountState]
     RowOf = Callable[[types.Entry], Awaitable[object]]
+    Prefetch = Callable[[list[Recorded]], Awaitable[None]]
 
 
 PAGE_BYTES: Final = 4 << 20
@@ -56,6 +57,7 @@ BALANCES_BYTES: Final = 16 << 20
 """The limit for a list of balances, each of which can need a whole decision."""
 SAMPLED_ENTRIES: Final = 250_000
 """A sample of balances covers at most this many of an account's newest entries."""
+_PREFETCHED_BYTES: Final = 64 << 10
 _STEP_NAMES: Final = 20
 _STEP_PLACES: Final = 1_000
 _MARKS: Final = msgspec.json.Decoder(dict[int, Place] | None)
@@ -169,30 +171,28 @@ class AccountReader:
         states, count, ends_s = [], 0, time.monotonic() + within_s
         states_end_s = ends_s if day is None else time.monotonic() + within_s / 2
         budget = ReadBudget(BALANCES_BYTES)
-        accounts: list[types.Account] = []
+        metadata: list[object] = []
         while count < len(names):
             step = names[count : count + (_STEP_NAMES if count else 1)]
             count += len(step)
             for state in await self.states(step, index):
                 states.append(state)
-                accounts.append(
-                    account_view(state, index, await self.decisions.metadata_source(state))
-                )
-                budget.encode(accounts[-1].metadata)
+                source = await self.decisions.metadata_source(state)
+                metadata.append(source and account_view(state, index, source).metadata)
+                budget.encode(metadata[-1])
             if budget.is_spent or time.monotonic() >= states_end_s:
                 break
-        if day is None:
-            return accounts, count
-        sums = await self.dates.day_sums(states, [day], index, ends_s=ends_s)
-        sums = sums or await self.dates.day_sums(states[:1], [day], index)  # a page must advance
-        dated = states[: len(sums)]
-        for number, (recorded, (at_day,)) in enumerate(zip(dated, sums, strict=True)):
+        if day is not None:
+            sums = await self.dates.day_sums(states, [day], index, ends_s=ends_s)
+            sums = sums or await self.dates.day_sums(states[:1], [day], index)  # must advance
+            dated = [at_day.applied_to(one) for one, (at_day,) in zip(states, sums, strict=False)]
+            count = count if len(dated) == len(states) else names.index(dated[-1].name) + 1
+            states = dated
+        accounts = []
+        for state, own in zip(states, metadata, strict=False):
             await charge(ENTRY_BYTES)
-            state = at_day.applied_to(recorded)
-            metadata = accounts[number].metadata
-            accounts[number] = replace(account_view(state, index), metadata=metadata)
-        count = count if len(dated) == len(states) else names.index(dated[-1].name) + 1
-        return accounts[: len(dated)], count
+            accounts.append(replace(account_view(state, index), metadata=own))
+        return accounts, count
 
     async def trial_balance(
         self, accounts: list[types.Account], index: int, day: str | None
@@ -209,15 +209,18 @@ class AccountReader:
         )
 
     async def entries(
-        self, wanted: EntryQuery, row_of: RowOf | None = None
+        self, wanted: EntryQuery, row_of: RowOf | None = None, prefetch: Prefetch | None = None
     ) -> tuple[Encoded, EntryKey | None]:
         """Return a page of entries, and the key to continue after, or None at the end.
 
-        `row_of` converts each entry, or returns None to omit the entry.
+        `row_of` converts each entry, or returns None to omit the entry. `prefetch` receives the
+        decisions in batches, each before its entries are converted.
         """
         rows: Encoded = []
         count, last, budget = 0, None, ReadBudget(PAGE_BYTES)
         listed = self._entries_by_date(wanted) if wanted.by_date else self._entries_by_time(wanted)
+        if prefetch is not None:
+            listed = _prefetched(listed, wanted.limit + 1, prefetch)
         async with aclosing(listed):
             async for key, recorded, state in listed:
                 if last is None:  # the scan for the order by date does not count
@@ -329,6 +332,25 @@ class AccountReader:
             async for recorded in read:
                 key, balance, held = next(amounts)
                 yield key, recorded, replace(state_in(recorded, name), balance=balance, held=held)
+
+
+async def _prefetched(
+    listed: AsyncGenerator[_ListedEntry], count: int, prefetch: Prefetch
+) -> AsyncGenerator[_ListedEntry]:
+    """Yield the first `count` entries, and call `prefetch` before each batch."""
+    async with aclosing(listed):
+        while True:
+            batch: list[_ListedEntry] = []
+            budget = ReadBudget(_PREFETCHED_BYTES)
+            while len(batch) < count and not budget.is_spent and (one := await anext(listed, None)):
+                batch.append(one)
+            if not batch:
+                return
+            await prefetch([recorded for _, recorded, _ in batch])
+            count -= len(batch)
+            for one in batch:
+                await charge(0)  # already counted, but the conversion takes time too
+                yield one
 
 
 def is_locked(day: str | None, locked_through: str | None) -> bool:

@@ -106,11 +106,17 @@ class DecisionReader:
     ) -> Recorded | None:
         """Return a transfer's last accepted follow-up up to block `index`. It has the remainder.
 
-        With the transfer's `place`, a transfer without follow-ups costs no search of older runs.
+        With the transfer's `place`, the search starts there, and stops if the first follow-up has
+        ended the transfer.
         """
         subject = TRANSFER + transfer_id.hex()
-        if place and not self.queries.listed(subject, after=place, limit=1, newest_first=False):
-            return None
+        if place:
+            places = self.queries.listed(subject, after=place, limit=1, newest_first=False)
+            if not places or places[0].index > index:
+                return None
+            (first,) = [recorded async for recorded in self.read(subject, places)]
+            if (change := first.decision.status_change) and change.has_ended:
+                return first
         return await self.newest(subject, index)
 
     async def metadata_source(self, state: AccountState) -> Decision | None:

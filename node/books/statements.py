@@ -6,15 +6,20 @@ import datetime as dt
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
+import msgspec
 from msgspec.structs import asdict
 
 from bitnexus.node.books.account_reads import is_locked
+from bitnexus.node.books.account_views import is_hold
+from bitnexus.node.books.decision_reads import STEP_ROWS, place_of
+from bitnexus.node.index.date_messages import ReadReversed
 from bitnexus.node.protocol.account_types import Statement, StatementRow
 from bitnexus.node.protocol.input.times import Moment, local_time
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
     from bitnexus.node.books.account_reads import AccountReader, EntryQuery
+    from bitnexus.node.books.account_views import Recorded
     from bitnexus.node.books.booking_dates import EntryKey
     from bitnexus.node.protocol.account_types import Account, Entry, TransferStatus
 
@@ -25,6 +30,7 @@ _FINAL_STATUS: Final[dict[str, TransferStatus]] = {
     "increase": "held",
 }
 """The status of the kinds of transfer that no later transfer can end."""
+_IDS: Final = msgspec.json.Decoder(set[bytes] | None)
 
 
 async def statement_page(
@@ -34,7 +40,10 @@ async def statement_page(
     account = await books.account(wanted.account, index=wanted.index)
     if account is None:
         return None
-    rows, key = await books.entries(wanted, lambda entry: _row(books, entry, wanted.index, zone))
+    builder = _RowBuilder(books, wanted.index, zone)
+    # A short page by recording time must not wait for a date index that is behind.
+    prefetch = builder.prefetch if wanted.by_date or wanted.limit > STEP_ROWS else None
+    rows, key = await books.entries(wanted, builder.row, prefetch)
     zero, before = account.balance - account.balance, moment_before(wanted.first)
     opening = None if before is None else await _account_at(books, wanted, before)
     closing = await _account_at(books, wanted, wanted.last)
@@ -59,20 +68,33 @@ async def statement_page(
     return page, key
 
 
-async def _row(
-    books: AccountReader, entry: Entry, index: int, zone: dt.tzinfo
-) -> StatementRow | None:
-    if entry.transfer is None:
-        return None
-    status, ended_by = _FINAL_STATUS.get(entry.kind), None
-    if status is None:
-        status = "held" if entry.kind == "hold" else "posted"
-        place = Place(entry.index, entry.position)
-        end = await books.decisions.newest_follow_up(UUID(entry.transfer).bytes, index, place)
-        if end is not None and (change := end.decision.status_change) and change.has_ended:
-            status, ended_by = change.status.value, str(UUID(bytes=end.receipt.id))
-    recorded = local_time(entry.timestamp, zone).isoformat(timespec="seconds")
-    return StatementRow(**asdict(entry), recorded=recorded, status=status, ended_by=ended_by)
+class _RowBuilder:
+    """Adds its transfer's status as of block `index` to each entry."""
+
+    def __init__(self, books: AccountReader, index: int, zone: dt.tzinfo) -> None:
+        self._books, self._index, self._zone = books, index, zone
+        self._posted: set[Place] = set()
+        """The entries of the current batch that are known to be neither holds nor reversed."""
+
+    async def prefetch(self, batch: list[Recorded]) -> None:
+        """Read from the date index which transfers need no search for their follow-ups."""
+        places = {one.receipt.id: place_of(one) for one in batch if not is_hold(one.decision)}
+        ended = await self._books.dates.indexed(ReadReversed(self._index, list(places)), _IDS)
+        self._posted = set() if ended is None else {places[one] for one in places.keys() - ended}
+
+    async def row(self, entry: Entry) -> StatementRow | None:
+        """Return an entry's row, or None if the entry is not a transfer."""
+        if entry.transfer is None:
+            return None
+        status = _FINAL_STATUS.get(entry.kind) or ("held" if entry.kind == "hold" else "posted")
+        place, ended_by = Place(entry.index, entry.position), None
+        if entry.kind not in _FINAL_STATUS and place not in self._posted:
+            transfer_id = UUID(entry.transfer).bytes
+            end = await self._books.decisions.newest_follow_up(transfer_id, self._index, place)
+            if end is not None and (change := end.decision.status_change) and change.has_ended:
+                status, ended_by = change.status.value, str(UUID(bytes=end.receipt.id))
+        recorded = local_time(entry.timestamp, self._zone).isoformat(timespec="seconds")
+        return StatementRow(**asdict(entry), recorded=recorded, status=status, ended_by=ended_by)
 
 
 async def _account_at(

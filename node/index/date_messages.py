@@ -72,7 +72,14 @@ class ReadDeclines(msgspec.Struct, tag=True):
     limit: int
 
 
-Read = ReadTotals | ReadDeclines | ReadPage | ReadHolds | ReadIncoming | ReadMarks
+class ReadReversed(msgspec.Struct, tag=True):
+    """Return `Reversals.among`."""
+
+    index: int
+    ids: list[bytes]
+
+
+Read = ReadTotals | ReadDeclines | ReadReversed | ReadPage | ReadHolds | ReadIncoming | ReadMarks
 
 
 class Response(msgspec.Struct):

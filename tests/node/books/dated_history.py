@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter, defaultdict
 from contextlib import suppress
 from datetime import UTC, datetime
+from uuid import UUID
 
 import msgspec
 
@@ -21,6 +22,7 @@ from bitnexus.node.protocol.input.times import parse_moment
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 NAMES = ["ada", "bob", "zoë"]
+OPEN_KINDS = {"transfer", "hold", "capture"}
 DAYS = ["0001-01-01", "1999-12-31", "2020-01-31", "2020-02-01", "2020-02-02", "9999-12-31"]
 
 
@@ -40,7 +42,9 @@ async def extend(node, chance, count):
             write, more = chance.choice(parts) if is_hold else (node.reverse, {})
             await record(write, first.id, amount=chance.randint(1, 4), **more)
         if is_hold and chance.randrange(3):
-            await record(chance.choice((node.capture, node.void)), first.id)
+            first = await record(chance.choice((node.capture, node.void)), first.id) or first
+        if amount % 3 == 0:
+            await record(node.reverse, first.id)
 
     for name in NAMES:
         await node.open_account(name, currency="JPY", decimals=0, floor=None, timeout_s=60)
@@ -102,6 +106,7 @@ async def check_reads(node, chance, count=3):
             step, bounds = chance.choice((1, -1)), map(parse_moment, (first, last))
             query = EntryQuery(name, index, 23, step < 0, *bounds, by_date=True)
             assert (opening, closing, rows[::step]) == await _statement(books, query)
+            await check_statuses(books, name, index, bookings[index])
             dates = DatedPeriod(first, last, None)
             query = StatementQuery(name, index + 1, scope=None, dates=dates)
             proof = await read_period(books, query, None, 1000)
@@ -127,6 +132,15 @@ async def _statement(books, query):
             opening = page.opening_balance, page.opening_held
             return opening, (page.closing_balance, page.closing_held), rows
         query = msgspec.structs.replace(query, after=after)
+
+
+async def check_statuses(books, name, index, bookings):
+    """Compare the statuses in an account's whole statement with the model, and return them."""
+    page, _ = await statement_page(books, EntryQuery(name, index, 1000, by_date=index % 2), UTC)
+    rows = map(msgspec.json.decode, page.rows)
+    found = {one["transfer"]: one["status"] for one in rows if one["kind"] in OPEN_KINDS}
+    assert {key: bookings[UUID(key).bytes].status for key in found} == found
+    return found
 
 
 async def _check_holds(books, name, index, entries):

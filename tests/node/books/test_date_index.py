@@ -26,7 +26,15 @@ from bitnexus.node.testing.node import MemoryNode
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.dates.index import MAX_CORRECTIONS
 from bitnexus.storage.index.recent import Place
-from tests.node.books.dated_history import DAYS, NAMES, check_reads, extend, wait_saved
+from tests.node.books.dated_history import (
+    DAYS,
+    NAMES,
+    check_reads,
+    check_statuses,
+    extend,
+    replay,
+    wait_saved,
+)
 from tests.node.real_nodes import cluster_folders
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.usefixtures("always_indexed")]
@@ -84,6 +92,23 @@ async def test_a_read_does_not_wait_for_the_next_poll(config, monkeypatch):
         await extend(node, Random(2), 30)
         assert polled_at == node._parts.dates.last_index
         await check_reads(node, Random(2), 1)
+
+
+async def test_a_statement_searches_only_for_the_follow_ups_of_holds_and_reversed_transfers(
+    config, monkeypatch
+):
+    monkeypatch.setattr("bitnexus.node.books.account_reads._PREFETCHED_BYTES", 5_000)
+    monkeypatch.setattr(date_handle, "POLL_S", 10**6)  # the new reversals stay unsaved
+    async with Node(config) as node:
+        await node.books.account("ada", day=DAYS[0])
+        await extend(node, Random(2), 90)
+        decisions, (_, bookings) = node.books.decisions, await replay(node)
+        with patch.object(decisions, "newest_follow_up", wraps=decisions.newest_follow_up) as find:
+            found = await check_statuses(node.books, "ada", node.applied_index, bookings[-1])
+        for index in range(node.applied_index - 20, node.applied_index):
+            await check_statuses(node.books, "ada", index, bookings[index])
+    assert {"posted", "reversed", "held", "captured", "voided"} == set(found.values())
+    assert sum(status != "posted" for status in found.values()) == find.call_count
 
 
 async def test_a_memory_node_scans_in_steps(monkeypatch):

@@ -35,14 +35,18 @@ def test_the_id_tree_equals_a_dictionary_and_leaves_no_node_behind(store, monkey
         ids = {chance.randbytes(1) for _ in range(chance.choice([1, 5, 60]))}
         root = id_tree.update(store, root, sorted(ids if kept_share else model), change)
         assert [model[key] for key in sorted(model)] == list(id_tree.values(store, root))
+        wanted = sorted({chance.randbytes(1) for _ in range(30)})
+        assert sorted(model.keys() & wanted) == list(id_tree.find(store, root, wanted))
     assert (b"", 0) == (root, unsaved_bytes(store))
 
 
-def test_a_change_of_one_id_rewrites_one_path(store):
+def test_a_lookup_or_a_change_of_one_id_touches_one_path(store):
     chance = Random(2)
     ids = sorted(chance.randbytes(16) for _ in range(20_000))
     root = id_tree.update(store, b"", ids, lambda *_: b"value")
     store.save()
+    store.reads = 0
+    assert ([ids[9_999]], 3) == (list(id_tree.find(store, root, [ids[9_999]])), store.reads)
     id_tree.update(store, root, [ids[9_999]], lambda *_: b"other")
     assert unsaved_bytes(store) < 10_000
 
