@@ -105,10 +105,18 @@ async def test_a_statement_searches_only_for_the_follow_ups_of_holds_and_reverse
         decisions, (_, bookings) = node.books.decisions, await replay(node)
         with patch.object(decisions, "newest_follow_up", wraps=decisions.newest_follow_up) as find:
             found = await check_statuses(node.books, "ada", node.applied_index, bookings[-1])
-        for index in range(node.applied_index - 20, node.applied_index):
-            await check_statuses(node.books, "ada", index, bookings[index])
     assert {"posted", "reversed", "held", "captured", "voided"} == set(found.values())
     assert sum(status != "posted" for status in found.values()) == find.call_count
+
+
+async def test_a_statement_at_a_past_block_ignores_a_later_reversal(config):
+    async with Node(config) as node:
+        paid = await node.transfer("ada", "bob", 1, "JPY", timeout_s=60)
+        refund = await node.reverse(paid.id, timeout_s=60)
+        _, bookings = await replay(node)
+        for index, status in (refund.index - 1, "posted"), (refund.index, "reversed"):
+            found = await check_statuses(node.books, "ada", index, bookings[index])
+            assert status == found[str(paid.id)]
 
 
 async def test_a_memory_node_scans_in_steps(monkeypatch):
