@@ -114,7 +114,8 @@ async def test_a_statement_at_a_past_block_ignores_a_later_reversal(config):
         paid = await node.transfer("ada", "bob", 1, "JPY", timeout_s=60)
         refund = await node.reverse(paid.id, timeout_s=60)
         _, bookings = await replay(node)
-        for index, status in (refund.index - 1, "posted"), (refund.index, "reversed"):
+        # The first read adds the reversal to the date index.
+        for index, status in (refund.index, "reversed"), (refund.index - 1, "posted"):
             found = await check_statuses(node.books, "ada", index, bookings[index])
             assert status == found[str(paid.id)]
 
