@@ -192,6 +192,9 @@ async def _serve_once(
 
 def _import_rest(config: NodeConfig) -> None:
     """Import the server modules while the index process starts. Both take a third of startup."""
+    from bitnexus.node.api.http.service import load_documents
+
+    load_documents()  # after the node has joined its cluster, this would stall consensus
     import_module("bitnexus.node.api.http.server")
     if config.client_bind is not None:
         import_module("bitnexus.node.api.zmq_port.server")

@@ -440,3 +440,9 @@ _explorer = cache(load_explorer)
 @cache
 def _openapi_document() -> bytes:
     return make_document(ROUTES, version=API_VERSION)
+
+
+def load_documents() -> None:
+    """Cache the explorer and the OpenAPI document, which blocks for more than 0.1 s."""
+    _explorer()
+    _openapi_document()
