@@ -117,6 +117,8 @@ class DecisionReader:
             (first,) = [recorded async for recorded in self.read(subject, places)]
             if (change := first.decision.status_change) and change.has_ended:
                 return first
+            if not self.queries.listed(subject, after=places[0], limit=1, newest_first=False):
+                return first
         return await self.newest(subject, index)
 
     async def metadata_source(self, state: AccountState) -> Decision | None:

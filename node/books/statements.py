@@ -11,7 +11,7 @@ from msgspec.structs import asdict
 
 from bitnexus.node.books.account_reads import is_locked
 from bitnexus.node.books.account_views import is_hold
-from bitnexus.node.books.decision_reads import STEP_ROWS, place_of
+from bitnexus.node.books.decision_reads import place_of
 from bitnexus.node.index.date_messages import ReadReversed
 from bitnexus.node.protocol.account_types import Statement, StatementRow
 from bitnexus.node.protocol.input.times import Moment, local_time
@@ -41,8 +41,8 @@ async def statement_page(
     if account is None:
         return None
     builder = _RowBuilder(books, wanted.index, zone)
-    # A short page by recording time must not wait for a date index that is behind.
-    prefetch = builder.prefetch if wanted.by_date or wanted.limit > STEP_ROWS else None
+    # A page by recording time must not wait for a date index that is behind.
+    prefetch = builder.prefetch if wanted.by_date else None
     rows, key = await books.entries(wanted, builder.row, prefetch)
     zero, before = account.balance - account.balance, moment_before(wanted.first)
     opening = None if before is None else await _account_at(books, wanted, before)
@@ -79,7 +79,8 @@ class _RowBuilder:
     async def prefetch(self, batch: list[Recorded]) -> None:
         """Read from the date index which transfers need no search for their follow-ups."""
         places = {one.receipt.id: place_of(one) for one in batch if not is_hold(one.decision)}
-        ended = await self._books.dates.indexed(ReadReversed(self._index, list(places)), _IDS)
+        request = ReadReversed(self._index, list(places))
+        ended = await self._books.dates.indexed(request, _IDS) if places else None
         self._posted = set() if ended is None else {places[one] for one in places.keys() - ended}
 
     async def row(self, entry: Entry) -> StatementRow | None:

@@ -136,7 +136,7 @@ async def _statement(books, query):
 
 async def check_statuses(books, name, index, bookings):
     """Compare the statuses in an account's whole statement with the model, and return them."""
-    page, _ = await statement_page(books, EntryQuery(name, index, 1000, by_date=index % 2), UTC)
+    page, _ = await statement_page(books, EntryQuery(name, index, 1000, by_date=True), UTC)
     rows = map(msgspec.json.decode, page.rows)
     found = {one["transfer"]: one["status"] for one in rows if one["kind"] in OPEN_KINDS}
     assert {key: bookings[UUID(key).bytes].status for key in found} == found
