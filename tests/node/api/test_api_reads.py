@@ -16,7 +16,6 @@ from bitnexus.node.api.history_query import CursorError, decode_cursor, encode_c
 from bitnexus.node.api.query import parse_query
 from bitnexus.node.api.reads import HISTORY_PARAMETERS, read_block, read_history
 from bitnexus.node.api.reply import encode_json
-from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.api.serializers import receipt_bodies, receipts_body, time_text
 from bitnexus.node.books import queries as reading
 from bitnexus.node.books.read_budget import RETURNED_BYTES
@@ -35,6 +34,7 @@ from bitnexus.node.protocol.receipts import receipt_shape
 from bitnexus.node.protocol.shapes import BatchAnswer
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import Place
+from tests.node.api.route_cases import READS
 from tests.node.api_fixture import TRANSACTIONS, api_stage, problem_of, stage
 from tests.node.loop_turns import turns_during
 from tests.node.real_nodes import cluster_folders
@@ -42,7 +42,6 @@ from tests.node.real_nodes import cluster_folders
 __all__ = ["stage"]
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
-READS = [route for route in ROUTES if route.method == "GET"]
 
 
 def path_of(path):
