@@ -1,4 +1,4 @@
-"""The JSON responses to account requests that are not in `node.protocol.account_types`."""
+"""The JSON results of batches and balance samples, and the decoders of a batch's items."""
 
 from __future__ import annotations
 
