@@ -324,8 +324,10 @@ class Run:
         with subprocess.Popen(["bash", "-c", f"exec {command}"], cwd=site.cwd, env=site.env) as one:
             if is_reboot:
                 wait(lambda: any(site.base.glob("*.partial/resumable/*/chain")), "the restore")
-                with segment.open("wb"):
-                    one.terminate()
+                one.terminate()
+                # A writer releases the download, which then finds an empty segment.
+                with segment.open("r+b", buffering=0):
+                    one.wait()
         if one.returncode != (143 if is_reboot else 30):
             raise ViolationError(f"the interrupted restore exited with {one.returncode}")
         kept.replace(segment)
