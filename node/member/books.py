@@ -466,6 +466,7 @@ class MemberBooks:
         except BudgetSpentError:
             return None
         except DamagedBlockError as error:
+            self.expiries.discard_slice()
             self._on_damage(error)
             return None
         self.expiries.sealed(raft.log.last_index + 1, builder.expiries, now_us)

@@ -90,6 +90,13 @@ class ExpirySchedule:
         if expiries:
             self._unapplied[index] = expiries
 
+    def discard_slice(self) -> None:
+        """Forget the work of a slice whose block must wait for a repair.
+
+        Each pump repeats the slice until then, and the sum would cause a long pause afterwards.
+        """
+        self._work_us = 0
+
     def applied(self, index: int) -> int:
         """Record that block `index` is applied, and return the number of its expiries."""
         return self._unapplied.pop(index, 0)

@@ -238,6 +238,26 @@ def test_an_idle_leader_expires_a_hold_once(bank):
     assert [host.index.open_holds(after=b"", limit=9) for host in bank.hosts.values()] == [[]] * 3
 
 
+def test_a_wait_for_a_repair_does_not_delay_later_expiries(bank, monkeypatch):
+    bank.decide(pay("bank", "ada", "300"))
+    bank.decide(*(pay("ada", "shop", "1", hold_s=seconds) for seconds in [1] * 200 + [4]))
+    bank.flush()
+    leader, account = bank.leader, bank.leader.books.applied.account
+
+    def damaged(name):
+        if name == "bob":
+            raise DamagedBlockError(1, "bit rot")
+        return account(name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.books.applied, "account", damaged)
+        outcomes = bank.submit(leader, open_operation("bob", currency="EUR"))
+        bank.run_for(3 * SECOND_US)
+        assert (outcomes, bank.balances("ada")) == ([], {(30_000, 20_100)})
+    bank.run_for(SECOND_US)
+    assert (verdicts(outcomes), bank.balances("ada")) == (["ok"], {(30_000, 0)})
+
+
 def test_a_record_does_not_overtake_a_conditional_record_of_its_user(bank):
     def after(number, last):
         return conditional_record(
