@@ -38,12 +38,12 @@ export class Ledger {
   /** Opens an account. If the account already exists with the same settings, returns it. */
   async openAccount(request: api.NewAccount, options?: CallOptions): Promise<api.Account> {
     const body = checked(request, "NewAccount", "open");
-    return this.#write("POST", "accounts", body, options, (result: api.Account) => result.account === body.account);
+    return this.#write("POST", "accounts", body, options, (result: api.Account) => isAccount(result, body.account));
   }
 
   async updateAccount(request: api.NamedChange, options?: CallOptions): Promise<api.Account> {
     const { account, ...body } = checked(request, "NamedChange", "update");
-    return this.#write("PATCH", `accounts/${pathSegment(account)}`, body, options, (result: api.Account) => result.account === account);
+    return this.#write("PATCH", `accounts/${pathSegment(account)}`, body, options, (result: api.Account) => isAccount(result, account));
   }
 
   /** Moves money, or reserves it if `hold_s` is set. Throws DeclinedError if the ledger declines. */
@@ -123,7 +123,7 @@ export class Ledger {
 
   /** Returns an account with its balance, now or at an earlier time. Throws NotFoundError. */
   async account(name: string, query: api.AccountQuery = {}, options?: CallOptions): Promise<api.Account> {
-    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => result.account === name);
+    return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => isAccount(result, name));
   }
 
   /** Returns a transfer with its current status, even if it was declined. Throws NotFoundError. */
@@ -268,6 +268,11 @@ function matching<T>(isMatch: (result: T) => unknown): (result: T) => T {
     expectMatch(isMatch(result));
     return result;
   };
+}
+
+/** A declined transfer, a statement and a proof have the field `account` too. */
+function isAccount(result: api.Account, name: string): boolean {
+  return result.account === name && typeof result.balance === "string";
 }
 
 function hasUuid(transfer: api.Transfer, uuid: string): boolean {

@@ -153,6 +153,21 @@ test("a response to another request is retried on a new connection", async (t) =
   assert.equal(new Set(server.requests.map(({ socket }) => socket)).size, 5);
 });
 
+test("another response that names the account is not returned as the account", async (t) => {
+  const account = { account: "ada", currency: "EUR", balance: "5.00" };
+  const foreign = [result("order-2", { status: "declined", account: "ada" }), { account: "ada", rows: [] }, { account: "ada", balance_only: true }];
+  const calls: ((ledger: client.Ledger) => Promise<unknown>)[] = [
+    (ledger) => ledger.account("ada"),
+    (ledger) => ledger.openAccount({ account: "ada", currency: "EUR" }),
+    (ledger) => ledger.updateAccount({ account: "ada", frozen: "all" }),
+  ];
+  for (const call of calls) {
+    const server = await node(t, ...[...foreign, account].map((body) => json(200, body)));
+    assert.deepEqual(await call(ledgerOf([server])), account);
+    assert.equal(new Set(server.requests.map(({ socket }) => socket)).size, 4);
+  }
+});
+
 test("a proxy may add its own request id, or repeat the client's id", async (t) => {
   for (const echo of [(id: string) => [id, "from-proxy"], (id: string) => ["from-proxy", id], (id: string) => [id, id]]) {
     const server = await node(t, (response, request) => posted(response.setHeader("x-request-id", echo(`${request.headers["x-request-id"]}`)), request));
