@@ -134,7 +134,7 @@ class Run:
     async def try_seed(self, seed, profiles, *, kills):
         """Run a round for each profile, one with forgotten connections and one with a kill."""
         self.random, self.proxy.random = Random(seed), Random(f"proxy {seed}")
-        self._calls, self._sent, self._slowdown = [], [], 1
+        self._calls, self._sent = [], []
         faulty = [
             (self._faulty_round, self._modes[(seed + number) % len(self._modes)], faults)
             for number, faults in enumerate(profiles)
@@ -145,9 +145,12 @@ class Run:
             rounds.append((self._forgetting_round, self.random.choice(wide), ()))
         if kills:
             rounds.append((self._killing_round, self.random.choice(wide or self._modes), FAULTS))
-        for one in rounds:
-            await self._play(seed, *one)
-        # On a busy machine, timeouts displace the other outcomes. Each further pass has more time.
+        # On a busy machine, timeouts displace the other outcomes, so a repetition has more time.
+        played = Counter()
+        for play, mode, faults in rounds:
+            self._slowdown = 2 ** played[play, faults]
+            played[play, faults] += 1
+            await self._play(seed, play, mode, faults)
         further = product(range(2, MAX_PASSES + 1), faulty)
         while profiles == PROFILES and (missing := OUTCOMES - set(self._seed_outcomes())):
             self._slowdown, one = next(further, (1, None))
