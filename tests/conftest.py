@@ -37,11 +37,6 @@ structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.p
 # A test that runs a command captures both streams, and nodes in other threads must not add to them.
 structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
 
-# A shell without job control makes background jobs ignore SIGINT, and `nohup` ignores SIGHUP.
-# Children inherit this, so programs under test would not stop on these signals.
-signal.signal(signal.SIGINT, signal.default_int_handler)
-signal.signal(signal.SIGHUP, signal.SIG_DFL)
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add `--thorough`, without which long searches run only some of their cases."""
@@ -81,6 +76,18 @@ def pytest_collection_finish() -> None:
     """
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)
+
+
+def pytest_runtest_setup() -> None:
+    """Restore the default handlers of the termination signals before each test.
+
+    A shell without job control makes background jobs ignore SIGINT, and `nohup` ignores SIGHUP.
+    Children inherit this, so programs under test would not stop on these signals. A command that
+    ran in this process also leaves the handlers of its closed uvloop, which would discard Ctrl-C.
+    """
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
