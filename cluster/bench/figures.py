@@ -50,6 +50,7 @@ class Workload(StrEnum):
     PAYMENTS_SEQUENTIAL = "payment mix, sequential"
     PAYMENTS_8 = "payment mix, 8 workers"
     PAYMENTS_32 = "payment mix, 32 workers"
+    PAYMENTS_LOW_RATE = "payment mix, 20 per second"
     PAYMENTS_RATE = "payment mix, 200 per second"
     ONE_FEE = "payment mix, one fee account"
     ONE_FEE_8 = "payment mix, 8 workers, one fee account"

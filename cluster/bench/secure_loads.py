@@ -35,6 +35,7 @@ MIXES: Final = {
     Workload.PAYMENTS_SEQUENTIAL: Application(processes=1),
     Workload.PAYMENTS_8: Application(processes=8),
     Workload.PAYMENTS_32: Application(processes=32),
+    Workload.PAYMENTS_LOW_RATE: Application(processes=8, per_s=20),
     Workload.PAYMENTS_RATE: Application(processes=32, per_s=200),
     Workload.ONE_FEE: Application(processes=1, tasks=64, fee_accounts=1),
     Workload.ONE_FEE_8: Application(processes=8, fee_accounts=1),

@@ -1,0 +1,23 @@
+"""The performance page names the source of its figures, and the README repeats them correctly."""
+
+import re
+
+import pytest
+
+from tests.house_rules import ROOT
+
+PAGE = (ROOT / "docs/benchmarks.md").read_text("utf-8")
+
+
+@pytest.mark.parametrize("file", sorted(ROOT.glob("tools/bench/results/*")), ids=lambda f: f.name)
+def test_each_result_is_linked_together_with_its_commit(file):
+    paragraphs = [one for one in PAGE.split("\n\n") if f"results/{file.name})" in one]
+    assert paragraphs, "delete a result that the page does not use"
+    if commit := re.search(r'commit"?:? "?([0-9a-f]{8})', file.read_text("utf-8")):
+        assert [] == [one for one in paragraphs if f"`{commit[1]}`" not in one]
+
+
+def test_the_readme_has_the_figures_of_the_page():
+    rows = re.findall(r"(?m)^\|[^|]+(\| \d.* ms \|)$", (ROOT / "README.md").read_text("utf-8"))
+    assert rows
+    assert [] == [row for row in rows if row not in PAGE]
