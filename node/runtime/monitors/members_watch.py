@@ -4,6 +4,9 @@ Every second, each member sends a `Report` to all other members and tracks the t
 reports. Followers therefore have the same view as the leader, and a silent member is detected on an
 idle cluster too. A pause of this process does not count as silence of the other members. Consensus
 does not depend on this module.
+
+A member must also acknowledge reports by echoing their timestamps. A clone with the member's key
+sends reports but receives none, so the clone cannot hide that the member is down.
 """
 
 from __future__ import annotations
@@ -42,6 +45,8 @@ SILENT_S: Final = 3.0
 """The time without a report after which a connected member counts as silent."""
 GONE_S: Final = 1.5
 """The time without a report after which a disconnected member counts as silent."""
+UNACKNOWLEDGED_S: Final = 5.0
+"""The time without an echo after which a connected member counts as silent despite its reports."""
 ALARM_S: Final = 10.0
 """How long a problem must last to raise an alarm, so that a normal restart raises none."""
 RATE_S: Final = 10.0
@@ -73,6 +78,8 @@ class _PeerState:
     """The monitor's state for one other member."""
 
     silent_s: float = 0.0
+    unacknowledged_s: float = 0.0
+    """The time since the member last echoed a report of this node."""
     report: Report | None = None
     behind_blocks: int = 0
     is_lost: bool = False
@@ -169,7 +176,13 @@ class MemberMonitor:
             return False
         peer = self._peers.get(source)
         if peer is not None:
-            peer.report, peer.silent_s = report, 0.0
+            peer.report = report
+            if report.echo_us or not report.sent_us:  # old versions send neither
+                peer.silent_s = peer.unacknowledged_s = 0.0
+            elif peer.unacknowledged_s < UNACKNOWLEDGED_S and source in self._connected():
+                peer.silent_s = 0.0
+            else:
+                peer.silent_s = peer.unacknowledged_s
             # Only blocks that were committed at least a second ago count as lag.
             peer.behind_blocks = max(0, self._committed_before - report.applied_index)
             self._committed = max(self._committed, report.commit_index)
@@ -264,7 +277,7 @@ class MemberMonitor:
         if self._is_joining:
             return (f"LEADERLESS: this {_NOT_JOINED}",) if self._leaderless_s >= ALARM_S else ()
         found = [
-            f"SILENT: no message from {member.name} for {int(peer.silent_s)} s. "
+            f"SILENT: no response from {member.name} for {int(peer.silent_s)} s. "
             "Start that node or check the network connection to it"
             for member in self._members
             if (peer := self._peers.get(member.public_key)) is not None
@@ -420,6 +433,7 @@ class MemberMonitor:
         """Advance a member's silence timer, and log when it becomes silent or recovers."""
         peer = self._peers[member.public_key]
         peer.silent_s += passed_s
+        peer.unacknowledged_s += passed_s
         is_silent = self._is_silent(member.public_key, peer)
         if peer.is_lost and not is_silent:
             peer.is_lost = False

@@ -78,7 +78,7 @@ def test_silent_member_is_named_and_raises_an_alarm():
     stage.pass_time(37, c=REPORT)
     assert "degraded: node2 silent for 40 s" == stage.words
     (alarm,) = stage.watch.alarms
-    assert alarm.startswith("SILENT: no message from node2 for 40 s")
+    assert alarm.startswith("SILENT: no response from node2 for 40 s")
     stage.pass_time(1, b=REPORT, c=REPORT)
     assert ("healthy: All 3 nodes in sync", ()) == (stage.words, stage.watch.alarms)
 
@@ -292,3 +292,29 @@ def test_round_trip_excludes_the_hold_time_and_the_clock_offset():
     (name, histogram), *others = here.watch.round_trips.items()
     assert ("node2", 1, []) == (name, sum(histogram.counts), others)
     assert 0.03 == pytest.approx(histogram.sum_s)
+
+
+ECHOING, DEAF = (msgspec.structs.replace(REPORT, sent_us=1, echo_us=echo) for echo in (1, 0))
+
+
+@pytest.mark.parametrize(("connected", "after_s"), [({C}, 2), ({B, C}, 5)], ids=["down", "frozen"])
+def test_reports_of_a_clone_do_not_hide_a_silent_member(connected, after_s):
+    stage = Stage()
+    stage.pass_time(1, b=ECHOING, c=ECHOING)
+    stage.connected = connected
+    stage.pass_time(after_s, b=DEAF, c=ECHOING)
+    assert f"degraded: node2 silent for {after_s} s" == stage.words
+    stage.pass_time(10 - after_s, b=DEAF, c=ECHOING)
+    (alarm,) = stage.watch.alarms
+    assert alarm.startswith("SILENT: no response from node2 for 10 s")
+    # Without this echo, two members would stay silent for each other after a partition.
+    assert decode_report(dict(stage.sent)[B]).echo_us
+    stage.pass_time(1, b=ECHOING, c=ECHOING)
+    assert ("healthy: All 3 nodes in sync", ()) == (stage.words, stage.watch.alarms)
+
+
+def test_member_that_echoes_only_some_reports_is_never_silent():
+    stage = Stage()
+    for sent in (ECHOING, DEAF, DEAF, DEAF, DEAF) * 5:
+        stage.pass_time(1, b=sent, c=ECHOING)
+        assert "healthy: All 3 nodes in sync" == stage.words
