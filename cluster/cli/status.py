@@ -9,8 +9,9 @@ import asyncio
 import ssl
 import sys
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Annotated, Final, NoReturn
 
 import typer
@@ -26,7 +27,7 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
-from bitnexus.node.client.retrying import HttpNodes, Request
+from bitnexus.node.client.retrying import HttpNodes, Request, problem_of
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import SPLIT_BRAIN, SUPERSEDED, fetch_history
 from bitnexus.node.process.errors import (
@@ -43,6 +44,7 @@ from bitnexus.node.system.files.saved_alarms import SAVED_CODES
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
+    from bitnexus.node.client.http import Response
     from bitnexus.node.protocol.shapes import Checkpoint, Cluster, MemberState
 
 WATCH_S: Final = 1.0
@@ -82,6 +84,10 @@ class StatusSnapshot:
     """The error of each node that returned no status, by address."""
     histories: dict[str, list[str]] = field(default_factory=dict)
     """The addresses that responded, by their incarnation of the cluster."""
+    urls: dict[str, str] = field(default_factory=dict)
+    """The URL at which each node of `own` responded."""
+    unready: dict[str, str] | None = None
+    """The reason for each voter that is not ready, or None if readiness was not checked."""
 
     @property
     def has_two_histories(self) -> bool:
@@ -112,7 +118,21 @@ class StatusSnapshot:
             "chain_format": self.best.chain_format,
             "recovery_key": self.best.recovery_key,
             "nodes": [self._node_document(member) for member in self.best.members],
-        }
+        } | ({} if self.unready is None else {"unready": self.unready})
+
+    async def unready_voters(self, *, timeout_s: float) -> dict[str, str]:
+        """Check the readiness of all voters, and return the reason for each failure by name."""
+        voters = [one for one in self.best.members if one.role != "learner"]
+        views = [self.own[one.name] for one in voters if one.name in self.own]
+
+        async def check(voter: MemberState) -> str | None:
+            if voter.name not in self.own:
+                return str(self._error(voter.http)) or f"another node responds at {voter.http}"
+            failure = await _readiness_failure(self.urls[voter.name], timeout_s=timeout_s)
+            return failure or _silence(voter, views)
+
+        reasons = await asyncio.gather(*map(check, voters))
+        return {one.name: reason for one, reason in zip(voters, reasons, strict=True) if reason}
 
     def rows(self) -> list[tuple[str, ...]]:
         """Return one table row per member."""
@@ -220,6 +240,9 @@ def status_command(
     watch: Annotated[
         bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")
     ] = False,
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Exit with code 15 unless every voter is ready.")
+    ] = False,
     nodes: ClientOptions,
 ) -> None:
     """Show the role, replication progress and alarms of every node.
@@ -228,10 +251,18 @@ def status_command(
     shows the rest as silent. If the cluster has two histories, it exits with code 9, and --json
     lists the URLs of each incarnation in `histories`. Otherwise it exits with 13 if there is no
     leader, and with 11 if a member reports CORRUPT, ROLLEDBACK or INDEXAHEAD.
+
+    Use --strict before you stop a node. Every voter must then respond, pass /readyz, and be in
+    contact with the other voters. --json lists the voters that fail in `unready`.
     """
+    if watch and strict:
+        raise CommandError("--strict cannot be combined with --watch", ExitCode.USAGE)
     if watch:
         asyncio.run(_watch(nodes))
     snapshot = asyncio.run(take_snapshot(nodes.urls, timeout_s=nodes.timeout))
+    if strict:
+        unready = asyncio.run(snapshot.unready_voters(timeout_s=nodes.timeout))
+        snapshot = replace(snapshot, unready=unready)
     _show_below(snapshot, as_json=nodes.as_json)
     if snapshot.has_two_histories:
         raise typer.Exit(ExitCode.OTHER_CLUSTER)
@@ -239,6 +270,9 @@ def status_command(
         raise typer.Exit(ExitCode.NO_LEADER)
     if snapshot.has_corrupt_member:
         raise typer.Exit(ExitCode.CORRUPT)
+    if snapshot.unready:
+        reasons = (f"voter {name} is not ready: {why}" for name, why in snapshot.unready.items())
+        raise CommandError("; ".join(reasons), ExitCode.UNREACHABLE)
 
 
 def format_advice(cluster: Cluster) -> str | None:
@@ -318,7 +352,8 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnaps
     histories: dict[str, list[str]] = {}
     for url, incarnation in sorted(incarnations.items()):
         histories.setdefault(incarnation, []).append(hide_passwords(url))
-    return StatusSnapshot(best, own, errors, histories)
+    own_urls = {view.node: url for url, view in views.items() if own[view.node] is view}
+    return StatusSnapshot(best, own, errors, histories, own_urls)
 
 
 async def _incarnation_at(url: str, cluster_id: str, timeout_s: float) -> dict[str, str]:
@@ -403,21 +438,52 @@ async def _is_refused(url: str, *, timeout_s: float) -> bool:
 
     The ledger client retries both failures until its timeout, which would show the node as silent.
     """
+    try:
+        await _probe(url, "/livez", timeout_s=timeout_s)
+    except RequestError as error:
+        if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
+            raise CertificateError(
+                f"CERTIFICATE_VERIFY_FAILED at {hide_passwords(url)}: {cause.verify_message}. "
+                "Renew the certificate (`bitnexus cluster renew`), or check the address and "
+                "SSL_CERT_FILE"
+            ) from error
+        return isinstance(cause, ConnectionRefusedError)
+    return False
+
+
+async def _readiness_failure(url: str, *, timeout_s: float) -> str | None:
+    """Return why the node at `url` fails /readyz, or None if it is ready."""
+    try:
+        response = await _probe(url, "/readyz", timeout_s=timeout_s)
+        if response.status_code == HTTPStatus.OK:
+            return None
+        return f"/readyz returned {response.status_code} ({problem_of(response).detail})"
+    except (RequestError, LedgerClientError) as error:
+        return f"/readyz failed ({str(error) or type(error).__name__})"
+
+
+def _silence(voter: MemberState, views: Iterable[Cluster]) -> str | None:
+    """Name the nodes that report `voter` as silent, or return None if there are none.
+
+    Two followers without contact are both ready, but cannot elect a leader on their own.
+    """
+    names = [
+        view.node
+        for view in views
+        if any(one.name == voter.name and one.state == "silent" for one in view.members)
+    ]
+    return f"it does not respond to {' and '.join(names)}" if names else None
+
+
+async def _probe(url: str, path: str, *, timeout_s: float) -> Response:
+    """Send one health check without a token. Raises RequestError."""
     pin = ClusterPin()
     node = HttpNodes([url], attempt_timeout_s=timeout_s, pin=pin)
     pin.checked.update(node.urls)  # the check would lack the token, and be logged as a denial
     try:
-        await node.attempt(node.urls[0], Request("GET", "/livez"), timeout_s)
-    except RequestError as error:
-        if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
-            raise CertificateError(
-                f"CERTIFICATE_VERIFY_FAILED at {node.urls[0]}: {cause.verify_message}. Renew the "
-                "certificate (`bitnexus cluster renew`), or check the address and SSL_CERT_FILE"
-            ) from error
-        return isinstance(cause, ConnectionRefusedError)
+        return await node.attempt(node.urls[0], Request("GET", path), timeout_s)
     finally:
         await node.close()
-    return False
 
 
 async def _watch(nodes: ClientOptions) -> NoReturn:

@@ -15,7 +15,13 @@ from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.process.errors import CommandError, ExitCode
-from bitnexus.node.protocol.outcomes import BackupStatus, HealthSummary, VerdictState
+from bitnexus.node.protocol.outcomes import (
+    BackupStatus,
+    HealthSummary,
+    MemberHealth,
+    MemberState,
+    VerdictState,
+)
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
@@ -172,3 +178,36 @@ async def test_backup_of_another_history_is_not_shown():
     backup = BackupStatus(index=24, age_s=1, lag_blocks=0, lag_s=0, last_error=None)
     other = msgspec.structs.replace(kept, node="node2", incarnation="ab" * 32, backup=backup)
     assert [] == StatusSnapshot(kept, {"node1": kept, "node2": other}, {}).backup_lines()
+
+
+@pytest.mark.parametrize("is_voter", [True, False])
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        (None, None),
+        ("behind", "/readyz returned 503 (99 blocks are not applied yet)"),
+        ("silent", "it does not respond to node1"),
+        ("absent", "another node responds at {http}"),
+    ],
+)
+def test_strict_fails_unless_every_voter_is_ready(fault, reason, is_voter):
+    leader, other = FakeNode(), FakeNode()
+    other.name = "node9" if fault == "absent" else "node2"
+    other.commit_ahead = 99 * (fault == "behind")
+    with serving(leader, other) as urls:
+        http = urls[1].removeprefix("http://")
+        member = msgspec.structs.replace(
+            leader.member, name="node2", public_key=bytes(32), peer="h:1", http=http
+        )
+        learners = frozenset(() if is_voter else {member.public_key})
+        leader.membership = other.membership = Membership((leader.member, member), learners)
+        if fault == "silent":
+            status = leader.status()
+            silent = replace(status.members[1], health=MemberHealth(MemberState.SILENT))
+            leader.status = lambda: replace(status, members=(status.members[0], silent))
+        command = ("status", "--json", "--node", urls[0], "--timeout", 60)
+        plain, strict = run(*command), run(*command, "--strict")
+    unready = {"node2": reason.format(http=http)} if fault and is_voter else {}
+    assert (0, 15 if unready else 0) == (plain.code, strict.code)
+    assert unready == json.loads(strict.stdout)["unready"]
+    assert bool(unready) == ("voter node2 is not ready" in strict.stderr)
