@@ -7,7 +7,7 @@ import sys
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 import typer
@@ -18,6 +18,7 @@ from bitnexus.cluster.cli.calls import call, open_client
 from bitnexus.cluster.cli.files import reading
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
+from bitnexus.cluster.cli.member_state import change_unless, committed_status
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.output import (
     print_line,
@@ -37,14 +38,14 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import url_of
 from bitnexus.node.peers.http_place import share_http
 from bitnexus.node.process.errors import CommandError, ExitCode, error_text, exit_code_of
-from bitnexus.node.protocol.shapes import MembersChanged, NewMember
+from bitnexus.node.protocol.shapes import Cluster, MembersChanged, NewMember
 from bitnexus.node.runtime.job_meter import JobMeter
 from bitnexus.node.system.files.text import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-    from bitnexus.node.protocol.shapes import Cluster, MemberList, MemberState
+    from bitnexus.node.protocol.shapes import MemberList, MemberState
 
 member_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="List and change the members of a cluster."
@@ -82,6 +83,27 @@ WaitTimeoutOption = Annotated[
         show_default=False,
     ),
 ]
+IfNeededOption = Annotated[
+    bool,
+    typer.Option(
+        "--if-needed",
+        help="Succeed if the requested state already holds. --json then includes `changed`.",
+    ),
+]
+
+
+class Goal(NamedTuple):
+    """The state that a change requests, and the message to print if that state already holds."""
+
+    is_reached: Callable[[Cluster], bool]
+    message: str
+
+
+class CommittedMembers(NamedTuple):
+    """The members as of the committed block `block_index`."""
+
+    block_index: int
+    members: Sequence[MemberState]
 
 
 @member_app.command("list")
@@ -124,6 +146,7 @@ def member_add(
     ] = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = None,
+    if_needed: IfNeededOption = False,
     nodes: ClientOptions,
 ) -> None:
     """Add a member as a learner. It is promoted to voter automatically once it has caught up.
@@ -134,22 +157,36 @@ def member_add(
     """
     _check_wait(wait=wait, wait_timeout=wait_timeout)
     new = _newcomer(name, public_key, peer, http, file)
-    made = change(nodes, lambda ledger: add(ledger, new), f"added {new.name} as a learner")
+    goal = Goal(lambda view: _has_joined(view, new), f"{new.name} is already a member")
+    what = f"added {new.name} as a learner"
+    made = change(nodes, lambda ledger: add(ledger, new), what, goal if if_needed else None)
     if wait:
         wait_promoted(nodes, new, made, wait_timeout)
 
 
 @member_app.command("promote")
 @with_options(timeout=30.0)
-def member_promote(name: NameArgument, *, nodes: ClientOptions) -> None:
+def member_promote(
+    name: NameArgument, *, if_needed: IfNeededOption = False, nodes: ClientOptions
+) -> None:
     """Promote a caught-up read replica or other learner to voter."""
-    change(nodes, lambda ledger: ledger.promote_member(name), f"promoted {name} to voter")
+    goal = Goal(
+        lambda view: any(one.name == name and one.role != _LEARNER for one in view.members),
+        f"{name} is already a voter",
+    )
+    what = f"promoted {name} to voter"
+    change(nodes, lambda ledger: ledger.promote_member(name), what, goal if if_needed else None)
 
 
 @member_app.command("move")
 @with_options(timeout=30.0)
 def member_move(
-    name: NameArgument, *, peer: PeerOption = None, http: HttpOption = None, nodes: ClientOptions
+    name: NameArgument,
+    *,
+    peer: PeerOption = None,
+    http: HttpOption = None,
+    if_needed: IfNeededOption = False,
+    nodes: ClientOptions,
 ) -> None:
     """Change a member's addresses. An omitted address is left unchanged.
 
@@ -157,18 +194,27 @@ def member_move(
     """
     if peer is None and http is None:
         raise CommandError("specify --peer, --http or both", ExitCode.USAGE)
+    goal = Goal(
+        lambda view: _has_member(view, name=name, peer=peer, http=http),
+        f"{name} already has that address",
+    )
     change(
         nodes,
         lambda ledger: ledger.move_member(name, peer=peer, http=http),
         f"changed the address of {name}",
+        goal if if_needed else None,
     )
 
 
 @member_app.command("remove")
 @with_options(timeout=30.0)
-def member_remove(name: NameArgument, *, nodes: ClientOptions) -> None:
+def member_remove(
+    name: NameArgument, *, if_needed: IfNeededOption = False, nodes: ClientOptions
+) -> None:
     """Remove a member permanently. Its key can never rejoin. Stop its node afterwards."""
-    change(nodes, lambda ledger: ledger.remove_member(name), f"removed {name}")
+    goal = Goal(lambda view: not _has_member(view, name=name), f"{name} is not a member")
+    what = f"removed {name}"
+    change(nodes, lambda ledger: ledger.remove_member(name), what, goal if if_needed else None)
 
 
 @member_app.command("replace")
@@ -179,26 +225,40 @@ def member_replace(
     file: MemberFileOption,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = None,
+    if_needed: IfNeededOption = False,
     nodes: ClientOptions,
 ) -> None:
     """Remove the member OLD, then add the member in FILE as a learner.
 
     Use this for a node that has failed permanently or lost its disk: removing it first keeps the
     quorum from growing. To replace a running node, use `member add --wait` and then `member
-    remove`, so that the cluster never shrinks.
+    remove`, so that the cluster never shrinks. --if-needed also completes an interrupted
+    replacement.
     """
     _check_wait(wait=wait, wait_timeout=wait_timeout)
     new = read_member(file)
 
+    def is_replaced(view: Cluster) -> bool:
+        return _has_joined(view, new) and (old == new.name or not _has_member(view, name=old))
+
     async def work(ledger: LedgerClient) -> MembersChanged:
-        _check_newcomer(new, await ledger.members(), old)
+        listed = await committed_status(nodes) if if_needed else await ledger.members()
+        if if_needed and not _has_member(listed, name=old):
+            return await add(ledger, new)
+        if if_needed and old != new.name and _has_joined(listed, new):
+            return await ledger.remove_member(old)
+        _check_newcomer(new, listed, old)
         await ledger.remove_member(old)
         try:
             return await add(ledger, new)
         except LedgerClientError as error:
             raise CommandError(_half_done(old, new.name, error), exit_code_of(error)) from error
 
-    made = change(nodes, work, f"removed {old} and added {new.name} as a learner")
+    if if_needed:
+        goal = Goal(is_replaced, f"{new.name} is already a member with this key")
+        made = change(nodes, work, f"completed the replacement of {old} with {new.name}", goal)
+    else:
+        made = change(nodes, work, f"removed {old} and added {new.name} as a learner")
     if wait:
         wait_promoted(nodes, new, made, wait_timeout)
 
@@ -210,11 +270,40 @@ def transfer_leadership(
         str | None,
         typer.Option(metavar="NAME", help="The new leader. (default: the most up-to-date voter)"),
     ] = None,
+    if_needed: IfNeededOption = False,
     nodes: ClientOptions,
 ) -> None:
     """Transfer leadership to another voter, for example before maintenance."""
-    leader = nodes.call(lambda ledger: ledger.transfer_leadership(to))
-    print_result({"leader": leader}, f"{leader} is the leader", as_json=nodes.as_json)
+    if if_needed and to is None:
+        raise CommandError("--if-needed requires --to", ExitCode.USAGE)
+
+    async def work(ledger: LedgerClient) -> str:
+        return await ledger.transfer_leadership(to)
+
+    result = (
+        change_unless(lambda view: view.leader == to, work, nodes)
+        if if_needed
+        else nodes.call(work)
+    )
+    if isinstance(result, Cluster):
+        text = f"{to} is already the leader. Nothing was changed"
+        print_result({"leader": to, "changed": False}, text, as_json=nodes.as_json)
+    else:
+        document = {"leader": result} | ({"changed": True} if if_needed else {})
+        print_result(document, f"{result} is the leader", as_json=nodes.as_json)
+
+
+def _has_member(view: Cluster | MemberList, **fields: str | None) -> bool:
+    """Return True if one member has all of these values. None matches any value."""
+    return any(
+        all(value in {None, getattr(one, name)} for name, value in fields.items())
+        for one in view.members
+    )
+
+
+def _has_joined(view: Cluster | MemberList, new: NewMember) -> bool:
+    key = new.public_key.lower()
+    return _has_member(view, name=new.name, public_key=key, peer=new.peer, http=new.http)
 
 
 def _check_wait(*, wait: bool, wait_timeout: float | None) -> None:
@@ -248,22 +337,36 @@ def read_member(file: Path) -> NewMember:
 
 
 def change(
-    nodes: ClientOptions, make: Callable[[LedgerClient], Awaitable[MembersChanged]], what: str
-) -> MembersChanged:
-    """Run the membership change `make`, then print the message `what` and the members."""
-    made = nodes.call(make)
-    if nodes.as_json:
-        write_json(made)
+    nodes: ClientOptions,
+    make: Callable[[LedgerClient], Awaitable[MembersChanged]],
+    what: str,
+    goal: Goal | None = None,
+) -> CommittedMembers:
+    """Run the membership change `make`, then print the message `what` and the members.
+
+    The change is skipped if the cluster has already reached `goal`.
+    """
+    made = nodes.call(make) if goal is None else change_unless(goal.is_reached, make, nodes)
+    document: dict[str, object]
+    if isinstance(made, Cluster):
+        assert goal is not None
+        index, text = made.last_index, f"{goal.message}. Nothing was changed"
+        document = {"index": None, "block_hash": None, "members": made.members, "changed": False}
     else:
-        print_line(f"{what} in block {made.index}")
+        index, text = made.index, f"{what} in block {made.index}"
+        document = msgspec.structs.asdict(made) | ({} if goal is None else {"changed": True})
+    if nodes.as_json:
+        write_json(document)
+    else:
+        print_line(text)
         _print_members(made.members)
-    return made
+    return CommittedMembers(index, made.members)
 
 
 def wait_promoted(
-    nodes: ClientOptions, new: NewMember, made: MembersChanged, wait_timeout_s: float | None
+    nodes: ClientOptions, new: NewMember, made: CommittedMembers, wait_timeout_s: float | None
 ) -> None:
-    """Wait up to `wait_timeout_s` for the promotion of the learner that `made` added."""
+    """Wait up to `wait_timeout_s` for the promotion of the learner that `made` lists."""
 
     async def work(ledger: LedgerClient) -> MemberState:
         async with asyncio.timeout(wait_timeout_s):
@@ -303,20 +406,21 @@ def _is_ready_replica(member: MemberState) -> bool:
 
 
 async def _until_promoted(
-    ledger: LedgerClient, new: NewMember, made: MembersChanged, *, url: str
+    ledger: LedgerClient, new: NewMember, made: CommittedMembers, *, url: str
 ) -> MemberState:
     """Poll the learner by its key, because a stale view may list its predecessor by that name."""
-    with _catch_up_progress(new.name, made.index) as move_on:
+    with _catch_up_progress(new.name, made.block_index) as move_on:
         while True:
             view = await _leaders_view(ledger, url, made.members)
             member = next((one for one in view.members if one.public_key == new.public_key), None)
             if member is not None and (member.role != _LEARNER or _is_ready_replica(member)):
                 return member
             # A lagging follower may not have the new member yet.
-            if member is None and view.leader == view.node and view.last_index >= made.index:
+            if member is None and view.leader == view.node and view.last_index >= made.block_index:
                 raise CommandError(f"{new.name} is no longer a member", ExitCode.NOT_FOUND)
             if member is not None:  # `match_index` does not advance during a bulk copy
-                move_on(min(max(member.match_index or 0, member.applied_index or 0), made.index))
+                index = max(member.match_index or 0, member.applied_index or 0)
+                move_on(min(index, made.block_index))
             await asyncio.sleep(POLL_S)
 
 
@@ -385,7 +489,7 @@ def _half_done(old: str, new: str, error: LedgerClientError) -> str:
     return f"{old} was removed, but {new} {what} ({error_text(error)}); {then}"
 
 
-def _check_newcomer(new: NewMember, listed: MemberList, old: str) -> None:
+def _check_newcomer(new: NewMember, listed: Cluster | MemberList, old: str) -> None:
     """Raise CommandError if the new member could not be added after the old one is removed.
 
     The key of a former member is not detected here, because only the chain records it.

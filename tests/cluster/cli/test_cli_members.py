@@ -177,7 +177,7 @@ def test_a_wait_asks_the_leader_how_far_the_member_is(monkeypatch, *, is_away):
         knows = follower if is_away else leader
         knows.administration.looks_to_promote = 3
         new = SimpleNamespace(name="node2", public_key=NODE2.public_key.hex())
-        made = SimpleNamespace(index=0, members=())
+        made = SimpleNamespace(block_index=0, members=())
         cli_members.wait_promoted(ClientOptions(node=[at_follower]), new, made, None)
         assert frozenset() == knows.membership.learners
 
@@ -194,7 +194,7 @@ def test_a_wait_shows_the_progress_of_a_bulk_copy(stage, monkeypatch, capsys):
 
     monkeypatch.setattr(cli_members, "_leaders_view", view)
     monkeypatch.setattr(cli_members, "PROGRESS_S", 0)
-    new, made = SimpleNamespace(**NODE4), SimpleNamespace(index=9_000, members=())
+    new, made = SimpleNamespace(**NODE4), SimpleNamespace(block_index=9_000, members=())
     cli_members.wait_promoted(ClientOptions(node=[stage.url]), new, made, None)
     line = r"node4: at block (\S+) of 9,000, about \d+ s left\n"
     assert ["4,000", "7,000"] == re.findall(line, capsys.readouterr().err)
