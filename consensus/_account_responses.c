@@ -47,14 +47,14 @@ static void write_signers(Writer *writer, const Transfer *transfer)
     WRITE(writer, "]");
 }
 
-/* The lines of a response. An account that has not changed has no balance. */
+/* The lines of a response. An account that has not changed has no balance and no held amount. */
 typedef struct {
     size_t count;
     Text currency;
     struct Line {
         Text name;
         int decimals, has_balance;
-        int64_t amount, balance;
+        int64_t amount, balance, held;
     } lines[MAX_POSTINGS];
 } Postings;
 
@@ -69,13 +69,13 @@ static int read_lines(const Decision *decision, const Transfer *transfer, Postin
             continue;
         if (!read_account(unsalted(*part++), &account))
             return 0;
-        postings->lines[i] =
-            (struct Line){account.name, account.decimals, 1, account.amount, account.balance};
+        postings->lines[i] = (struct Line){
+            account.name, account.decimals, 1, account.amount, account.balance, account.held};
     }
     for (size_t i = 0; transfer->kind == HOLD && i < transfer->count; i++) {
         struct Line *line = &postings->lines[i];
         if (!is_changed(transfer, i)) /* it has the decimals of the last changed account */
-            *line = (struct Line){transfer->names[i], account.decimals, 0, 0, 0};
+            *line = (struct Line){transfer->names[i], account.decimals, 0, 0, 0, 0};
         if (!to_units(transfer->amounts[i], line->decimals, &line->amount))
             return 0;
     }
@@ -124,11 +124,13 @@ static void write_postings(Writer *writer, const Postings *postings, const char 
         WRITE(writer, "\",\"currency\":\"");
         write_text(writer, postings->currency);
         if (!line->has_balance || !is_visible(line->name, visible)) {
-            WRITE(writer, "\",\"balance\":null}");
+            WRITE(writer, "\",\"balance\":null,\"held\":null}");
             continue;
         }
         WRITE(writer, "\",\"balance\":\"");
         write_text(writer, format_units(buffer, line->balance, line->decimals));
+        WRITE(writer, "\",\"held\":\"");
+        write_text(writer, format_units(buffer, line->held, line->decimals));
         WRITE(writer, "\"}");
     }
     WRITE(writer, "]");
@@ -177,7 +179,7 @@ static int read_described(Text raw, Text original, Transfer *transfer, Postings 
 
 /* Write the fields of a response from `expires_at` on. */
 static int write_state(Writer *writer, const Transfer *transfer, const Postings *postings,
-                       const char *template)
+                       const char *template, const char *visible)
 {
     const int is_capture = transfer->kind == CAPTURE;
     Postings released;
@@ -197,7 +199,7 @@ static int write_state(Writer *writer, const Transfer *transfer, const Postings 
         if (!find_released(transfer, postings, &released))
             return 0;
         WRITE(writer, ",\"released\":");
-        write_postings(writer, &released, "");
+        write_postings(writer, &released, visible);
     }
     write_to_gap(writer, &template);
     write_postings(writer, postings, "");
@@ -246,7 +248,7 @@ static int write_description(Writer *writer, Text raw, Text original, uint32_t p
     }
     write_to_gap(writer, &template);
     write_raw(writer, has_metadata ? "" : "null", has_metadata ? 1 : 4);
-    if (!write_state(writer, &transfer, &postings, template))
+    if (!write_state(writer, &transfer, &postings, template, visible))
         return 0;
     end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
     return 1;

@@ -21,11 +21,13 @@ from bitnexus.cluster.cli.output import (
     write_json,
 )
 from bitnexus.cluster.cli.write_options import WriteOptions
+from bitnexus.node.client.errors import RejectedError
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
+    from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Posting, Requested, Transfer
 
 _SIMPLE_FORM: Final = ("FROM", "TO", "AMOUNT", "CURRENCY")
@@ -159,7 +161,10 @@ def transfer(
     postings: PostingsOption = None,
     show: Annotated[
         Literal["follow-ups", "group"] | None,
-        typer.Option(help="With an ID, show its follow-ups or the members of its atomic group."),
+        typer.Option(
+            help="With an ID, show its follow-ups or the members of its atomic group. With"
+            " --reference and --json, follow-ups adds those that have another reference."
+        ),
     ] = None,
     terms: TransferOptions,
     booking: BookingOptions,
@@ -176,7 +181,8 @@ def transfer(
     words = words or []
     arguments = booking.arguments() | terms.arguments()
     given = {name for name, value in arguments.items() if value is not None}
-    if show and (len(words) != 1 or given):
+    is_lookup = not words and not postings and given == {"reference"}
+    if show and (len(words) != 1 or given) and not (is_lookup and show == "follow-ups"):
         raise CommandError("--show needs only the ID of a transfer", ExitCode.USAGE)
     if len(words) == len(_SIMPLE_FORM) - (terms.up_to is not None) and not postings:
         source, target, *amount, currency = words
@@ -190,10 +196,8 @@ def transfer(
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif len(words) == 1 and not given:
         _print_by_id(words[0], show, nodes)
-    elif not words and given == {"reference"}:
-        reference = arguments["reference"]
-        if not nodes.call(lambda ledger: _print_all(ledger.find_transfers(reference), nodes)):
-            raise CommandError(f"no transfer has the reference {reference!r}", ExitCode.NOT_FOUND)
+    elif is_lookup:
+        _print_by_reference(arguments["reference"], show, nodes)
     else:
         raise CommandError(_USAGE, ExitCode.USAGE)
 
@@ -331,6 +335,32 @@ def _print_by_id(wanted: str, show: str | None, nodes: ClientOptions) -> None:
         print_note("the transfer has no follow-ups")
 
 
+def _print_by_reference(reference: str, show: str | None, nodes: ClientOptions) -> None:
+    """Print the transfers with a reference. Programs sum the JSON, so it adds none by default."""
+
+    async def found(ledger: LedgerClient) -> AsyncIterator[Transfer]:
+        printed = set()
+        if show or not nodes.as_json:
+            try:
+                async for one in ledger.find_transfers(reference, follow_ups="all"):
+                    printed.add(one.id)
+                    yield one
+            except RejectedError as error:
+                if show or [one.path for one in error.problem.errors] != ["query.follow_ups"]:
+                    raise
+                print_note(
+                    "the node is older than 0.8.0 and omits follow-ups with other references"
+                )
+            else:
+                return
+        async for one in ledger.find_transfers(reference):
+            if one.id not in printed:
+                yield one
+
+    if not nodes.call(lambda ledger: _print_all(found(ledger), nodes)):
+        raise CommandError(f"no transfer has the reference {reference!r}", ExitCode.NOT_FOUND)
+
+
 async def _print_all(transfers: AsyncIterator[Transfer], nodes: ClientOptions) -> int:
     """Print transfers, and return their number."""
     count = 0
@@ -366,26 +396,29 @@ def print_transfer(found: Transfer, nodes: ClientOptions) -> None:
     }
     shown = [(name, value) for name, value in fields.items() if value is not None]
     print_fields([*shown, *(("signed by", key) for key in found.signers)])
-    rows = [
-        (p.account, f"{p.amount:f}", p.currency, "" if p.balance is None else f"{p.balance:f}")
-        for p in found.postings
-    ]
-    if rows:
-        print_line("")
-        print_table(("account", "amount", "currency", "balance"), rows, right="amount balance")
-    _print_amounts("released", found.released or ())
-    if [row[:3] for row in rows] != _amount_rows(found.remaining or ()):
+    _print_amounts("amount", found.postings, "balance")
+    _print_amounts("released", found.released or (), "balance")
+    if _amount_rows(found.postings) != _amount_rows(found.remaining or ()):
         _print_amounts("remaining", found.remaining or ())
 
 
-def _print_amounts(title: str, postings: Sequence[Posting]) -> None:
+def _print_amounts(title: str, postings: Sequence[Posting], *fields: str) -> None:
+    """Print postings with further `fields`, and with `held` if an account has a held amount."""
     if postings:
+        fields += ("held",) * any(one.held for one in postings)
+        headers, rows = ("account", title, "currency", *fields), _amount_rows(postings, *fields)
         print_line("")
-        print_table(("account", title, "currency"), _amount_rows(postings), right=title)
+        print_table(headers, rows, right=" ".join((title, *fields)))
 
 
-def _amount_rows(postings: Sequence[Posting]) -> list[tuple[str, ...]]:
-    return [(one.account, f"{one.amount:f}", one.currency) for one in postings]
+def _amount_rows(postings: Sequence[Posting], *fields: str) -> list[tuple[str, ...]]:
+    def cell(one: Posting, field: str) -> str:
+        return "" if (amount := getattr(one, field)) is None else f"{amount:f}"
+
+    return [
+        (one.account, cell(one, "amount"), one.currency, *(cell(one, field) for field in fields))
+        for one in postings
+    ]
 
 
 def _request_text(request: Requested) -> str:

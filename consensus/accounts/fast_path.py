@@ -182,7 +182,7 @@ def describe_transfers(
     assert template.count(GAP) == _GAPS, "the library relies on the number of gaps"
     inputs, originals = packed(decisions), packed(holds)
     size_bytes = len(inputs[0]) + len(originals[0])
-    output = Output(4 * size_bytes + len(template) * len(decisions) + _LIST_BYTES)
+    output = Output(5 * size_bytes + len(template) * len(decisions) + _LIST_BYTES)
     patterns = "\0".join([*visible, ""]).encode()
     details = array("I", positions).tobytes(), template, today.encode(), patterns
     if LIBRARY is None or not LIBRARY.ledger_describe_transfers(

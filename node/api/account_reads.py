@@ -138,6 +138,12 @@ STATEMENT_PARAMETERS: Final = (
 )
 TRANSFERS_PARAMETERS: Final = (
     TextParam("reference", "The exact reference", is_required=True),
+    ChoiceParam(
+        "follow_ups",
+        ("inheriting", "all"),
+        "`inheriting` adds the accepted follow-ups that inherit the reference. `all` also adds the"
+        " accepted follow-ups that have another reference, and their reversals",
+    ),
     LIMIT,
     AFTER,
     *READ_PARAMETERS,
@@ -413,7 +419,11 @@ async def read_transfers(api: ApiContext, request: ApiRequest) -> Reply:
     async with _slot(api, request, by_date=False):
         while True:
             transfers, key = await api.node.books.transfers.by_reference(
-                readings[0], after=key, limit=query.integer("limit"), scope=request.client.users
+                readings[0],
+                after=key,
+                limit=query.integer("limit"),
+                scope=request.client.users,
+                all_follow_ups=query.choice("follow_ups") == "all",
             )
             if transfers or key is not None or not (readings := readings[1:]):
                 break

@@ -58,6 +58,7 @@ Scope = _Names | None
 
 _METADATA_DECODER: Final = msgspec.msgpack.Decoder()
 _DATE_LENGTH: Final = len("YYYY-MM-DD")
+_ZEROS: Final = [Decimal(format_units(0, decimals)) for decimals in range(MAX_DECIMALS + 1)]
 _BELOW_FLOOR: Final = "The debit would leave less than the account's floor"
 _EXPLANATIONS: Final = {
     "account_exists": "It was opened with another currency, floor, ceiling, number of decimals or"
@@ -90,7 +91,7 @@ class Original(msgspec.Struct, frozen=True, gc=False):
 
     memo: str | None
     reference: str | None
-    released: list[Posting] | UnsetType
+    released: list[operations.Posting] | None
 
     @classmethod
     def of(
@@ -194,11 +195,13 @@ def transfer_view(recorded: Recorded, scope: Scope, newest: Decision | None = No
     is_held, decimals = status is TransferStatus.HELD, _decimals(decision)
     change = None if newest is None else newest.status_change
     decline = None if decision.reason is None else decline_error(decision, scope)
+    states = {one.name: one for one in decision.accounts if scope is None or one.name in scope}
+    released = recorded.original.released if recorded.original else None
     return Transfer(
         id=uuid_text(receipt.id),
         kind=cast("TransferKind", kind_shown(decision)),
         status=(status if change is None else change.status).value,
-        postings=_shown(decision.postings, decimals, _balances(decision, scope)),
+        postings=_shown(decision.postings, decimals, states),
         index=receipt.index,
         position=receipt.position,
         block_hash=receipt.block_hash.hex(),
@@ -214,7 +217,7 @@ def transfer_view(recorded: Recorded, scope: Scope, newest: Decision | None = No
         account=None if decline is None else decline.account,
         available=None if decline is None else decline.available,
         signers=signers_of(decision),
-        released=recorded.original.released if recorded.original else UNSET,
+        released=UNSET if released is None else _shown(released, decimals, states),
         remaining=_shown(remainder_of(decision, change), decimals),
         original_after=_original_after(decision, recorded.original),
         requested=_requested(terms.options.draw),
@@ -403,20 +406,15 @@ def _decimals(decision: Decision) -> dict[str | tuple[str], int]:
     return decimals
 
 
-def _balances(decision: Decision, scope: Scope) -> dict[str, Decimal]:
-    return {
-        state.name: _amount(state.balance, state.decimals)
-        for state in decision.accounts
-        if scope is None or state.name in scope
-    }
-
-
 def _shown(
     postings: Iterable[operations.Posting],
     decimals: dict[str | tuple[str], int],
-    balances: dict[str, Decimal] | None = None,
+    states: dict[str, AccountState] | None = None,
 ) -> list[Posting]:
-    """Convert postings. An amount has the decimals of the changed accounts in its currency."""
+    """Convert postings. An amount has the decimals of the changed accounts in its currency.
+
+    `states` has the changed accounts whose balance and held amount the reader may see.
+    """
     shown = []
     for posting in postings:
         name, currency = posting.account, posting.currency
@@ -424,18 +422,23 @@ def _shown(
             wanted = decimals.get((currency,), DECIMALS.get(currency, 0))
         whole, _, fraction = posting.amount.partition(".")
         amount = Decimal(f"{whole}.{fraction.ljust(wanted, '0')}")
-        balance = balances.get(name) if balances else None
-        shown.append(Posting(account=name, amount=amount, currency=currency, balance=balance))
+        balance = held = None
+        if states and (state := states.get(name)) is not None:
+            balance = _amount(state.balance, wanted)
+            held = _amount(state.held, wanted) if state.held else _ZEROS[wanted]
+        shown.append(
+            Posting(account=name, amount=amount, currency=currency, balance=balance, held=held)
+        )
     return shown
 
 
 def _released(
     hold: Decision, follow_up: Decision, previous: StatusChange | None
-) -> list[Posting] | UnsetType:
+) -> list[operations.Posting] | None:
     """Return the part of each account's reservation that a follow-up removed and did not post."""
     terms, change = follow_up.operation.terms, follow_up.status_change
     if isinstance(terms, operations.Increase | operations.Reverse):
-        return UNSET
+        return None
     removed = follow_up.itemized
     if removed is None or (isinstance(terms, operations.Capture) and change and change.has_ended):
         removed = tuple(remainder_of(hold, previous))
@@ -445,7 +448,7 @@ def _released(
         if (state := states.get(posting.account)) is not None:
             units[state.name] -= to_units(posting.amount, state.decimals) or 0
     return [
-        Posting(account=name, amount=_amount(units[name], one.decimals), currency=one.currency)
+        operations.Posting(name, format_units(units[name], one.decimals), one.currency)
         for name, one in states.items()
         if units[name] > 0
     ]

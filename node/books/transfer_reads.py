@@ -36,7 +36,7 @@ from bitnexus.storage.index.subjects import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Sequence
+    from collections.abc import AsyncGenerator, Callable, Sequence
 
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_views import Scope
@@ -132,13 +132,25 @@ class TransferReader:
         return Group(members=members, size=slot.size, read_index=self._decisions.applied_index())
 
     async def by_reference(
-        self, reference: str, *, after: SearchKey | None, limit: int, scope: Scope
+        self,
+        reference: str,
+        *,
+        after: SearchKey | None,
+        limit: int,
+        scope: Scope,
+        all_follow_ups: bool = False,
     ) -> tuple[Encoded, SearchKey | None]:
         """Return up to `limit` transfers with a reference, and the key to continue after.
 
         The index lists only a transfer's own reference, so each transfer is followed by the
-        follow-ups that inherit it. A page can be short or empty without being the last page.
+        follow-ups that inherit it, or by `all_follow_ups`. A follow-up that repeats the reference
+        is returned only at its own position. A page can be short or empty without being the last.
         """
+
+        def ends_line(follow_up: Recorded) -> bool:
+            own = follow_up.reference  # not yet inherited
+            return own == reference if all_follow_ups else own is not None
+
         transfers: Encoded = []
         key = start = after or SearchKey(Place(0, 0))
         low = _just_before(key.place) if key.skipped else key.place
@@ -152,8 +164,9 @@ class TransferReader:
                 await charge(ENTRY_BYTES + _scope_check_bytes(first))
                 if await self.is_shown(first, scope):
                     resumed = start if place == start.place else SearchKey(place)
-                    async for line in self._with_heirs((first,), resumed.skipped, resumed.path):
-                        if len(line) == 1 or not _has_reference(line[-1]):
+                    lines = self._with_heirs((first,), resumed.skipped, resumed.path, ends_line)
+                    async for line in lines:
+                        if len(line) == 1 or not ends_line(line[-1]):
                             if len(transfers) == limit:
                                 return transfers, key
                             transfers.append(budget.encode(await self.current(line[-1], scope)))
@@ -260,16 +273,20 @@ class TransferReader:
         return scope is None or any(name in scope for name in await self.parties(decision))
 
     async def _with_heirs(
-        self, line: tuple[Recorded, ...], skipped: int, path: tuple[Place, ...]
+        self,
+        line: tuple[Recorded, ...],
+        skipped: int,
+        path: tuple[Place, ...],
+        ends_line: Callable[[Recorded], bool],
     ) -> AsyncGenerator[tuple[Recorded, ...]]:
         """Yield the last transfer of `line` and then its follow-ups, each after its originals.
 
-        `skipped` and `path` are those of `SearchKey`. A follow-up with a reference of its own is
+        `skipped` and `path` are those of `SearchKey`. A follow-up for which `ends_line` is true is
         yielded without its follow-ups, so that the caller can count the cost of reading it.
         """
         if not skipped:
             yield line
-        if len(line) > 1 and _has_reference(line[-1]):
+        if len(line) > 1 and ends_line(line[-1]):
             return
         skipped, low = max(0, skipped - 1), _just_before(path[0]) if path else Place(0, 0)
         high = Place(self._decisions.applied_index() + 1, 0)
@@ -278,7 +295,9 @@ class TransferReader:
         )
         async with aclosing(listed):
             async for follow_up in listed:
-                async for heir in self._with_heirs((*line, follow_up), skipped, path[1:]):
+                async for heir in self._with_heirs(
+                    (*line, follow_up), skipped, path[1:], ends_line
+                ):
                     yield heir
                 skipped, path = 0, ()
 
@@ -316,11 +335,6 @@ def _accounts_of(decision: Decision) -> list[str]:
     if isinstance(terms, FollowUp) and decision.itemized is not None:
         return []
     return [posting.account for posting in decision.postings]
-
-
-def _has_reference(recorded: Recorded) -> bool:
-    terms = recorded.decision.operation.terms
-    return isinstance(terms, Movement) and terms.reference is not None
 
 
 def _just_before(place: Place) -> Place:

@@ -340,13 +340,22 @@ class AccountCalls(HttpCalls, WriteMethods):
         self,
         reference: str,
         *,
+        follow_ups: Literal["inheriting", "all"] = "inheriting",
         consistency: Consistency = "linearizable",
         min_index: int | None = None,
         page_size: int = 100,
     ) -> AsyncIterator[Transfer]:
-        """Yield the transfers with a reference, oldest first, each followed by its follow-ups."""
+        """Yield the transfers with a reference, oldest first, and the follow-ups that inherit it.
+
+        A follow-up with another reference, such as a capture with a bank's id, is omitted together
+        with its reversals. `follow_ups="all"` includes them. Each transfer is yielded once.
+        """
         read = partial(
-            self.find_transfers_page, reference, consistency=consistency, limit=page_size
+            self.find_transfers_page,
+            reference,
+            follow_ups=follow_ups,
+            consistency=consistency,
+            limit=page_size,
         )
         async for page in all_pages(read, min_index):
             for transfer in page.transfers:
@@ -356,6 +365,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         self,
         reference: str,
         *,
+        follow_ups: Literal["inheriting", "all"] = "inheriting",
         consistency: Consistency = "linearizable",
         min_index: int | None = None,
         limit: int = 100,
@@ -364,6 +374,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         """Return one page of `find_transfers`. `after` is the previous page's `next`."""
         query = query_of(
             reference=as_text("reference", reference),
+            follow_ups=None if follow_ups == "inheriting" else follow_ups,  # 0.7 nodes reject it
             limit=limit,
             after=after,
             consistency=consistency,

@@ -121,14 +121,16 @@ class AccountPage(Shape, frozen=True, kw_only=True):
 class Posting(Shape, frozen=True, kw_only=True):
     """One line of a transfer. A negative amount debits the account.
 
-    `balance` is the account's balance after the whole transfer. It is null if the transfer did not
-    change the account, or if the account is outside the token's scope.
+    `balance` and `held` are the account's amounts after the whole transfer, and their difference is
+    its available amount. They are null if the transfer did not change the account, if the account
+    is outside the token's scope, and in `remaining`.
     """
 
     account: str
     amount: Amount
     currency: str
     balance: Amount | None = None
+    held: Amount | None = None
 
 
 class Requested(Shape, frozen=True, kw_only=True):

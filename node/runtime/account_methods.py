@@ -12,7 +12,7 @@ import asyncio
 from abc import abstractmethod
 from functools import partial
 from types import FunctionType
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Literal, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -238,14 +238,28 @@ class AccountMethods(ListMethods):
         return _decoded(transfer)
 
     async def find_transfers(
-        self, reference: str, *, timeout_s: float = TIMEOUT_S
+        self,
+        reference: str,
+        *,
+        follow_ups: Literal["inheriting", "all"] = "inheriting",
+        timeout_s: float = TIMEOUT_S,
     ) -> AsyncIterator[Transfer]:
-        """Yield the transfers with a reference, oldest first, each followed by its follow-ups."""
+        """Yield the transfers with a reference, oldest first, and the follow-ups that inherit it.
+
+        A follow-up with another reference, such as a capture with a bank's id, is omitted together
+        with its reversals. `follow_ups="all"` includes them. Each transfer is yielded once.
+        """
+        if follow_ups not in {"inheriting", "all"}:
+            raise ValueError(f'follow_ups: must be "inheriting" or "all", not {follow_ups!r}')
         await self.read_barrier(timeout_s=timeout_s)
         after = None
         while True:
             transfers, after = await self.books.transfers.by_reference(
-                reference, after=after, limit=STEP_ROWS, scope=None
+                reference,
+                after=after,
+                limit=STEP_ROWS,
+                scope=None,
+                all_follow_ups=follow_ups == "all",
             )
             for transfer in transfers:
                 yield msgspec.json.decode(transfer, type=Transfer)

@@ -29,12 +29,12 @@ export async function fetchFreshText(path, query = {}, timeoutMs = undefined) {
   return { text: await fetchText(path, { query: { ...query, consistency: "local" }, timeoutMs }), isStale: true };
 }
 
-/** Return up to `query.limit` transfers with a reference. The node can end a page early, so this joins its pages. */
+/** Return up to `query.limit` transfers with a reference, including all follow-ups. The node can end a page early, so this joins its pages. */
 export async function findTransfers(query) {
   const transfers = [];
   let page = { next: query.after };
   do {
-    page = await fetchFresh("api/v1/ledger/transfers", { ...query, after: page.next, limit: query.limit - transfers.length });
+    page = await fetchFresh("api/v1/ledger/transfers", { ...query, follow_ups: "all", after: page.next, limit: query.limit - transfers.length });
     transfers.push(...page.transfers);
   } while (transfers.length < query.limit && page.next !== null);
   return { ...page, transfers };

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from bitnexus.node.api import date_notice
+from bitnexus.node.api import date_notice, query
 from bitnexus.node.process.errors import ExitCode
 from tests.node.books_thread import command, served
 
@@ -46,7 +46,12 @@ def test_holds_postings_and_reversals(served, command):
         command(f"transfer {ada} {shop} 30 EUR --hold 60 --json").document["id"] for _ in range(2)
     )
     assert "100.00 EUR (60.00 held, 40.00 available)\n" == command(f"balance {ada}").stdout
-    assert [shop, "25.00", "EUR", "25.00"] in cells(command(f"capture {first} --amount 25"))
+    assert [
+        [shop, "25.00", "EUR", "25.00", "0.00"],
+        [""],
+        ["account", "released", "currency", "balance", "held"],
+        [ada, "5.00", "EUR", "75.00", "30.00"],
+    ] == cells(command(f"capture {first} --amount 25"))[-4:]
     assert ["status", "voided"] in cells(command(f"void {second}"))
     postings = f"--posting '{ada} -10 EUR' --posting '{shop} 9 EUR' --posting '{bank} 1 EUR'"
     details = f"--memo Tea --reference r-{ada} --date 2026-01-02 --metadata '[1]'"
@@ -66,6 +71,29 @@ def test_holds_postings_and_reversals(served, command):
     assert ["closing balance", "75.00", "0.00"] == rows[-1]
     assert ["sum", "0.00", "EUR"] in cells(command("trial-balance"))
     assert [ada, "75.00", "EUR"] == cells(command(f"trial-balance {ada}"))[1]
+
+
+def test_the_table_of_a_reference_shows_a_returned_payout(served, command, monkeypatch):
+    bank, ada, _ = served.open()
+    command(f"transfer {ada} {bank} 30 EUR --hold 600 --id {ada}:payout --reference {ada}")
+    command(f"capture {ada}:payout --id {ada}:paid --reference bank-7731")
+    command(f"reverse {ada}:paid")
+    lookup = f"transfer --reference {ada}"
+    kinds = [row[1] for row in cells(command(lookup)) if row[0] == "kind"]
+    assert ["hold", "capture", "reverse"] == kinds
+    assert kinds == [one["kind"] for one in command(f"{lookup} --json --show follow-ups").documents]
+    assert "hold" == command(f"{lookup} --json").document["kind"]
+
+    def as_in_version_0_7(parameter, given, read=query._read):
+        if "follow_ups" in given:
+            raise query._fault("follow_ups", "is not a parameter of this endpoint")
+        return read(parameter, given)
+
+    monkeypatch.setattr(query, "_read", as_in_version_0_7)
+    older = command("transfer --reference bank-7731")
+    assert ["kind", "capture"] in cells(older)
+    assert "older than 0.8.0" in older.stderr
+    command("transfer --reference bank-7731 --show follow-ups", ExitCode.REFUSED)
 
 
 def test_names_and_amounts_may_start_with_a_dash(command):

@@ -114,6 +114,7 @@ def test_blocks_are_verified_as_a_node_serves_them(bank):
     expected = "block 4: the JSON fields do not match the stored decisions"
     for old, new in ((b'"60.01"', b'"99.01"'), (b'"shipped"', b'"ordered"')):
         assert expected == str(next(filter(None, findings(old, new))))
+    assert any(findings(b'"held":"0.00"}', b'"held":"1.00"}'))
 
 
 def test_a_decision_before_the_switch_is_reported():

@@ -56,6 +56,7 @@ def read_cases(of):
     filters = [{}, {"prefix": of.payer[:1], "match": "*:**", "contains": "absent"}]
     records = [{}, {"kind": of.kind, "from": "2000-01-01", "to": "2999-01-01"}]
     searches = [{"metadata.": "absent"}, {"memo": "absent"}, {"min_amount": "9" * 38}, period]
+    lookup = {"reference": of.reference}
     streams = [{}, {"user_prefix": ""}]
     names = [{"names": json.dumps(one, separators=(",", ":"))} for one in of.name_lists]
 
@@ -76,7 +77,7 @@ def read_cases(of):
             None, {}, {"outcome": "declined"}, {"account": of.payee}, {"under": of.payer}
         )
         + cases(None, *({"under": of.searched} | one for one in searches)),
-        "findTransfers": cases(None, {"reference": of.reference}),
+        "findTransfers": cases(None, lookup, lookup | {"follow_ups": "all"}),
         "readTransfer": cases(of.hold) + cases(of.reversal),
         "listFollowUps": cases(of.hold),
         "readGroup": cases(of.member),

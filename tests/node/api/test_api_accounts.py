@@ -82,8 +82,8 @@ async def test_open_transfer_decline_and_balance(books):
     paid = await books.post("transfers", pay(ada, shop, "19.9", key="order-17", memo="Tea"))
     assert (201, "posted") == (paid.status_code, paid.json()["status"])
     assert [
-        {"account": ada, "amount": "-19.90", "currency": "EUR", "balance": "80.10"},
-        {"account": shop, "amount": "19.90", "currency": "EUR", "balance": "19.90"},
+        {"account": ada, "amount": "-19.90", "currency": "EUR", "balance": "80.10", "held": "0.00"},
+        {"account": shop, "amount": "19.90", "currency": "EUR", "balance": "19.90", "held": "0.00"},
     ] == paid.json()["postings"]
     header = {"idempotency-key": "order-17"}
     again = await books.post("transfers", pay(ada, shop, "19.90", memo="Tea"), headers=header)

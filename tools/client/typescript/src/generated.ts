@@ -549,7 +549,7 @@ export interface PeriodWebhook {
   data: PeriodLock;
 }
 
-/** One line of a transfer. A negative amount debits the account. `balance` is the account's balance after the whole transfer. It is null if the transfer did not change the account, or if the account is outside the token's scope. */
+/** One line of a transfer. A negative amount debits the account. `balance` and `held` are the account's amounts after the whole transfer, and their difference is its available amount. They are null if the transfer did not change the account, if the account is outside the token's scope, and in `remaining`. */
 export interface Posting {
   account: string;
   /** An exact decimal string, such as "19.99" */
@@ -557,6 +557,8 @@ export interface Posting {
   currency: string;
   /** An exact decimal string, such as "19.99" */
   balance?: string | null;
+  /** An exact decimal string, such as "19.99" */
+  held?: string | null;
 }
 
 /** Problem details (RFC 9457) for a failed request or a failed transaction of a batch. */
@@ -589,6 +591,8 @@ export interface ReadQuery {
 export interface ReferenceQuery {
   /** The exact reference */
   reference: string;
+  /** `inheriting` adds the accepted follow-ups that inherit the reference. `all` also adds the accepted follow-ups that have another reference, and their reversals */
+  follow_ups?: "inheriting" | "all";
   /** The maximum number of items */
   limit?: number;
   /** The `next` cursor of the previous page */
@@ -803,6 +807,6 @@ export const RULES = {
   NewTransfer: {"id?": "string", "valid_until?": "string", "date?": "string", "memo?": "string", "reference?": "string", "metadata?": "json", "from?": "string", "sources?": "string[]", "to?": "string", "amount?": "string", "up_to?": "string", "at_least?": "string", "currency?": "string", "postings?": "NewPosting[]", "hold_s?": "integer", "if_version?": "integer{}", "if_available?": "AvailableBounds{}"},
   PageQuery: {"limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   ReadQuery: {"consistency?": "string", "min_index?": "integer"},
-  ReferenceQuery: {"reference": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  ReferenceQuery: {"reference": "string", "follow_ups?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   StatementQuery: {"from?": "string", "to?": "string", "by?": "string", "time_zone?": "string", "order?": "string", "at_index?": "integer", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
 };
