@@ -155,13 +155,13 @@ groups:
           summary: "{{ $labels.instance }} has a disk that takes {{ $value }} µs to sync: check the system log and other load on the disk"
           runbook_url: docs/metrics.md#disks-and-processes
       - alert: LedgerCertificateEnds
-        expr: bitnexus_certificate_ends_s > 0 and bitnexus_certificate_ends_s - time() < 30 * 86400
+        expr: bitnexus_alarm_active{code="CERTIFICATE"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that expires within 30 days: run `bitnexus cluster renew`"
+          summary: "{{ $labels.instance }} has a certificate that is due for renewal: run `bitnexus cluster renew`"
           runbook_url: docs/deploying.md#certificates
       - alert: LedgerCertificateEndsSoon
-        expr: bitnexus_certificate_ends_s > 0 and bitnexus_certificate_ends_s - time() < 7 * 86400
+        expr: bitnexus_certificate_ends_s - time() < 7 * 86400 and ignoring (code) bitnexus_alarm_active{code="CERTIFICATE"} > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has a certificate that expires within a week, after which clients will reject it: run `bitnexus cluster renew` now"

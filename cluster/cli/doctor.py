@@ -48,7 +48,12 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Cluster, Problem
 from bitnexus.node.recovery.bootstrap import load_bootstrap, lost_chain
-from bitnexus.node.runtime.monitors.certificate_alarm import DAY_S, certificate_alarm, expiry_s
+from bitnexus.node.runtime.monitors.certificate_alarm import (
+    DAY_S,
+    certificate_alarm,
+    days_or_hours,
+    read_validities,
+)
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES
 from bitnexus.node.runtime.shared_settings import COMPARED, COPY_SETTINGS, INHERITED
@@ -168,13 +173,13 @@ def _certificate(config: NodeConfig) -> Iterator[CheckResult]:
     file = config.tls_certificate
     if file is None:
         return
-    now_s, ends_s = time.time(), expiry_s(file)
-    alarm = certificate_alarm(file, ends_s, now_s)
+    now_s, validities = time.time(), read_validities(file)
+    alarm = certificate_alarm(file, validities, now_s)
     if alarm is not None:
         yield CheckResult("certificate", Severity.TROUBLE, alarm)
     else:
-        days = int((ends_s - now_s) / DAY_S)
-        yield CheckResult("certificate", Severity.WELL, f"valid for {days} more days")
+        left = days_or_hours(min(one.ends_s for one in validities) - now_s)
+        yield CheckResult("certificate", Severity.WELL, f"valid for another {left}")
 
 
 def _disk(config: NodeConfig) -> Iterator[CheckResult]:

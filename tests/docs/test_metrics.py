@@ -104,6 +104,7 @@ async def test_metrics_name_each_alarm_and_the_next_expiry_of_a_token(tmp_path, 
 
 
 _401 = 'bitnexus_http_answers_total{status="401"}'
+_CERTIFICATE_DUE = 'bitnexus_certificate_ends_s bitnexus_alarm_active{code="CERTIFICATE"}'
 FIRING = [
     ('bitnexus_alarm_active{code="ROLLEDBACK"}', "1x200", {"NodeHalted": "critical"}),
     ('bitnexus_alarm_active{code="COPY"}', "1x200", {}),
@@ -115,6 +116,13 @@ FIRING = [
         "bitnexus_token_expiry_unix_s",
         "50000x200",
         {"TokenExpires": "warning", "TokenExpiresSoon": "critical"},
+    ),
+    ("bitnexus_certificate_ends_s", "86400x200", {}),
+    (_CERTIFICATE_DUE, "2000000x200", {"CertificateEnds": "warning"}),
+    (
+        _CERTIFICATE_DUE,
+        "20000x200",
+        {"CertificateEnds": "warning", "CertificateEndsSoon": "critical"},
     ),
     ("bitnexus_voters", "1x200", {}),
     ("bitnexus_voters bitnexus_forced_recoveries", "2x200", {"WithoutRedundancy": "warning"}),

@@ -2,39 +2,67 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
 _log = get_logger("node")
 DAY_S: Final = 86_400
 WARNING_DAYS: Final = (30, 7, 0)
-"""Days before expiry at which a warning is logged. The alarm starts at the first value."""
+"""Days before expiry at which a warning is logged, if the alarm is active."""
+_HOUR_S: Final = 3_600
 
 
-def expiry_s(file: Path) -> int:
-    """Return the earliest expiry of the certificates in a PEM file, as a Unix timestamp.
+class Validity(NamedTuple):
+    """The validity period of a certificate, as Unix timestamps."""
+
+    starts_s: int
+    ends_s: int
+
+    @property
+    def alarm_s(self) -> float:
+        """The start of the period's last quarter, but at most 30 days before its end.
+
+        cert-manager and ACME clients renew earlier, when a third of the period is left.
+        """
+        return self.ends_s - min((self.ends_s - self.starts_s) / 4, WARNING_DAYS[0] * DAY_S)
+
+
+def read_validities(file: Path) -> list[Validity]:
+    """Return the validity period of each certificate in a PEM file.
 
     CA certificates count too, because clients verify the whole certificate chain. Raises OSError,
     or ValueError if the file has no certificate.
     """
     from cryptography import x509  # noqa: PLC0415 - the import costs 0.1 s and megabytes
 
-    found = x509.load_pem_x509_certificates(file.read_bytes())
-    return min(int(one.not_valid_after_utc.timestamp()) for one in found)
+    return [
+        Validity(
+            int(one.not_valid_before_utc.timestamp()), int(one.not_valid_after_utc.timestamp())
+        )
+        for one in x509.load_pem_x509_certificates(file.read_bytes())
+    ]
 
 
-def certificate_alarm(file: Path, ends_s: int, now_s: float) -> str | None:
-    """Return the CERTIFICATE alarm if the certificate has expired or expires within 30 days."""
-    days = (ends_s - now_s) / DAY_S
-    if days >= WARNING_DAYS[0]:
+def days_or_hours(seconds: float) -> str:
+    """Format a remaining time in days, or in hours if it is shorter than two days."""
+    if seconds < 2 * DAY_S:
+        return f"{seconds / _HOUR_S:.1f} hours"
+    return f"{seconds / DAY_S:.0f} days"
+
+
+def certificate_alarm(file: Path, validities: Iterable[Validity], now_s: float) -> str | None:
+    """Return the CERTIFICATE alarm if a certificate has expired or is due for renewal."""
+    left_s = min((one.ends_s - now_s for one in validities if now_s >= one.alarm_s), default=None)
+    if left_s is None:
         return None
-    when = (
-        "has expired, so clients reject this node" if days <= 0 else f"expires in {days:.0f} days"
-    )
+    when = "has expired, so clients reject this node"
+    if left_s > 0:
+        when = f"expires in {days_or_hours(left_s)}"
     return (
         f"CERTIFICATE: {file} {when}. Renew it with `bitnexus cluster renew` or replace the file. "
         "The node reloads it automatically"
@@ -48,23 +76,27 @@ class CertificateMonitor:
         self._file = file
         self._stamp: object = None
         self._logged: int | None = None
-        self.ends_s = 0
-        """The expiry time, or 0 if the file is unreadable, which a separate alarm reports."""
+        self._validities: list[Validity] = []
+
+    @property
+    def ends_s(self) -> int:
+        """The earliest expiry, or 0 if the file is unreadable, which a separate alarm reports."""
+        return min((one.ends_s for one in self._validities), default=0)
 
     def check(self, now_s: float) -> None:
         """Reload the file if it has changed, and log a warning at each of `WARNING_DAYS`."""
         try:
             status = self._file.stat()
             if (stamp := (status.st_ino, status.st_ctime_ns, status.st_size)) != self._stamp:
-                self.ends_s, self._stamp = expiry_s(self._file), stamp
+                self._validities, self._stamp = read_validities(self._file), stamp
         except (OSError, ValueError):
-            self.ends_s, self._stamp = 0, None
+            self._validities, self._stamp = [], None
         left = (self.ends_s - now_s) / DAY_S
-        stage = min((days for days in WARNING_DAYS if left <= days), default=None)
-        if self.ends_s and stage is not None and stage != self._logged:
+        stage = min(days for days in WARNING_DAYS if left <= days) if self.alarm(now_s) else None
+        if stage is not None and stage != self._logged:
             _log.warning("certificate_ends", file=str(self._file), days_left=int(left))
-        self._logged = stage if self.ends_s else None
+        self._logged = stage
 
     def alarm(self, now_s: float) -> str | None:
         """Return the CERTIFICATE alarm, or None."""
-        return certificate_alarm(self._file, self.ends_s, now_s) if self.ends_s else None
+        return certificate_alarm(self._file, self._validities, now_s)

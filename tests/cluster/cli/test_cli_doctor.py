@@ -154,7 +154,7 @@ def test_files_certificate_and_disk_are_checked(folder, monkeypatch):
     monkeypatch.setattr(doctor, "sync_time_us", lambda _folder: 80_000)
     found = findings(folder, ExitCode.FAILED)
     assert "chmod 600" in found["files"]["text"]
-    assert "valid for 799 more days" == found["certificate"]["text"]
+    assert "valid for another 800 days" == found["certificate"]["text"]
     assert "free or add disk space" in found["disk"]["text"]
     assert ("advice", True) == (found["fsync"]["state"], "80.0 ms" in found["fsync"]["text"])
 

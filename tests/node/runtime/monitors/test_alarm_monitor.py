@@ -43,6 +43,22 @@ def test_certificate_alarm_is_raised_30_and_7_days_before_expiry(tmp_path):
     assert ["certificate_ends"] * 3 == [line["event"] for line in lines]
 
 
+@pytest.mark.parametrize(("days", "left"), [(1, "4.8 hours"), (30, "6 days"), (90, "18 days")])
+def test_short_lived_certificate_raises_the_alarm_only_after_a_missed_renewal(
+    tmp_path, monkeypatch, days, left
+):
+    monkeypatch.setattr(authority, "NODE_DAYS", days)
+    monkeypatch.setattr(authority, "_CLOCK_SKEW", timedelta())
+    file = tmp_path / "tls.pem"
+    file.write_text(Authority.create("test").certify("node1", "127.0.0.1"))
+    watch = CertificateMonitor(file)
+    with capture_logs() as lines:
+        watch.check(datetime.now(UTC).timestamp())
+    fresh, renewing, late = (watch.alarm(watch.ends_s - days * DAY_S / n) for n in (1, 3, 5))
+    assert ([], None, None) == (lines, fresh, renewing)
+    assert f"expires in {left}." in late
+
+
 def test_a_renewed_certificate_ends_the_alarm(tmp_path):
     file, new = tmp_path / "tls.pem", tmp_path / "new.pem"
     signer = Authority.create("test")
@@ -119,6 +135,7 @@ def test_disk_that_fills_within_three_days_raises_an_alarm():
 async def test_running_node_reports_its_certificate_expiry(tmp_path, monkeypatch):
     """Other members see the alarm, and the expiry is also a metric."""
     monkeypatch.setattr(authority, "NODE_DAYS", 6)
+    monkeypatch.setattr(authority, "_CLOCK_SKEW", timedelta(days=24))
     (config,) = cluster_folders(tmp_path, 1)
     file = config.data_dir / "tls.pem"
     file.write_text(Authority.create("test").certify("node1", "127.0.0.1"))
