@@ -127,7 +127,9 @@ class StatusSnapshot:
 
         async def check(voter: MemberState) -> str | None:
             if voter.name not in self.own:
-                return str(self._error(voter.http)) or f"another node responds at {voter.http}"
+                return (
+                    _explained(self._error(voter.http)) or f"another node responds at {voter.http}"
+                )
             failure = await _readiness_failure(self.urls[voter.name], timeout_s=timeout_s)
             return failure or _silence(voter, views)
 
@@ -205,7 +207,7 @@ class StatusSnapshot:
     def _node_document(self, member: MemberState) -> dict[str, object]:
         name, view = member.name, self.own.get(member.name)
         if view is None:
-            error = str(self._error(member.http))
+            error = _explained(self._error(member.http))
             return {"name": name, "reachable": False, "http": member.http, "error": error}
         document: dict[str, object] = {"name": name, "reachable": True, "http": member.http}
         document |= {key: getattr(member, key) for key in ("max_chain_format", "read_replica")}
@@ -216,7 +218,7 @@ class StatusSnapshot:
         name, http, view = member.name, member.http, self.own.get(member.name)
         if view is None:
             error = self._error(http)
-            return (name, _absence(error), "-", "-", "-", "-", "-", http, str(error))
+            return (name, _absence(error), "-", "-", "-", "-", "-", http, _explained(error))
         commit = str(view.commit_index)
         if view.catching_up_to is not None:
             commit += f" of {view.catching_up_to}"
@@ -306,6 +308,11 @@ def _absence(error: LedgerClientError | str) -> str:
     if isinstance(error, CertificateError):
         return "bad certificate"
     return "no response" if isinstance(error, SilentError) else "unreachable"
+
+
+def _explained(error: LedgerClientError | str) -> str:
+    """Return the error's message, with the remedy if a certificate is the cause."""
+    return error_text(error) if isinstance(error, CertificateError) else str(error)
 
 
 def _lag_text(checkpoint: Checkpoint | None) -> str:
@@ -443,9 +450,8 @@ async def _is_refused(url: str, *, timeout_s: float) -> bool:
     except RequestError as error:
         if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
             raise CertificateError(
-                f"CERTIFICATE_VERIFY_FAILED at {hide_passwords(url)}: {cause.verify_message}. "
-                "Renew the certificate (`bitnexus cluster renew`), or check the address and "
-                "SSL_CERT_FILE"
+                f"CERTIFICATE_VERIFY_FAILED at {hide_passwords(url)}: "
+                + cause.verify_message.removesuffix(".")
             ) from error
         return isinstance(cause, ConnectionRefusedError)
     return False

@@ -175,8 +175,22 @@ def error_text(error: BaseException) -> str:
     if getattr(error, "reason", None) == "signature_required":
         text += ". Pass --sign KEYFILE for each key, or collect signatures with --prepare FILE"
     if _NOT_TRUSTED in text:
-        text += "; set SSL_CERT_FILE to the CA certificate to trust"
+        text += f"; {_certificate_advice(text)}"
     return text
+
+
+def _certificate_advice(failure: str) -> str:
+    """Return the remedy for a message of OpenSSL about a certificate that fails verification."""
+    if "mismatch, certificate is not valid for" in failure:
+        return (
+            "the certificate is for another host name. Use a name that it lists, or add this name "
+            "(`bitnexus cluster renew --tls-san`)"
+        )
+    if "certificate has expired" in failure:
+        return "renew the certificate (`bitnexus cluster renew`)"
+    if "certificate is not yet valid" in failure:
+        return "check the clocks of this machine and of the certificate's issuer"
+    return "set SSL_CERT_FILE to the CA certificate to trust"
 
 
 def command_error(error: BaseException) -> CommandError:

@@ -1,5 +1,6 @@
 """`bitnexus status` when some nodes refuse or do not respond."""
 
+import asyncio
 import json
 import socket
 import subprocess
@@ -96,7 +97,24 @@ async def test_expired_certificate_is_not_shown_as_silent(tmp_path, monkeypatch)
         node.membership = Membership((node.member, other))
         row = (await take_snapshot([valid.url, expired.url], timeout_s=20)).rows()[1]
     assert ("node2", "bad certificate") == row[:2]
-    assert "certificate has expired" in row[-1]
+    assert "certificate has expired; renew the certificate" in row[-1]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("command", "host"), [("status", "localhost"), ("member list", "127.0.0.1")]
+)
+async def test_wrong_host_name_is_not_reported_as_an_untrusted_ca(tmp_path, command, host):
+    issuer = authority.Authority.create("test")
+    (tmp_path / "ca.crt").write_text(issuer.certificate_pem)
+    (tmp_path / "tls.pem").write_text(issuer.certify("node1", "other.example"))
+    async with guarded(tmp_path, tmp_path / "tls.pem") as (server, _):
+        arguments = (*command.split(), "--timeout", 2, "--node", f"https://{host}:{server.port}")
+        env = {"SSL_CERT_FILE": str(tmp_path / "ca.crt")}
+        error = (await asyncio.to_thread(run, *arguments, env=env)).error
+    assert f"not valid for '{host}'" in error
+    assert "is for another host name" in error
+    assert "SSL_CERT_FILE" not in error
 
 
 ROOT = Path(__file__).parents[3]
