@@ -64,6 +64,17 @@ def test_compose_files_are_valid_and_mount_what_is_there(site):
     check("docker-compose", "config", "--quiet", cwd=site / "ledger" / "node1")
 
 
+def test_generated_compose_file_passes_the_documented_s3_variables(site, monkeypatch):
+    pages = (ROOT / "docs" / name for name in ("backups.md", "security-review.md"))
+    names = re.findall(r"AWS_\w+", "".join(page.read_text(encoding="utf-8") for page in pages))
+    for name in names:
+        monkeypatch.setenv(name, name.lower())
+    found = check("docker-compose", "config", "--format", "json", cwd=site / "ledger" / "node1")
+    passed = json.loads(found)["services"]["node"]["environment"]
+    assert "AWS_SECRET_ACCESS_KEY" in names
+    assert [name.lower() for name in names] == [passed.get(name) for name in names]
+
+
 def test_containers_have_as_much_temporary_disk_space_as_verify_needs(site):
     for directory, name in (site, "node2"), (site / "ledger" / "node1", "node"):
         found = json.loads(check("docker-compose", "config", "--format", "json", cwd=directory))
