@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from bitnexus.node.config import join_address, url_of
+from bitnexus.node.peers.http_place import local_address
 from bitnexus.node.peers.probe import probe
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def get(
     config: NodeConfig, path: str, *, token: str | None = None, timeout_s: float
 ) -> tuple[int, bytes]:
     """Return the status and the body of a GET request. Raises NoResponseError."""
-    address = url_of(join_address(config.http_host, config.http_port)).removeprefix("http://")
+    address = local_address(config.http_host, config.http_port)
     file = config.tls_certificate
     scheme, certificate = ("http", None) if file is None else ("https", _der(file))
     try:

@@ -49,6 +49,7 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.recovery.bootstrap import JOIN_FILE, MEMBER_FILE, dump_invitation, dump_member
 from bitnexus.node.system.files.staged import staged_directory, write_atomically
+from bitnexus.node.system.listen_address import ALL_ADDRESSES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -80,7 +81,6 @@ _NODE_FILES: Final = (
     *(GENESIS_FILE, ACCESS_FILE, CERTIFICATE_FILE, CA_FILE, *_COPIED),
     *(CHAIN_DIRECTORY, f"{CHAIN_DIRECTORY}.new"),
 )
-EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - clients need a token, and peers need a member's key
 _CLIENT_ADDRESS: Final = re.compile(r"(?:BITNEXUS_NODES=|,)https://([\w.:\[\]-]+:[0-9]+)")
 _PUBLIC: Final = 0o644
 _SECRET: Final = 0o600
@@ -352,8 +352,8 @@ def _make_node(directory: Path, machine: Machine, files: NodeFiles) -> Member:
     }
     if machine.is_named and not is_loopback(machine.host):
         # A host name may later resolve to another address, or to loopback on the host itself.
-        settings["http_host"] = EVERYWHERE
-        settings["peer_bind"] = join_address(EVERYWHERE, machine.peer_port)
+        settings["http_host"] = ALL_ADDRESSES
+        settings["peer_bind"] = join_address(ALL_ADDRESSES, machine.peer_port)
     if files.postgres_dsn is not None:
         settings["postgres_dsn"] = files.postgres_dsn
     settings |= files.settings

@@ -12,8 +12,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.offline.backup import committed_index
-from bitnexus.node.config import LOCK_FILE, ConfigError, join_address, load_config
-from bitnexus.node.peers.http_place import is_unspecified
+from bitnexus.node.config import LOCK_FILE, ConfigError, load_config
+from bitnexus.node.peers.http_place import local_address
 from bitnexus.node.peers.probe import probe
 
 if TYPE_CHECKING:
@@ -60,11 +60,8 @@ def _unready_reason(data_dir: Path) -> str | None:
         config = load_config(data_dir)
     except ConfigError as error:
         return f"the node's address is unknown ({error})"
-    host = config.http_host
-    if is_unspecified(host):
-        host = "::1" if ":" in host else "127.0.0.1"
     scheme = "http" if config.tls_certificate is None else "https"
-    address = join_address(host, config.http_port)
+    address = local_address(config.http_host, config.http_port)
     url = f"{scheme}://{address}/readyz"
     try:
         status = probe(scheme, address, "/readyz", timeout_s=_REQUEST_TIMEOUT_S).status

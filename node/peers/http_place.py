@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 from typing import TYPE_CHECKING
 
-from bitnexus.node.config import is_loopback, split_address
+from bitnexus.node.config import is_loopback, join_address, split_address
 
 if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
@@ -22,6 +22,14 @@ def share_http(one: Member, other: Member) -> bool:
     if not is_loopback(host) and not is_unspecified(host):
         return True
     return one.peer.rpartition(":")[0] == other.peer.rpartition(":")[0]
+
+
+def local_address(host: str, port: int) -> str:
+    """Return the address at which a server that listens on `host` responds on its own machine.
+
+    Both wildcards accept IPv4, and a machine with IPv6 disabled has no ::1.
+    """
+    return join_address("127.0.0.1" if is_unspecified(host) else host, port)
 
 
 def is_unspecified(host: str) -> bool:

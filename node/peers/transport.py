@@ -32,6 +32,7 @@ from bitnexus.node.peers.resolver import PeerAddress, Resolver, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub, cause_of
+from bitnexus.node.system.listen_address import supported_host
 from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
@@ -437,6 +438,7 @@ async def _resolve(bind: str) -> tuple[str, int, int]:
     """Resolve "host:port" to a numeric host, port and family, as libzmq binds only to those."""
     try:
         host, port = split_address(bind, least_port=0)
+        host = supported_host(host)
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except (OSError, ValueError) as error:
         raise TransportError(f"cannot listen for peers on {bind}: {cause_of(error)}") from error

@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from bitnexus.cluster.new.authority import Authority, certified_hosts
-from bitnexus.cluster.new.directories import EVERYWHERE
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.process.errors import ExitCode
@@ -79,8 +78,8 @@ def test_host_name_may_get_another_address(tmp_path):
     """A node bound to its name's current address would be unreachable after a change."""
     make(tmp_path / "ledger", nodes="a.example,10.0.0.2,c.example")
     configs = [load_config(tmp_path / "ledger" / name) for name in ("node1", "node2", "node3")]
-    assert [EVERYWHERE, "10.0.0.2", EVERYWHERE] == [config.http_host for config in configs]
-    peers = f"{EVERYWHERE}:7001"
+    assert ["::", "10.0.0.2", "::"] == [config.http_host for config in configs]
+    peers = "[::]:7001"
     assert [peers, None, peers] == [config.peer_bind for config in configs]
 
 

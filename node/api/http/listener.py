@@ -8,6 +8,8 @@ import socket
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from bitnexus.node.system.listen_address import family_of, supported_host
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
@@ -46,11 +48,16 @@ def listen(what: str, host: str, port: int) -> socket.socket:
 
     Raises ListenError. `what` names the service in the error message.
     """
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    # asyncio disables Nagle's algorithm only for IPPROTO_TCP sockets. Otherwise the second write of
-    # a response would wait 40 ms for a delayed ACK.
-    listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
+        host = supported_host(host)
+        # asyncio disables Nagle's algorithm only for IPPROTO_TCP sockets. Otherwise the second
+        # write of a response would wait 40 ms for a delayed ACK.
+        listener = socket.socket(family_of(host), socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    except OSError as error:
+        raise ListenError(what, host, port, error) from error
+    try:
+        if listener.family == socket.AF_INET6:  # accept IPv4 too, whatever the system's default
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         # Allow binding while old connections are in TIME_WAIT.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         # Accepted sockets inherit these options. Keep-alive detects clients that vanish.

@@ -46,6 +46,8 @@ class SourceResolver:
         `forwarded` is the `X-Forwarded-For` header. The result is its last address that is not a
         trusted proxy. If a trusted proxy wrote an invalid entry, the result is that proxy.
         """
+        if "." in host:  # a dual-stack socket reports an IPv4 peer as ::ffff:192.0.2.1
+            host = host.removeprefix("::ffff:")
         if not self.is_proxy(host):
             return host
         for entry in reversed(forwarded.rsplit(b",", _MAX_HOPS)[-_MAX_HOPS:]):
