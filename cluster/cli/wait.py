@@ -2,6 +2,7 @@
 
 A node serves no HTTP while it rebuilds its index or repairs its chain, which can take hours. The
 modification times of its stores show progress during that time, and while the node catches up.
+A page check updates those times too (`storage.lmdb.progress`).
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ def wait_command(
     """Wait until a node on this machine is ready, for as long as it makes progress.
 
     Rebuilding the index or catching up can take hours. Every write to the chain or the index counts
-    as progress.
+    as progress, and so does a check of their pages.
     """
     config, state = load_config(data_dir), "live" if live else "ready"
     wait_for_node(config, f"/{state}z", stall_s=stall_timeout)

@@ -61,6 +61,7 @@ from bitnexus.storage.lmdb.environment import (
 )
 from bitnexus.storage.lmdb.free_space import check_free
 from bitnexus.storage.lmdb.pages import LEAF, PageFile
+from bitnexus.storage.lmdb.progress import reporting_progress
 from bitnexus.storage.sorted_runs.runs import KEY_BYTES
 from bitnexus.storage.sorted_runs.temporary import TemporaryTable
 
@@ -148,7 +149,8 @@ class Salvage:
         self._headers = _Places()
         self._bodies = _Places()
         self._fetched: dict[bytes, Block] = {genesis.hash: genesis}
-        self._begin(self._scan(), needed=())
+        with reporting_progress(path):
+            self._begin(self._scan(), needed=())
 
     def _begin(self, marker: WriteMarker, *, needed: Container[int]) -> None:
         """Select the chain that ends at `marker`. Blocks in `needed` must also have a body."""
@@ -181,6 +183,10 @@ class Salvage:
 
     def missing(self) -> tuple[int, bytes] | None:
         """Return the index and hash of the highest block that must be fetched, or None."""
+        with reporting_progress(self.path):
+            return self._walk_headers()
+
+    def _walk_headers(self) -> tuple[int, bytes] | None:
         while self._next != self._genesis.hash:
             index = self.marker.last_index - len(self._chain)
             # All other blocks are verified against the newest block, so it must be signed.
