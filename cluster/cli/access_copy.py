@@ -1,4 +1,4 @@
-"""Copies the access file to the nodes, locally or over ssh.
+"""Reads and replaces the access files of the nodes, locally or over ssh.
 
 Unlike scp, the copy replaces the target atomically and keeps its owner and mode. A node that read a
 partly written file could lose the `users` or `expires` line of a token.
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.cluster.cli.files import naming, reading
+from bitnexus.cluster.cli.files import reading
 from bitnexus.node.config import split_address
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
@@ -25,38 +25,49 @@ if TYPE_CHECKING:
 _REMOTE: Final = re.compile(r"((?:[^/@:]+@)?(?:\[[^/\]]+\]|[^/:]+)):(.*)", re.DOTALL)
 """`[user@]host:path`. As in scp, a slash before the first colon makes a target local."""
 _TIMEOUT_S: Final = 120
-_REPLACE: Final = r"""
+_BEGIN: Final = "BEGIN-ACCESS-FILE"
+"""Separates a file from any output of the remote shell's startup files."""
+_OPEN: Final = r"""
 set -eu
 fail() { echo "$1" >&2; exit 1; }
-owner() { ls -nd -- "$1" | awk '{print $3, $4}'; }
 [ -f "$1" ] || fail "no such file"
 file=$(readlink -f -- "$1")
+"""
+_READ: Final = r"""
 if grep -qv '^[[:space:]]*\(#.*\)\{0,1\}$' "$file" && ! grep -q sha256: "$file"; then
     fail "not an access file"
 fi
+echo "$2"
+cat "$file"
+"""
+"""A shell script that prints the line $2 and the access file $1."""
+_REPLACE: Final = r"""
+owner() { ls -nd -- "$1" | awk '{print $3, $4}'; }
 new=$(mktemp "$file.XXXXXX")
-trap 'rm -f "$new"' EXIT
+both=$(mktemp "$file.XXXXXX")
+trap 'rm -f "$new" "$both"' EXIT
 cp -p "$file" "$new"
 [ "$(owner "$file")" = "$(owner "$new")" ] || fail "cannot keep the owner, copy as root"
-cat >"$new"
-[ "$(wc -c <"$new")" -eq "$2" ] || fail "the transfer was interrupted"
-if [ "$3" != any ] && { echo "$3"; cat "$new"; echo; echo END-OF-NEW; cat "$file"; } | awk '
-    $0 == "END-OF-NEW" { old = 1 }
-    !/^[ \t]*#/ && match($0, /sha256:[0-9a-f]+/) {
-        digest = substr($0, RSTART, RLENGTH)
-        if (!old) kept[digest] = 1; else if (!(digest in kept)) lost = 1
-    }
-    END { exit !lost }'; then
-    fail "it has tokens that the local file lacks, and a copy would revoke them"
-fi
+cat >"$both"
+[ "$(wc -c <"$both")" -eq "$(($2 + $3))" ] || fail "the transfer was interrupted"
+tail -c "+$(($2 + 1))" "$both" >"$new"
 sync "$new"
+exec 9<"$file"
+flock 9 2>/dev/null || true
+[ "$(cksum <"$file")" != "$(cksum <"$new")" ] || exit 0
+[ "$(cat "$file" "$new" | cksum)" = "$(cksum <"$both")" ] || fail "another command has changed it"
 mv -f "$new" "$file"
 sync "$(dirname "$file")"
 """
-"""A shell script that replaces the access file $1 with $2 bytes from standard input.
+"""A shell script that replaces the access file $1, unless the file has changed since it was read.
 
-$3 lists the token digests that the copy may revoke, one per line, or is `any`.
+Standard input has $2 bytes of the old content and $3 bytes of the new content. On a machine without
+`flock`, a change between the comparison and the rename is lost.
 """
+
+
+class TargetError(Exception):
+    """A target cannot be read or replaced."""
 
 
 class _MemberFile(msgspec.Struct, frozen=True):
@@ -90,25 +101,21 @@ def expand_targets(file: Path, templates: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(targets))
 
 
-def copy_access_file(
-    file: Path, targets: Iterable[str], *, may_revoke: Iterable[bytes] | None
-) -> dict[str, str]:
-    """Copy the file to every target, even after a failure. Return the errors by target.
-
-    A target is not replaced if it would lose a token whose digest is not in `may_revoke`. None
-    allows the loss of any token.
-    """
-    revocable = "any" if may_revoke is None else "\n".join(f"sha256:{d.hex()}" for d in may_revoke)
-    with naming(file, code=ExitCode.CONFIG):
-        content = file.read_bytes()
-    return {target: error for target in targets if (error := _copy(content, target, revocable))}
+def read_target(target: str) -> bytes:
+    """Return the content of a node's access file. Raises TargetError."""
+    return _run(_READ, target, [_BEGIN]).partition(f"{_BEGIN}\n".encode())[2]
 
 
-def _copy(content: bytes, target: str, revocable: str) -> str | None:
-    """Replace one target with `content`. Return the error, or None on success."""
+def replace_target(target: str, old: bytes, new: bytes) -> None:
+    """Replace a node's access file if its content is still `old`. Raises TargetError."""
+    _run(_REPLACE, target, [str(len(old)), str(len(new))], old + new)
+
+
+def _run(script: str, target: str, arguments: list[str], content: bytes = b"") -> bytes:
+    """Run a script on the target's machine, and return its output. Raises TargetError."""
     remote = _REMOTE.fullmatch(target)
     path = target if remote is None else remote[2].removeprefix("~/")
-    command = ["sh", "-c", _REPLACE, "sh", path, str(len(content)), revocable]
+    command = ["sh", "-c", _OPEN + script, "sh", path, *arguments]
     if remote is not None:
         host = remote[1].replace("[", "").replace("]", "")
         command = ["ssh", "-o", "ConnectTimeout=10", "--", host, shlex.join(command)]
@@ -117,10 +124,10 @@ def _copy(content: bytes, target: str, revocable: str) -> str | None:
             command, input=content, capture_output=True, timeout=_TIMEOUT_S, check=False
         )
     except OSError as error:
-        return f"cannot run {command[0]}: {error.strerror}"
-    except subprocess.TimeoutExpired:
-        return f"timed out after {_TIMEOUT_S} s"
-    if done.returncode == 0:
-        return None
-    lines = done.stderr.decode(errors="replace").strip().splitlines()
-    return lines[-1] if lines else f"exit code {done.returncode}"
+        raise TargetError(f"cannot run {command[0]}: {error.strerror}") from error
+    except subprocess.TimeoutExpired as error:
+        raise TargetError(f"timed out after {_TIMEOUT_S} s") from error
+    if done.returncode != 0:
+        lines = done.stderr.decode(errors="replace").strip().splitlines()
+        raise TargetError(lines[-1] if lines else f"exit code {done.returncode}")
+    return done.stdout

@@ -6,14 +6,15 @@ import re
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
-from bitnexus.cluster.cli.access_copy import copy_access_file, expand_targets
+from bitnexus.cluster.cli.access_copy import expand_targets
+from bitnexus.cluster.cli.access_merge import Distribution, client_document
 from bitnexus.cluster.cli.files import CLIENT_KEY_VARIABLE, naming, write_new
 from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE, JsonOption
-from bitnexus.cluster.cli.output import print_result, print_table, write_json
+from bitnexus.cluster.cli.output import print_result, print_table, warn, write_json
 from bitnexus.node.keys.access import (
     MAX_BOOKING_DAYS,
     NoClientError,
@@ -28,13 +29,15 @@ from bitnexus.node.protocol.rights import Right
 
 token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
 
+_COPY_AGAIN: Final = "token copy"
+
 ClientArgument = Annotated[str, typer.Argument(metavar="CLIENT", help="The client's name.")]
 FileOption = Annotated[Path, typer.Option(help="The access file of the nodes.")]
 CopyToOption = Annotated[
     list[str] | None,
     typer.Option(
         metavar="TARGET",
-        help="Replace this access file, locally or over ssh, keeping its owner and mode. May be "
+        help="Update this access file, locally or over ssh, keeping its owner and mode. May be "
         "repeated. {host} and {name} expand to each node directory next to --file: "
         "'root@{host}:/var/lib/bitnexus/node/access.toml'.",
         show_default=False,
@@ -127,7 +130,8 @@ def new(
     if not targets:
         lines.append(f"Copy {file} to every node, for example with `token copy --copy-to TARGET`.")
         lines.append(f"On the client, set {TOKEN_VARIABLE} to the token.")
-    _copy_and_report(file, targets, document, lines, may_revoke=[], as_json=as_json)
+    nodes = _distribute_new(file, targets, name)
+    _report(file, nodes, document, lines, retry=_COPY_AGAIN, as_json=as_json)
 
 
 @token_app.command("list")
@@ -140,16 +144,7 @@ def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption 
         may = [right for right in Right if right in client.may]
         users = None if client.users is None else client.users.patterns
         expires = None if client.expires is None else format_time(client.expires)
-        documents.append(
-            {
-                "client": client.name,
-                "may": may,
-                "users": users,
-                "strict_ids": client.strict_ids,
-                "expires": expires,
-                "booking_days": client.booking_days,
-            }
-        )
+        documents.append(client_document(client))
         scope = "all" if users is None else ", ".join(map(repr, users))
         if client.strict_ids:
             scope += " (strict ids)"
@@ -170,37 +165,63 @@ def remove(
     *,
     file: FileOption = Path("access.toml"),
     copy_to: CopyToOption = None,
+    if_needed: Annotated[
+        bool,
+        typer.Option(
+            "--if-needed",
+            help="Succeed if the file has no such client, and still remove it from each target. "
+            "--json then reports `changed`.",
+        ),
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove a client from the access file. Its token is revoked once every node has the file."""
-    targets = _targets(file, copy_to)
+    """Remove a client from the access file. Its token is revoked once every node has the file.
+
+    --copy-to removes the client from each target, and changes no other client there.
+    """
+    targets, digest = _targets(file, copy_to), None
+    retry = f"token remove {name} --if-needed"
     try:
         with naming(file, code=ExitCode.CONFIG):
-            digests = [key for key, client in load_clients(file).items() if client.name == name]
-            remove_client(file, name)
+            digest = remove_client(file, name)
     except NoClientError as error:
-        if not targets:
-            raise
-        detail = (
-            f"{error}. Nothing was copied. If an earlier copy failed, that node still accepts the "
-            "token: run `bitnexus token copy` with the same --file and --copy-to."
-        )
-        raise CommandError(detail, ExitCode.NOT_FOUND) from error
-    line = f"Removed {name} from {file}. Copy the file to every node to revoke the token."
-    if targets:
-        line = f"Removed {name} from {file}."
-    _copy_and_report(file, targets, {"client": name}, [line], may_revoke=digests, as_json=as_json)
+        if not if_needed:
+            advice = f". A node may still accept the token: run `bitnexus {retry}` with --copy-to"
+            raise CommandError(f"{error}{advice if targets else ''}", ExitCode.NOT_FOUND) from error
+    line = f"{file} has no client {name}." if digest is None else f"Removed {name} from {file}."
+    if digest is not None and not targets:
+        line += " Copy the file to every node to revoke the token."
+    nodes = Distribution(file, targets)
+    nodes.remove(name, digest)
+    document: dict[str, object] = {"client": name}
+    if if_needed:
+        document["changed"] = digest is not None or any(nodes.changes.values())
+    _report(file, nodes, document, [line], retry=retry, as_json=as_json)
 
 
 @token_app.command()
 def copy(
-    *, copy_to: CopyToOption, file: FileOption = Path("access.toml"), as_json: JsonOption = False
+    *,
+    copy_to: CopyToOption,
+    file: FileOption = Path("access.toml"),
+    reinstate: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="CLIENT",
+            help="Copy this client although its token was revoked. May be repeated.",
+            show_default=False,
+        ),
+    ] = None,
+    as_json: JsonOption = False,
 ) -> None:
     """Copy the access file to the nodes, after an edit or a failed copy.
 
-    This revokes every token that the file does not contain.
+    This revokes every token that the file does not contain. A revoked token stays revoked.
     """
-    _copy_and_report(file, _targets(file, copy_to), {}, [], may_revoke=None, as_json=as_json)
+    nodes = Distribution(file, _targets(file, copy_to))
+    nodes.copy(may_revoke=True, reinstate=reinstate or ())
+    retry = " --reinstate ".join([_COPY_AGAIN, *(reinstate or ())])
+    _report(file, nodes, {}, [], retry=retry, as_json=as_json)
 
 
 def _parse_expiry(text: str) -> datetime:
@@ -235,29 +256,37 @@ def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
     return expand_targets(file, copy_to)
 
 
-def _copy_and_report(
+def _distribute_new(file: Path, targets: list[str], name: str) -> Distribution:
+    """Copy the file with the new client `name`, and warn if that changes any other client."""
+    nodes = Distribution(file, targets)
+    nodes.copy(may_revoke=False)
+    others = {one for changes in nodes.changes.values() for one in changes} - {f"added {name}"}
+    if others:
+        warn(f"check that {file} is current, because the copy also {'; '.join(sorted(others))}")
+    return nodes
+
+
+def _report(
     file: Path,
-    targets: list[str],
+    nodes: Distribution,
     document: dict[str, object],
     lines: list[str],
     *,
-    may_revoke: list[bytes] | None,
+    retry: str,
     as_json: bool,
 ) -> None:
-    """Copy the file and print the result. A new token is printed even if a copy fails."""
-    errors = copy_access_file(file, targets, may_revoke=may_revoke)
-    copied = [target for target in targets if target not in errors]
+    """Print the changes of each target. A new token is printed even if a copy has failed."""
+    changes, errors = nodes.changes, nodes.errors
     document = document | {"file": str(file.absolute())}
-    if targets:
-        document |= {"copied": copied, "not_copied": errors}
-    print_result(
-        document, *lines, *(f"Copied {file} to {target}" for target in copied), as_json=as_json
-    )
+    if changes or errors:
+        document |= {"copied": list(changes), "not_copied": errors, "changes": changes}
+    changed = [f"{target}: {one}" for target in changes for one in changes[target] or ["no change"]]
+    print_result(document, *lines, *changed, as_json=as_json)
     if errors:
         failed = ", ".join(f"{target} ({error})" for target, error in errors.items())
         detail = (
             f"{file} was not copied to {failed}. These nodes still accept their old tokens. "
-            "Fix the cause and run `bitnexus token copy` with the same --file and --copy-to."
+            f"Fix the cause and run `bitnexus {retry}` with the same --file and --copy-to."
         )
         raise CommandError(detail, ExitCode.FAILED)
 

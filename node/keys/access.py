@@ -11,6 +11,9 @@ cluster has no quorum. Signed tokens are not used, because they would need a rev
     may = ["record", "read"]
     users = ["shop-*", "alice"]     # optional, defaults to all users
     expires = 2027-03-01T00:00:00Z  # optional
+
+A removed client leaves the line `# revoked sha256:<digest>`, so that no command copies its entry
+back from an older file. The line is a comment, because earlier versions reject unknown keys.
 """
 
 from __future__ import annotations
@@ -41,11 +44,13 @@ from bitnexus.node.system.files.text import utf8_chunks
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Set as AbstractSet
 
 _PREFIX: Final = "bnx_"
 """The token prefix, which makes a leaked token recognizable."""
 _TOKEN_BYTES: Final = 32
 _DIGEST: Final = re.compile("sha256:([0-9a-f]{64})")
+_REVOKED: Final = re.compile(rf"^[ \t]*# revoked {_DIGEST.pattern}.*\n?", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
 _ANY_REST: Final = "*"
 STRICT_IDS: Final = " strict-ids"
@@ -123,6 +128,15 @@ def load_clients(file: Path) -> Mapping[bytes, ApiClient]:
     return _read_clients(read_toml(file), file)
 
 
+def parse_clients(text: str, file: Path) -> Mapping[bytes, ApiClient]:
+    """Return the clients in the text of `file` by token digest. Raises ConfigError."""
+    try:
+        document = tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(file=file, key="", detail=f"is not valid TOML: {error}") from error
+    return _read_clients(document, file)
+
+
 def add_client(
     file: Path,
     name: str,
@@ -161,8 +175,8 @@ def add_client(
     return token
 
 
-def remove_client(file: Path, name: str) -> None:
-    """Remove a client from an access file, preserving comments and order.
+def remove_client(file: Path, name: str) -> bytes:
+    """Replace a client's entry with a revocation, and return the digest of its token.
 
     Raises:
         NoClientError: the file has no such client.
@@ -172,13 +186,43 @@ def remove_client(file: Path, name: str) -> None:
     file = file.resolve()  # preserve a symlink
     load_clients(file)  # fail before creating a lock file for a mistyped path
     with _locked(file):
-        if all(client.name != name for client in load_clients(file).values()):
+        digests = {key for key, client in load_clients(file).items() if client.name == name}
+        if not digests:
             raise NoClientError(file=file, key=name, detail="no such client")
-        after = _without(_text_of(file), name)
-        if after is None:
-            detail = "cannot be removed automatically: edit the file by hand"
-            raise ConfigError(file=file, key=name, detail=detail)
-        _replace(file, after)
+        _replace(file, revoke(_text_of(file), digests, file))
+    return digests.pop()
+
+
+def revocations(text: str) -> frozenset[bytes]:
+    """Return the token digests that the text of an access file marks as revoked."""
+    return frozenset(map(bytes.fromhex, _REVOKED.findall(text)))
+
+
+def revoke(text: str, digests: AbstractSet[bytes], file: Path) -> str:
+    """Return the text of `file` with revocations instead of these tokens. Raises ConfigError."""
+    revoked = revocations(text) | digests
+    for digest, client in parse_clients(text, file).items():
+        if digest in digests:
+            if (after := _without(text, client.name)) is None:
+                detail = "cannot be removed automatically: edit the file by hand"
+                raise ConfigError(file=file, key=client.name, detail=detail)
+            text = after
+    return with_revocations(text, revoked)
+
+
+def with_revocations(text: str, digests: AbstractSet[bytes]) -> str:
+    """Return the text of an access file with exactly these revocations, and the same entries."""
+    text = _REVOKED.sub(lambda line: line[0] if bytes.fromhex(line[1]) in digests else "", text)
+    lines = [f"# revoked sha256:{one.hex()}\n" for one in sorted(digests - revocations(text))]
+    return text + ("\n" if lines and text and not text.endswith("\n") else "") + "".join(lines)
+
+
+def save_revocations(file: Path, added: AbstractSet[bytes], dropped: AbstractSet[bytes]) -> None:
+    """Change the revocations of an access file, but no entry. Raises ConfigError or OSError."""
+    file = file.resolve()  # preserve a symlink
+    with _locked(file):
+        text = _text_of(file)
+        _replace(file, with_revocations(text, (revocations(text) | added) - dropped))
 
 
 def digest_of(token: bytes) -> bytes:

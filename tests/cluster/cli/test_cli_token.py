@@ -16,6 +16,7 @@ from tests.node.cli_stage import run
 FAKE_SSH = """#!/bin/sh
 while [ "$1" != -- ]; do shift; done
 cd "$(dirname "$0")/$2" 2>/dev/null || { echo "ssh: $2: Connection refused" >&2; exit 255; }
+echo "Welcome to $2"
 head -c "${SSH_BYTES:-100000}" | sh -c "$3"
 """
 """Runs the command in the directory that is named after the host."""
@@ -141,10 +142,9 @@ def test_copy_replaces_the_file_of_every_node_and_keeps_owner_and_mode(file, rem
         assert [remote] == list(remote.parent.iterdir())
 
 
-@pytest.mark.parametrize("command", [("new", "bank", "--may", "read"), ("remove", "shop")])
-def test_outdated_local_file_revokes_no_other_token(file, remotes, command):
+def test_outdated_local_file_revokes_no_other_token(file, remotes):
     new(remotes[0], "colleague")
-    result = run("token", *command, "--file", file, "--copy-to", REMOTE)
+    result = new(file, "bank", "--copy-to", REMOTE)
     assert (ExitCode.FAILED, True) == (result.code, "the local file lacks" in result.error)
     assert (["ops", "shop", "colleague"], names(file)) == (names(remotes[0]), names(remotes[1]))
     assert ExitCode.OK == run("token", "copy", "--file", file, "--copy-to", REMOTE).code
@@ -168,7 +168,7 @@ def test_repeated_removal_explains_how_to_finish_a_failed_copy(file, tmp_path):
     command = ("token", "remove", "shop", "--file", file, "--copy-to", tmp_path / "missing.toml")
     assert ExitCode.FAILED == run(*command).code
     again = run(*command)
-    assert (17, True) == (again.code, "`bitnexus token copy`" in again.error)
+    assert (17, True) == (again.code, "`bitnexus token remove shop --if-needed`" in again.error)
 
 
 @pytest.mark.parametrize(("given", "cause"), [("30m", "not a valid"), ("2020-01-01", "the past")])

@@ -167,7 +167,7 @@ def test_removing_a_client_keeps_comments_and_order(tmp_path):
     remove_client(file, "shop")
     above, _, rest = WRITTEN.partition('[ "shop" ]')
     below = rest[rest.index("# Bob's") :]
-    assert f"{above}\n{below}" == file.read_text()
+    assert f"{above}\n{below}# revoked sha256:{'a' * 63}2\n" == file.read_text()
     remove_client(file, "ann")
     remove_client(file, "bob")
     left = [line for line in file.read_text().splitlines() if line]
@@ -176,6 +176,7 @@ def test_removing_a_client_keeps_comments_and_order(tmp_path):
         "# The till, since May.",
         "# Bob's script",
         "# the end",
+        *(f"# revoked sha256:{'a' * 63}{last}" for last in "213"),
     ] == left
     assert {} == load_clients(file)
     add_client(file, "shop", ALL_RIGHTS)
