@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
+import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -14,7 +14,8 @@ from bitnexus.cluster.cli.node_options import JsonOption, ReadReplicaOption, wit
 from bitnexus.cluster.cli.output import print_line, print_result, warn, write_json
 from bitnexus.cluster.cli.repository import LOCATION, FromBackupOption, checked_location
 from bitnexus.cluster.cli.restore import open_source
-from bitnexus.cluster.new.authority import Authority
+from bitnexus.cluster.new.authority import NODE_DAYS, Authority, expiry_of
+from bitnexus.cluster.new.certificate_copy import CertificateCopy
 from bitnexus.cluster.new.directories import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -23,7 +24,6 @@ from bitnexus.cluster.new.directories import (
     RECOVERY_KEY,
     TOKEN_FILE,
     add_node,
-    copy_host,
     known_addresses,
     load_authority,
     make_cluster,
@@ -42,7 +42,7 @@ from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
@@ -258,20 +258,37 @@ def renew(
         str | None,
         typer.Option(
             metavar="TARGET",
-            help="Copy each certificate to its node with scp. {host} and {name} are replaced for "
-            "each node, as in 'root@{host}:/var/lib/bitnexus/node/tls.pem'.",
+            help="Copy each certificate to its node with scp, and update the ca.crt next to it. "
+            "{host} and {name} are replaced for each node, as in "
+            "'root@{host}:/var/lib/bitnexus/node/tls.pem'.",
         ),
     ] = None,
     tls_san: TlsSanOption = None,
     ca_key: CaKeyOption = None,
+    replace: Annotated[
+        bool,
+        typer.Option(
+            "--replace", help="With --copy-to: also replace certificates that ca.crt cannot verify."
+        ),
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Renew all node certificates. A running node loads its new certificate within a second."""
     shared_hosts = None if tls_san is None else parse_hosts(tls_san)
-    hosts, others = renew_certificates(directory, load_authority(directory, ca_key), shared_hosts)
-    warn_of_missing_directories(directory)
-    if copy_to is not None:
-        _copy_certificates(directory, hosts, copy_to)
+    authority = load_authority(directory, ca_key)
+    with tempfile.TemporaryDirectory() as scratch:
+        nodes = CertificateCopy(directory, authority, Path(scratch))
+        if copy_to is not None:
+            nodes.fetch(copy_to)
+        if not replace:
+            nodes.refuse_outdated(sets_names=tls_san is not None)
+        before = {place.name: nodes.expiry(place.name) for place in member_files(directory)}
+        hosts, others = renew_certificates(directory, authority, shared_hosts)
+        warn_of_missing_directories(directory)
+        nodes.install()
+    if any(expiry_of(directory / name / CERTIFICATE_FILE) == authority.expiry for name in hosts):
+        is_futile = tls_san is None and all(before[name] == authority.expiry for name in hosts)
+        _report_expiring_authority(authority, is_futile=is_futile)
     if as_json:
         write_json({"renewed": list(hosts), "of_another_authority": others})
         return
@@ -280,7 +297,7 @@ def renew(
     if others:
         print_line(f"not renewed (signed by another CA): {', '.join(others)}")
     if copy_to is None:
-        print_line(f"next: copy each node's {CERTIFICATE_FILE} to its machine, or pass --copy-to")
+        print_line(f"next: copy {CERTIFICATE_FILE} and {CA_FILE} to each node, or pass --copy-to")
 
 
 def new_authority(
@@ -375,27 +392,16 @@ def warn_of_missing_directories(directory: Path) -> None:
         )
 
 
-def _copy_certificates(directory: Path, hosts: Mapping[str, str], copy_to: str) -> None:
-    failed = []
-    for name, host in hosts.items():
-        target = copy_to.replace("{name}", name).replace("{host}", copy_host(host).strip("'"))
-        command = [
-            "scp",
-            "-q",
-            "-o",
-            "ConnectTimeout=10",
-            "--",
-            str(directory / name / CERTIFICATE_FILE),
-            target,
-        ]
-        try:
-            if subprocess.run(command, check=False).returncode != 0:
-                failed.append(name)
-        except OSError as error:
-            raise CommandError(f"cannot run scp: {error.strerror}", ExitCode.FAILED) from error
-    if failed:
-        detail = f"the new certificate was not copied to {', '.join(failed)}: run the command again"
-        raise CommandError(detail, ExitCode.FAILED)
+def _report_expiring_authority(authority: Authority, *, is_futile: bool) -> None:
+    """Warn that the CA's expiry limits the certificates, or fail if it prevents any extension."""
+    cause = (
+        f"because their CA expires on {authority.expiry:%Y-%m-%d}. Renew the CA's certificate in "
+        f"{CA_FILE}, or run `bitnexus cluster new-authority`"
+    )
+    if is_futile:
+        detail = f"the certificates were reissued but not extended, {cause}"
+        raise CommandError(detail, ExitCode.INPUT)
+    warn(f"the new certificates last less than {NODE_DAYS} days, {cause}")
 
 
 def check_postgres(dsn: str | None) -> None:

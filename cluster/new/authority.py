@@ -12,6 +12,7 @@ import ssl
 import tempfile
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import product
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
@@ -93,6 +94,11 @@ class Authority:
     def key_pem(self) -> str:
         return _key_pem(self._key)
 
+    @property
+    def expiry(self) -> datetime:
+        """The end of the CA's validity, after which none of its certificates is valid."""
+        return self._certificate.not_valid_after_utc
+
     def certify(self, name: str, *hosts: str) -> str:
         """Issue a key and a certificate for node `name` at `hosts`, and return both as one PEM."""
         key = ec.generate_private_key(ec.SECP256R1())
@@ -153,6 +159,31 @@ class Authority:
             CommandError: the file is unreadable or contains no certificate.
         """
         return _is_issued_by(file, self._certificate)
+
+    def trusts(self, file: Path) -> bool:
+        """Return True if a CA in this CA's file issued the chain in `file`, even if it expired."""
+        for certificate, issuer in product(_certificates(file), self._chain):
+            with suppress(InvalidSignature, TypeError, ValueError):
+                certificate.verify_directly_issued_by(issuer)
+                return True
+        return False
+
+    def has_names_of(self, file: Path) -> bool:
+        """Return True if `file` has only CAs that this CA's file names. A rotation keeps a name."""
+        names = {one.subject for one in _certificates(file)}
+        return bool(names) and names <= {one.subject for one in self._chain}
+
+
+def expiry_of(file: Path) -> datetime | None:
+    """Return the expiry of the first certificate in `file`, or None if the file is invalid."""
+    return next((one.not_valid_after_utc for one in _certificates(file)), None)
+
+
+def _certificates(file: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(_read(file))
+    except ValueError:
+        return []
 
 
 def is_issued_by(file: Path, ca_file: Path) -> bool:

@@ -258,6 +258,8 @@ def renew_certificates(
         CommandError: a file is invalid or cannot be written.
     """
     hosts, others = {}, []
+    # This renewal completes a rotation on the nodes, so their ca.crt omits the old CA.
+    trusted = directory / (NEW_CA_FILE if (directory / NEW_CA_FILE).exists() else CA_FILE)
     for place, member in member_files(directory).items():
         certificate = place / CERTIFICATE_FILE
         if not authority.has_signed(certificate):
@@ -269,6 +271,7 @@ def renew_certificates(
         try:
             authority.check_handshake(pem, host, place, is_strict=False)
             write_atomically(certificate, pem)
+            write_atomically(place / CA_FILE, trusted.read_text(encoding="utf-8"))
         except OSError as error:
             raise _unusable(certificate, error) from error
         hosts[place.name] = host
@@ -301,6 +304,7 @@ def replace_authority(directory: Path, *, may_discard: bool) -> list[str]:
         for place, member in members.items():
             pem = authority.certify(member.name, split_address(member.http)[0], *shared[place])
             write_atomically(place / CERTIFICATE_FILE, pem)
+            write_atomically(place / CA_FILE, authority.certificate_pem)
     except OSError as error:
         raise _unusable(directory, error) from error
     return [place.name for place in members]

@@ -229,7 +229,17 @@ def test_cluster_with_a_lax_authority_can_still_renew(tmp_path, monkeypatch):
     with monkeypatch.context() as earlier_version:
         earlier_version.setattr(Authority, "check_handshake", lambda *_, **__: None)
         assert 0 == make(tmp_path / "ledger", *own).code
-    assert 0 == run("cluster", "renew", tmp_path / "ledger", *own[2:]).code
+    assert 0 == run("cluster", "renew", tmp_path / "ledger", *own[2:], "--tls-san", "a").code
+
+
+def test_renewal_fails_if_the_expiry_of_the_authority_prevents_an_extension(tmp_path, monkeypatch):
+    own = company_authority(tmp_path)
+    with monkeypatch.context() as earlier:
+        earlier.setattr("bitnexus.cluster.new.authority.NODE_DAYS", 0.5)
+        make(tmp_path / "ledger", *own)
+    first, second = (run("cluster", "renew", tmp_path / "ledger", *own[2:]) for _ in range(2))
+    assert (0, True) == (first.code, "last less than 800 days" in first.stderr)
+    assert (ExitCode.INPUT, True) == (second.code, "not extended, because their CA" in second.error)
 
 
 def test_git_add_picks_up_nothing(tmp_path):
