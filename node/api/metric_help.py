@@ -36,6 +36,14 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
             "overload. 500: an internal error, which the node logs. 503: no leader, or a timeout. "
             "507: full disks."
         ),
+        "http_connections_evicted_total": (
+            "HTTP connections that the node closed at its connection limit to admit new ones. If "
+            "it rises, make applications share one client. `connection_evicted` logs the address."
+        ),
+        "http_connections_refused_total": (
+            "HTTP connections refused at the limit on connections or TLS handshakes, because no "
+            "connection was idle. Use smaller connection pools, or spread them over more nodes."
+        ),
         "http_work_waiting": (
             "Requests waiting for time on the event loop. If it stays high, the node is "
             "overloaded. Send some requests to other nodes."

@@ -10,6 +10,7 @@ per request. It also closes connections that send their headers very slowly or s
 from __future__ import annotations
 
 import asyncio
+import select
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -43,6 +44,8 @@ KEEP_ALIVE_S: Final = 75
 """The idle timeout. It exceeds that of common clients, so that the client closes first."""
 FIRST_REQUEST_S: Final = 2
 """How long a new connection counts as busy while it waits for its first request."""
+NEXT_REQUEST_S: Final = 0.25
+"""How long a connection counts as used after a response, because a request may be in transit."""
 LINGER_S: Final = 5.0
 """How long input is discarded after a final response, so that the client can read the response."""
 UNREAD_TIMEOUT_S: Final = 60
@@ -138,11 +141,7 @@ class HttpConnection(asyncio.Protocol):
         self._begun_at = self._loop.time()
         self._service.connections.add(self)
         self._service.reading.join(self)
-        admitted = self._service.admitted
-        if not admitted.take(self, self.source):
-            transport.abort()
-        elif admitted.excess > 0:
-            self._loop.call_soon(self._service.evict_excess)
+        self._service.admitted.admit(self)
 
     def data_received(self, data: bytes) -> None:
         """Handle a complete request immediately, and buffer any other input."""
@@ -490,6 +489,22 @@ class HttpConnection(asyncio.Protocol):
             return False
         has_request = self.job is not None or self._head is not None or bool(self._buffer)
         return not has_request and not self.unsent_bytes
+
+    @property
+    def unused_since(self) -> float | None:
+        """The time of the last use, or None if closing the connection could fail a request."""
+        since = self._begun_at if self._idle_since is None else self._idle_since
+        if since is None or self._loop.time() < since + NEXT_REQUEST_S:
+            return None
+        is_ending = self._has_eof or self.gone.done() or (self.wire or self.transport).is_closing()
+        return since if not is_ending and self.is_idle else None
+
+    @property
+    def has_unread_input(self) -> bool:
+        """True if the kernel has input that the event loop has not read yet."""
+        poll = select.poll()
+        poll.register((self.wire or self.transport).get_extra_info("socket"), select.POLLIN)
+        return bool(poll.poll(0))
 
     def check_timeouts(self, now: float) -> None:
         """Enforce the connection's timeouts. The server calls this once per second."""

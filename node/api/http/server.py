@@ -95,7 +95,7 @@ class HttpServer:
             sources=SourceResolver(trusted_proxies),
             scheme="http" if self._tls() is None else "https",
             on_fault=on_fault,
-            more_metrics=lambda: {**more_metrics(), "token_expiry_unix_s": self._token_expiry_s()},
+            more_metrics=lambda: {**more_metrics(), **self._metrics()},
             # Event streams must leave connections free for submits.
             max_streams=min(max_streams, self._max_connections // 2),
             leader_timeout_s=leader_timeout_s,
@@ -194,6 +194,9 @@ class HttpServer:
         if self._on_failure is None:
             raise fault
         self._on_failure(fault)
+
+    def _metrics(self) -> dict[str, int]:
+        return self.service.admitted.metrics | {"token_expiry_unix_s": self._token_expiry_s()}
 
     def _token_expiry_s(self) -> int:
         """Return the Unix time at which the next valid token expires, or 0."""

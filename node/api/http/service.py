@@ -20,6 +20,7 @@ from bitnexus.node.api.context import ApiContext, ApiRequest
 from bitnexus.node.api.events import DEFAULT_STREAMS, LEADER_TIMEOUT_S, EventFeed
 from bitnexus.node.api.explorer import load_explorer
 from bitnexus.node.api.headers import check_lengths, check_type, refuse_other_origin
+from bitnexus.node.api.http.admission import Admission
 from bitnexus.node.api.http.cors import Cors
 from bitnexus.node.api.http.jobs import (
     STOPPING,
@@ -69,7 +70,6 @@ from bitnexus.node.protocol.problem_kinds import (
 )
 from bitnexus.node.runtime.audit_log import log_denial
 from bitnexus.node.system.limits.buffer_limits import ByteBudget
-from bitnexus.node.system.limits.connection_limits import ConnectionLimit
 from bitnexus.node.system.limits.line_limiter import LineLimiter
 from bitnexus.node.system.log import get_logger
 
@@ -152,10 +152,6 @@ class ServedConnection(Requester, Protocol):
     def unsent_bytes(self) -> int:
         """The number of response bytes buffered for the client."""
 
-    @property
-    def is_idle(self) -> bool:
-        """True if no request is in progress."""
-
     def check_timeouts(self, now: float) -> None:
         """Enforce the connection's timeouts."""
 
@@ -193,7 +189,7 @@ class Service:
             api = ApiContext(node, _explorer(), _openapi_document(), feed, more_metrics)
         self.api = api
         self.connections: set[ServedConnection] = set()
-        self.admitted: ConnectionLimit[ServedConnection] = ConnectionLimit(max_connections)
+        self.admitted = Admission(max_connections)
         self.budget = ByteBudget(BUDGET_BYTES, share_bytes=BUDGET_SHARE_BYTES)
         self.reading = ReadLimiter(self.api.fair)
         self.responses = ResponseEncoder()
@@ -290,11 +286,6 @@ class Service:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
-
-    def evict_excess(self) -> None:
-        """Abort the connections that must be evicted to stay within the connection limit."""
-        for connection in self.admitted.evict_excess():
-            connection.transport.abort()
 
     def report(self, fault: Exception, traces: Sequence[RequestTrace]) -> None:
         """Log an internal error once for each request, and pass it to `on_fault`."""

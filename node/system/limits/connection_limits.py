@@ -45,8 +45,7 @@ class ConnectionLimit(Generic[_Client]):
         taken = len(self._by_source.get(source, ()))
         if len(self._sources) >= self.limit and taken >= self.limit // sources:
             return False
-        self._sources[client] = source
-        self._by_source.setdefault(source, {})[client] = None
+        self._add(client, source)
         return True
 
     def leave(self, client: _Client) -> None:
@@ -66,6 +65,10 @@ class ConnectionLimit(Generic[_Client]):
         if not self.excess:
             return []
         return self._free(lambda client: client.is_idle) + self._free(lambda _client: True)
+
+    def _add(self, client: _Client, source: str) -> None:
+        self._sources[client] = source
+        self._by_source.setdefault(source, {})[client] = None
 
     def _free(self, may_go: Callable[[_Client], bool]) -> list[_Client]:
         share = self.limit // len(self._by_source)

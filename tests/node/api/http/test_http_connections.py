@@ -510,12 +510,13 @@ async def test_connections_leave_descriptors_to_the_node(stage):
     admitted = line.end._service.admitted
     assert 0 < admitted.limit <= resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4
     admitted.limit = 1
+    line.writer.write(submit()[:1])
     reader, writer = await asyncio.open_connection(stage.server.host, stage.server.port)
     with contextlib.suppress(ConnectionResetError):
         async with asyncio.timeout(5):
             assert b"" == await reader.read()
     writer.close()
-    assert (await line.ask(submit())).startswith(b"HTTP/1.1 201 ")
+    assert (await line.ask(submit()[1:])).startswith(b"HTTP/1.1 201 ")
     await line.close()
     await line.end.gone
     line = await Line(stage).open()
