@@ -148,7 +148,10 @@ def _check_values(encoded: bytes, decoded: object) -> None:
         return
     fault = _find_error(decoded)
     if fault is not None:
-        raise fault
+        try:
+            raise fault
+        finally:
+            del fault  # a cycle through the traceback would keep the whole request in memory
 
 
 _NUL_ESCAPE = b"\\u0000"

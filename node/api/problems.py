@@ -88,7 +88,11 @@ def error_reply(error: Handled) -> Reply:
 
 
 def error_problem(error: Handled) -> Problem:  # noqa: PLR0911 - one case per error
-    """Map an exception raised by a handler to problem details."""
+    """Map an exception raised by a handler to problem details, and drop its traceback.
+
+    A frame that has the exception in a variable would otherwise keep the request in a cycle.
+    """
+    error.__traceback__ = None
     match error:
         case ProblemError():
             return error.problem

@@ -157,6 +157,7 @@ class HandshakeLimiter:
         except OSError:  # The client has disconnected.
             return False
         if not self._admitted.take(client, source):
+            self._service.admitted.note_refusal(source, self._admitted.limit)
             return False
         for leaving in self._admitted.evict_excess():
             leaving.task.cancel()
@@ -221,5 +222,6 @@ class HandshakeLimiter:
             transport = await handshake
         finally:
             await cancelled(handshake)
+            del handshake  # Break the reference cycle through the traceback of the task's error.
         assert transport is not None
         return transport

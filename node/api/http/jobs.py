@@ -505,6 +505,10 @@ class SingleJob(Job):
                 reply = await make_reply()
             except HANDLED_ERRORS as error:
                 reply = error_reply(error)
+            except asyncio.CancelledError as error:
+                # The task keeps this error, whose frames keep the task in `asyncio.timeout`.
+                error.__traceback__ = error.__context__ = None
+                raise
             if isinstance(reply, Reply):
                 is_replayed = self._replays and all(self._replays)
                 self.respond_all(mark_replayed(reply) if is_replayed else reply)

@@ -290,7 +290,10 @@ class _Paced(Generator[Any, None, Item]):
         return self._wait_for(scheduler.run_now(self._source, step) if self._needs_turn else step())
 
     def throw(self, *error: Any) -> object:  # noqa: ANN401 - the arguments of `Generator.throw`
-        return self._wait_for(self._steps.throw(*error))
+        try:
+            return self._wait_for(self._steps.throw(*error))
+        finally:
+            del error  # Break the reference cycle through the error's traceback.
 
     def _wait_for(self, awaited: object) -> object:
         if awaited is None:  # `asyncio.sleep(0)`

@@ -9,7 +9,8 @@ import uvloop
 
 from bitnexus.node.api.http import handshakes
 from tests.node.access_stage import CERTIFICATE, guarded
-from tests.node.http_line import until
+from tests.node.http_line import reset, until
+from tests.node.leftovers import leftovers, without_collector
 
 LIVE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 LAST = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -164,3 +165,36 @@ async def test_each_handshake_runs_in_its_own_iteration(tmp_path):
             client.writer.transport.abort()
         counting[0].cancel()
     assert 20 == len(seen) == len(set(seen))
+
+
+@pytest.mark.parametrize("ending", ["reset", "close", "garbage", "timeout"])
+@pytest.mark.parametrize("flights", range(3))
+def test_ended_connection_is_freed_without_the_collector(tmp_path, monkeypatch, flights, ending):
+    """The TLS layer of each connection has a buffer of 256 KiB."""
+
+    async def connect(server):
+        client = await Client().open(server)
+        if flights:
+            client.writer.write(client.first_flight())
+            last = await client.last_flight()
+        if flights == 2:
+            client.writer.write(last)
+            await until(lambda: server.connections)
+        if ending == "garbage":
+            client.writer.write(b"\x16\x03\x03\x00\x05wrong")
+        elif ending == "timeout":
+            monkeypatch.setattr(handshakes, "HANDSHAKE_S", 0.01)
+            client.writer.write(client.encrypted(LAST) if flights == 2 else b"\x16")
+        elif ending == "close":
+            client.writer.write_eof()
+        if ending != "reset":
+            await client.reader.read()
+        reset(client.writer)
+
+    async def serve():
+        async with guarded(tmp_path, CERTIFICATE) as (server, _):
+            with without_collector():
+                await connect(server)
+                assert [] == await leftovers(uvloop.loop.SSLProtocol, handshakes._PendingHandshake)
+
+    uvloop.run(serve())
