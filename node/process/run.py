@@ -24,6 +24,7 @@ from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.config import load_config, split_address
 from bitnexus.node.index.process_handle import IndexerFailedError
 from bitnexus.node.keys.identity import load_identity
+from bitnexus.node.process.collector import collect_on_growth
 from bitnexus.node.process.errors import (
     CommandError,
     ExitCode,
@@ -86,6 +87,7 @@ async def _serve(
     first, and then remove the chain while the node restarts.
     """
     asked = _stop_asked()
+    collect_on_growth()
     with closing(_KeptChain(config.chain_dir / "data.mdb")) as kept:
         serve_once = partial(_serve_once, config, credentials, asked, on_started=kept.open)
         try:

@@ -28,3 +28,9 @@ def keep_freed_memory() -> None:
     if not is_tuned and hasattr(library, "gnu_get_libc_version"):
         library.mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
         library.mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES)
+
+
+def release_freed_memory() -> None:
+    """Return the free pages within glibc's heaps to the kernel."""
+    if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+        trim(ctypes.c_size_t(0))
