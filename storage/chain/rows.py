@@ -55,6 +55,7 @@ LAYOUT: Final = Layout(
     FORMAT_VERSION,
     ("headers", "bodies", "terms", "history"),
     later_versions=tuple(range(FORMAT_VERSION + 1, MAX_CHAIN_FORMAT + 1)),
+    remap_from_bytes=64 << 20,  # few blocks are read twice
 )
 RESTORED_KEY: Final = b"restored"
 NUMBER: Final = Struct(">Q")

@@ -9,6 +9,9 @@ The chain store and the index share these policies:
   that this process has no open reads, so one lock covers every read transaction and the remap. The
   uncontended lock costs 0.1 µs. Readers wait for each other's copies (0.1 ms for a 1 MiB block)
   and for a remap (one munmap and mmap). A write never holds the lock during its fsync.
+- A large file that is in use is remapped every second, which frees its page tables. Linux otherwise
+  keeps 2 MiB for each GiB that a process has touched, even after it evicts the pages. LMDB forbids
+  a remap during a write, so a second lock covers each write, and a reader then skips the remap.
 - Opening an older format for writing migrates it, in one write transaction per version, so a crash
   always leaves a consistent version.
 - A truncated file would cause SIGBUS, so its length is checked against its meta page first.
@@ -21,6 +24,7 @@ import os
 import shutil
 import struct
 import threading
+import time
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, Protocol, TypeVar
@@ -55,6 +59,8 @@ if TYPE_CHECKING:
 _Result = TypeVar("_Result")
 
 MIB: Final = 1 << 20
+REMAP_INTERVAL_S: Final = 1.0
+"""The interval is short, because a remap takes longer the more pages were touched before it."""
 META: Final = "meta"
 FORMAT_KEY: Final = b"format"
 _FORMAT_09: Final = 0
@@ -111,6 +117,8 @@ class Layout:
     """Newer versions that are opened as they are, because only the stored content differs."""
     readahead: bool = True
     """If false, a page fault reads only one page. `read_slice` can prefetch a range."""
+    remap_from_bytes: int = 2048 * MIB
+    """A smaller file keeps its page tables, which saves page faults in random reads."""
 
     @property
     def newest_version(self) -> int:
@@ -142,6 +150,8 @@ class _MetaPage(NamedTuple):
 class Environment:
     """An open LMDB environment and its sub-databases. It allows one writer and many readers."""
 
+    _failure: StorageFailedError | None = None
+    _remap_due_s = 0.0
     _writes = 0
     _last_commit = 0
     """The id of the last transaction in which `on_write` ran. Empty transactions get no id."""
@@ -172,8 +182,8 @@ class Environment:
         self.reserve_bytes = reserve_bytes
         self.max_map_bytes = max_map_bytes
         """The file size limit. Any thread may change it while the environment is open."""
-        self._remap = threading.Lock()
-        self._failure: StorageFailedError | None = None
+        self._remap, self._writing = threading.Lock(), threading.Lock()
+        self._remap_from_bytes = layout.remap_from_bytes
         self._locate = lru_cache(_LOCATED_VALUES)(locate_large_value)
         self.migrated_from: int | None = None  # the format version before migration
         self.on_write: Callable[[Transaction], None] | None = None
@@ -210,7 +220,8 @@ class Environment:
     @property
     def map_bytes(self) -> int:
         """The current size of the memory map."""
-        return self._lmdb.info()["map_size"]
+        with self._remap:
+            return self._lmdb.info()["map_size"]
 
     def read(self, work: Callable[[Transaction], _Result]) -> _Result:
         """Run `work` in a read transaction. `work` should copy what it needs and return quickly.
@@ -260,6 +271,12 @@ class Environment:
             StorageFailedError: the disk or LMDB failed, in this write or an earlier write.
             StoreReplacedError: the file was overwritten with an older copy, or its path is gone.
         """
+        with self._writing:
+            return self._write(work, needed_bytes, may_use_reserve=may_use_reserve)
+
+    def _write(
+        self, work: Callable[[Transaction], _Result], needed_bytes: int, *, may_use_reserve: bool
+    ) -> _Result:
         if self._failure is not None:
             raise self._failure
         self._clear_readers()
@@ -267,6 +284,9 @@ class Environment:
         self.check_space(needed_bytes, may_use_reserve=may_use_reserve)
         try:
             self._grow_for(needed_bytes)
+            if time.monotonic() >= self._remap_due_s:
+                with self._remap:
+                    self._free_page_tables()
             while True:
                 try:
                     with self._lmdb.begin(write=True) as transaction:
@@ -395,12 +415,24 @@ class Environment:
         return self._lmdb.open_db(name.encode(), txn=txn)
 
     def _begin_read(self, begin: Callable[[], _Result]) -> _Result:
+        if time.monotonic() >= self._remap_due_s and self._writing.acquire(blocking=False):
+            try:
+                self._free_page_tables()
+            finally:
+                self._writing.release()
         while True:
             try:
                 return begin()
             except lmdb.MapResizedError:
                 # Another process grew the map, so adopt its size.
                 self._lmdb.set_mapsize(0)
+
+    def _free_page_tables(self) -> None:
+        """Replace the map of a large file with an equal map. The caller holds both locks."""
+        self._remap_due_s = time.monotonic() + REMAP_INTERVAL_S
+        map_bytes = self._lmdb.info()["map_size"]
+        if self._remap_from_bytes <= self._used_bytes() <= map_bytes:
+            self._lmdb.set_mapsize(map_bytes)
 
     def _clear_readers(self) -> None:
         """Periodically free the slots of killed readers, which would pin old pages."""
