@@ -534,7 +534,7 @@ class Components:
         meter = DelayMeter(stall_us=self.raft.config.stall_us)
 
         def limit_stall() -> None:
-            self.loop.limit_stall(self._slowness.max_stall_us(meter.stalled_us))
+            self.loop.limit_stall(self._slowness.limit_stall(meter))
 
         def measure() -> Delays:
             return meter.measure(self.loop.save_waits_s, self.disk_space.sync_us)

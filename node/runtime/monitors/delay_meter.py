@@ -27,6 +27,8 @@ BUSY_SHARE: Final = 0.4
 STALL_BUDGET_US: Final = 4_000_000
 """Covers one stall of 3 s, and the shorter stalls in which the node works off the backlog."""
 REFILL_US_PER_S: Final = 100_000
+FAST_REFILL_US_PER_S: Final = 500_000
+"""At this rate, only a member that is stalled for most of the time spends its budget."""
 STALLING_US: Final = 1_000_000
 """A member that has spent this much of its stall budget counts as stalling."""
 _SECOND_US: Final = 1_000_000
@@ -45,6 +47,10 @@ class DelayMeter:
         """A delay of the event loop counts as a stall from `stall_us`."""
         self.stalled_us = 0
         """The spent part of the stall budget."""
+        self.stuck_us = 0
+        """The spent part of a second budget, which refills at the fast rate."""
+        self.last_stall_us = 0
+        """The delay of the last sample if it was a stall, or 0."""
         self._stall_us = stall_us
         self._samples: deque[_Sample] = deque()
         self._disk_us = self._sync_us = 0
@@ -62,10 +68,10 @@ class DelayMeter:
     def record(self, now_s: float, *, late_s: float, cpu_s: float) -> None:
         """Record how late a timer fired, and the total CPU time of the process."""
         samples = self._samples
-        refill_us = int((now_s - samples[-1].at_s) * REFILL_US_PER_S) if samples else 0
-        self.stalled_us = max(0, self.stalled_us - refill_us)
-        if (late_us := int(late_s * _SECOND_US)) >= self._stall_us:
-            self.stalled_us = min(self.stalled_us + late_us, STALL_BUDGET_US)
+        passed_s, late_us = now_s - samples[-1].at_s if samples else 0, int(late_s * _SECOND_US)
+        self.last_stall_us = late_us if late_us >= self._stall_us else 0
+        self.stalled_us = self._spend(self.stalled_us - passed_s * REFILL_US_PER_S)
+        self.stuck_us = self._spend(self.stuck_us - passed_s * FAST_REFILL_US_PER_S)
         samples.append(_Sample(now_s, late_s, cpu_s))
         while samples[0].at_s < now_s - WINDOW_S:
             samples.popleft()
@@ -81,6 +87,9 @@ class DelayMeter:
             self._disk_us = sync_us
         self._sync_us = sync_us
         return Delays(self._disk_us, self._loop_us(), self.stalled_us)
+
+    def _spend(self, spent_us: float) -> int:
+        return min(max(0, int(spent_us)) + self.last_stall_us, STALL_BUDGET_US)
 
     def _loop_us(self) -> int:
         if not self._samples:

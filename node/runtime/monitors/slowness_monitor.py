@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from bitnexus.consensus.messages import MemberId
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.peers.report import Report
+    from bitnexus.node.runtime.monitors.delay_meter import DelayMeter
 
 _log = get_logger("node")
 
@@ -33,7 +34,7 @@ SLOW_S: Final = 8.0
 """How long a resource must be slow to raise its alarm, and normal to end that alarm. The averages
 follow a fault by about 2 s, and clients need some seconds more to leave a former leader."""
 COOLDOWN_S: Final = 600
-"""The time after a transfer in which no member transfers leadership because it is slow."""
+"""The time after the replacement of a slow leader in which only a stuck leader is replaced."""
 NEW_TERM_S: Final = 5
 """How long a new leader waits for the report of its predecessor's cooldown."""
 RETRY_S: Final = 10.0
@@ -96,6 +97,10 @@ class SlownessMonitor:
         self._term = raft.term
         self._attempts = self._attempt_term = 0
         self._retry_s = self._own_cooldown_end_s = self._cooldown_end_s = 0.0
+        self._limit: tuple[int, int] | None = None
+        """This leader's term and the rest of its stall budget, while that budget applies."""
+        self._overrun_term, self._overrun_end_s = 0, 0.0
+        """If this term ends before this time, a stall beyond the budget has caused the election."""
 
     @property
     def alarms(self) -> tuple[str, ...]:
@@ -104,20 +109,28 @@ class SlownessMonitor:
 
     @property
     def cooldown_s(self) -> int:
-        """The rest of the cooldown after this member's own transfer, or 0."""
+        """The rest of the cooldown after this member was replaced as a slow leader, or 0."""
         return max(0, math.ceil(self._own_cooldown_end_s - self._now_s))
 
-    def max_stall_us(self, stalled_us: int) -> int:
-        """Return how long heartbeats are repeated in the next stall, given the spent budget.
+    def limit_stall(self, meter: DelayMeter) -> int:
+        """Return for how many microseconds heartbeats are repeated in the next stall.
 
-        The budget applies only if a majority does not stall. Otherwise an election cannot help.
+        Call this after each sample. The budget applies only if a majority does not stall, because
+        an election cannot help otherwise. It refills faster during a cooldown, because the stalls
+        may have followed the leadership.
         """
-        left_us = STALL_BUDGET_US - stalled_us
-        if left_us >= MAX_STALL_US:
+        if self._limit is not None and meter.last_stall_us > self._limit[1]:
+            self._overrun_term, self._overrun_end_s = self._limit[0], self._now_s + RETRY_S
+        self._limit = None
+        spent_us = meter.stuck_us if self._now_s < self._cooldown_end_s else meter.stalled_us
+        if (left_us := STALL_BUDGET_US - spent_us) >= MAX_STALL_US:
             return MAX_STALL_US
         others = (report.delays or Delays() for report in self._reports().values())
-        steady = sum(one.stalled_us < STALLING_US for one in others)
-        return left_us if self._is_majority(steady) else MAX_STALL_US
+        if not self._is_majority(sum(one.stalled_us < STALLING_US for one in others)):
+            return MAX_STALL_US
+        if self._raft.leadership is not None:
+            self._limit = self._raft.term, left_us
+        return left_us
 
     async def run(self, measure: Callable[[], Delays]) -> None:
         """Check at regular intervals until cancelled."""
@@ -129,6 +142,8 @@ class SlownessMonitor:
         """Update the alarms, and transfer leadership if this leader is slow."""
         if self._now_s < self._retry_s and self._raft.term > self._attempt_term:
             self._own_cooldown_end_s, self._retry_s, self._attempts = now_s + COOLDOWN_S, 0.0, 0
+        if self._now_s < self._overrun_end_s and self._raft.term > self._overrun_term:
+            self._own_cooldown_end_s, self._overrun_end_s = now_s + COOLDOWN_S, 0.0
         # One long pause of the process is not lasting slowness.
         passed_s = min(now_s - self._now_s, 2 * CHECK_INTERVAL_S)
         self._now_s, self.delays = now_s, own

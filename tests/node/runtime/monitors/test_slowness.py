@@ -1,6 +1,7 @@
 """The handover of a slow leader, with real meters and monitors on a fake clock."""
 
 import heapq
+import math
 from collections import deque
 from itertools import pairwise
 from random import Random
@@ -18,6 +19,7 @@ SLOW_DISK = {"sync_s": 0.051}
 THROTTLED = {"stop_s": 0.09, "gap_s": 0.09}
 """The process stops for 90 ms of every 100 ms, which also interrupts each save."""
 STALLING = {"stop_s": 0.7, "period_s": 0.705}
+PERIODIC_JOB = {"stop_s": 0.9, "period_s": 4}
 HEALTHY = {
     "sync_s": 0.001,
     "stop_s": 0,
@@ -42,7 +44,6 @@ class Host:
     term = property(lambda self: len(self.cluster.handovers))
     leadership = property(lambda self: self.cluster.leader == self.member or None)
     codes = property(lambda self: [alarm.split(":")[0] for alarm in self.monitor.alarms])
-    max_stall_us = property(lambda self: self.monitor.max_stall_us(self.meter.stalled_us))
 
     @property
     def state(self):
@@ -51,6 +52,7 @@ class Host:
 
     def start(self):
         self.meter = DelayMeter(stall_us=150_000)
+        self.max_stall_us = MAX_STALL_US
         self.monitor = SlownessMonitor(
             self.entry.name, self, reports=self.reports, transfer=self.cluster.transfer
         )
@@ -64,6 +66,9 @@ class Host:
         self.cpu_s += state.cpu * (now_s - self.sampled_s)
         self.sampled_s = now_s
         self.meter.record(now_s, late_s=late_s, cpu_s=self.cpu_s)
+        if self.leadership and late_s > self.max_stall_us / 1e6 + self.cluster.election_timeout_s:
+            self.cluster.transfer([(self.member + 1) % len(self.voters)])
+        self.max_stall_us = monitor.limit_stall(self.meter)
         if now_s - self.checked_s >= 1:
             self.checked_s = now_s
             saves = deque([] if self.cluster.is_idle else [2 * state.sync_s + state.gap_s])
@@ -76,7 +81,8 @@ class Host:
 
 
 class Cluster:
-    def __init__(self, *faults, size=3, seed=0):
+    def __init__(self, *faults, size=3, seed=0, election_timeout_s=math.inf):
+        self.election_timeout_s = election_timeout_s
         self.random, self.voters = Random(seed), range(size)
         self.now_s, self.leader, self.leader_fault, self.is_idle = 0, 0, {}, False
         self.handovers, self.unelectable = [], ()
@@ -205,3 +211,36 @@ def test_stalls_that_all_members_share_are_always_covered():
     for _ in range(60):
         cluster.run(1)
         assert cluster.hosts[0].max_stall_us > 700_000
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_stalls_that_follow_the_leadership_cause_one_election_in_ten_minutes(seed):
+    random = Random(seed)
+    cluster = Cluster(size=random.choice((3, 5)), seed=seed, election_timeout_s=0.3)
+    stop_s = random.uniform(0.6, 2.9)
+    job = {"stop_s": stop_s, "period_s": stop_s / random.uniform(0.2, 0.4)}
+    cluster.leader_fault = job if seed else PERIODIC_JOB
+    cluster.run(750)
+    first_s, second_s = cluster.handovers
+    assert second_s - first_s >= 600
+
+
+@pytest.mark.parametrize("first", [PERIODIC_JOB, SLOW_DISK])
+@pytest.mark.parametrize(
+    "stuck", [STALLING, {"stop_s": 2.5, "period_s": 3}, {"stop_s": 4, "period_s": 10}]
+)
+def test_stuck_leader_is_replaced_during_a_cooldown(first, stuck):
+    cluster = Cluster(first, election_timeout_s=0.3)
+    assert 1 == cluster.run(60)[0]
+    cluster.hosts[0].fault = {}
+    cluster.run(40)
+    assert cluster.hosts[0].monitor.cooldown_s
+    cluster.hosts[1].fault = stuck
+    assert 2 == cluster.run(15)[0]
+
+
+def test_election_after_one_long_pause_starts_no_cooldown():
+    cluster = Cluster({"stop_s": 10, "period_s": 1000}, election_timeout_s=0.3)
+    assert 1 == cluster.run(20)[0]
+    cluster.hosts[1].fault = SLOW_DISK
+    assert 1 != cluster.run(13)[0]
