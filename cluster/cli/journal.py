@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from contextlib import closing
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.reports.authors import Authors
 from bitnexus.cluster.bookkeeping.reports.journal import Journal
+from bitnexus.cluster.cli.files import naming
 from bitnexus.cluster.cli.ledger import MAX_PAGE
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.output import counted, print_result, progress_bar
+from bitnexus.cluster.cli.output import counted, print_result, progress_bar, warn
 from bitnexus.cluster.cli.statement import OutputOption, new_output
 from bitnexus.node.process.errors import CommandError, ExitCode
 
@@ -26,6 +29,14 @@ def journal(
     at_index: Annotated[
         int | None, typer.Option("--at-index", metavar="N", min=0, help="As of this block.")
     ] = None,
+    audit_log: Annotated[
+        list[Path] | None,
+        typer.Option(
+            metavar="FILE",
+            help="Tag each transfer in this log of a node with its author. May be repeated.",
+            show_default=False,
+        ),
+    ] = None,
     nodes: ClientOptions,
 ) -> None:
     """Export all accounts and transfers as an hledger journal, with balance assertions."""
@@ -38,7 +49,10 @@ def journal(
             raise CommandError(detail, ExitCode.NOT_ALLOWED)
         balances = await ledger.trial_balance(at_index=at_index)
         index, count = balances.read_index, len(balances.accounts)
-        with new_output(output) as stream, closing(Journal(balances)) as books:
+        with (
+            new_output(output) as stream,
+            closing(Journal(balances, authors if audit_log else None)) as books,
+        ):
             with progress_bar("read accounts", total=count) as move:
                 for number, one in enumerate(balances.accounts, 1):
                     async for page in ledger.statement(
@@ -49,7 +63,12 @@ def journal(
             stream.writelines(map(str.encode, books.entries()))
         return {"accounts": count, "transfers": books.count, "read_index": index}
 
-    found = nodes.call(work)
+    with closing(Authors()) as authors:
+        for file in audit_log or ():
+            with naming(file), file.open(encoding="utf-8", errors="replace") as lines:
+                if not authors.add(lines):
+                    warn(f"{file} has no audit line of a write. A log must be uncompressed UTF-8")
+        found = nodes.call(work)
     if output is not None:
         text = f"{counted(found['transfers'], 'transfer')}, {counted(found['accounts'], 'account')}"
         text = f"wrote {output}: {text}, as of block {found['read_index']}"

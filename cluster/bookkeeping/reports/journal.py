@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from decimal import Decimal
 
+    from bitnexus.cluster.bookkeeping.reports.authors import Authors
     from bitnexus.node.protocol.account_types import Statement, StatementRow, TrialBalance
 
 _ALWAYS: Final = r"%(?=[0-9A-Fa-f]{2})|[^\S ]|[\x00-\x1f\x7f-\x9f]|^ | \Z"
@@ -27,10 +28,11 @@ _IN_TAG: Final = re.compile(_ALWAYS + r"|[,\[]")
 class Journal:
     """Collects the statements of all accounts, and writes their transfers by booking date."""
 
-    def __init__(self, balances: TrialBalance) -> None:
+    def __init__(self, balances: TrialBalance, authors: Authors | None = None) -> None:
         self.count = 0
         """How many transfers `entries` has yielded."""
         self._balances = balances
+        self._authors = authors
         self._postings = sqlite3.connect("")  # a temporary file
         self._postings.execute("CREATE TABLE postings (date, block, position, heading, line)")
 
@@ -40,7 +42,7 @@ class Journal:
         for one in page.rows:
             if one.amount:
                 line = _posting(name, f"{one.amount:f}", one.balance, one.currency)
-                row = one.date, one.index, one.position, _heading(one), line
+                row = one.date, one.index, one.position, _heading(one, self._authors), line
                 self._postings.execute("INSERT INTO postings VALUES (?, ?, ?, ?, ?)", row)
 
     def entries(self) -> Iterator[str]:
@@ -69,12 +71,13 @@ class Journal:
         self._postings.close()
 
 
-def _heading(row: StatementRow) -> str:
+def _heading(row: StatementRow, authors: Authors | None) -> str:
     """Format the first line after the date. After the id in parentheses, any memo is plain text."""
     tags: Sequence[tuple[str, str | None]] = (
         ("reference", row.reference),
         ("kind", None if row.kind == "transfer" else row.kind),
         ("reversed-by", row.ended_by),
+        *(() if authors is None else authors.tags(str(row.transfer), row.index)),
     )
     comment = ", ".join(f"{name}: {_escaped(_IN_TAG, text)}" for name, text in tags if text)
     heading = f"* ({row.transfer}) {_escaped(_IN_MEMO, row.memo or '')}".rstrip()

@@ -1,0 +1,54 @@
+"""Finds the tokens that made each transfer, in the nodes' audit logs.
+
+The lines are indexed in a temporary database, because a log can cover every payment of a year.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+_WRITE: Final = re.compile(
+    r"[^=]*timestamp=(\S+) level=info logger=audit event=write_(\w+) client=([\w-]+) "
+    r"operation=\w+ id=([0-9a-f-]{36})(?:.* index=([0-9]{1,18}))?"
+)
+"""An audit line after a collector's prefix. The prefix has no `=`, so that a client's text in
+another log line cannot pass as an audit line."""
+_AUTHORS: Final = """
+SELECT client, max(event = 'made' AND block = ?),
+    sum(event = 'asked') > sum(event NOT IN ('asked', 'unknown'))
+FROM (SELECT DISTINCT * FROM writes WHERE id = ?) GROUP BY client ORDER BY client
+"""
+
+
+class Authors:
+    """The logged writes of any number of log files, which may overlap."""
+
+    def __init__(self) -> None:
+        self._writes = sqlite3.connect("")  # a temporary file
+        self._writes.execute("CREATE TABLE writes (time, event, client, id, block INTEGER)")
+        self._writes.execute("CREATE INDEX by_id ON writes (id)")
+
+    def add(self, lines: Iterable[str]) -> int:
+        """Add the lines of a node's log, and return the number of lines about writes."""
+        rows = (found.groups() for found in map(_WRITE.match, lines) if found)
+        return self._writes.executemany("INSERT INTO writes VALUES (?, ?, ?, ?, ?)", rows).rowcount
+
+    def tags(self, transfer: str, index: int) -> list[tuple[str, str]]:
+        """Return the journal tags for the transfer with this UUID in block `index`.
+
+        A request without a logged outcome may have made the transfer, and so may each of several
+        overlapping requests. The client of such a request is only a possible author.
+        """
+        rows = self._writes.execute(_AUTHORS, (index, transfer)).fetchall()
+        found = {client: has_made for client, has_made, is_open in rows if has_made or is_open}
+        tag = "author" if list(found.values()) == [True] else "possible-author"
+        return [(tag, client) for client in found]
+
+    def close(self) -> None:
+        """Delete the temporary database."""
+        self._writes.close()
