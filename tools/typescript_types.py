@@ -28,6 +28,8 @@ _QUERIES: Final = {
     "listHolds": "PageQuery",
     "listActivity": "ActivityQuery",
     "findTransfers": "ReferenceQuery",
+    "readTrialBalance": "TrialBalanceQuery",
+    "readAccountTree": "TreeQuery",
     "followBlocks": "EventsQuery",
 }
 """The name of the type of each operation's query parameters."""
@@ -39,6 +41,8 @@ _RESPONSES: Final = [
     "OperationResult",
     "Statement",
     "TransferPage",
+    "TreePage",
+    "TrialBalance",
 ]
 _UNSUPPORTED: Final = frozenset(
     {"key", "signatures", "lock_period", "names", "timeout_ms", "transactions"}

@@ -251,14 +251,40 @@ def list_accounts(
     prefix: Annotated[str, typer.Argument(help="List only accounts with this prefix.")] = "",
     *,
     match: MatchOption = None,
+    min_balance: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Only accounts with at least this balance.")
+    ] = None,
+    max_balance: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Only accounts with at most this balance.")
+    ] = None,
+    metadata: Annotated[
+        str | None,
+        typer.Option(
+            "--metadata",
+            metavar="JSON",
+            help="Only accounts whose metadata has all values of this JSON object.",
+        ),
+    ] = None,
     nodes: ClientOptions,
 ) -> None:
-    """List the accounts by name. --json prints one object per line."""
+    """List the accounts by name. --json prints one object per line.
+
+    Example: `bitnexus account list customers: --max-balance -0.01`
+    """
+    filters: dict[str, Any] = {
+        "match": match,
+        "min_balance": min_balance,
+        "max_balance": max_balance,
+        "metadata": metadata_of(metadata),
+    }
+    if metadata is not None and not isinstance(filters["metadata"], dict):
+        detail = '--metadata must be a JSON object, such as {"tier": "gold"}'
+        raise CommandError(detail, ExitCode.USAGE)
     headers = ("account", "currency", "balance", "held", "available", "floor", "status")
     table = TextTable(headers, right="balance held available floor")
 
     async def work(ledger: LedgerClient) -> bool:
-        accounts = ledger.accounts(prefix, match=match, page_size=MAX_PAGE)
+        accounts = ledger.accounts(prefix, **filters, page_size=MAX_PAGE)
         has_rows = False
         if nodes.as_json:
             async for one in accounts:
@@ -270,7 +296,7 @@ def list_accounts(
         return has_rows
 
     if not nodes.call(work) and not nodes.as_json:
-        print_line(f"there are no {'matching ' * bool(prefix or match)}accounts")
+        print_line(f"there are no {'matching ' * any([prefix, *filters.values()])}accounts")
 
 
 @account_app.command("update", cls=NamesCommand)

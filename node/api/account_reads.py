@@ -46,7 +46,12 @@ from bitnexus.node.api.reads import (
     slot,
 )
 from bitnexus.node.api.reply import Reply
-from bitnexus.node.api.search_query import FILTER_PARAMETERS, parse_filter
+from bitnexus.node.api.search_query import (
+    FILTER_PARAMETERS,
+    STATE_PARAMETERS,
+    parse_account_filter,
+    parse_filter,
+)
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.activity_reads import MAX_MERGED_ACCOUNTS
 from bitnexus.node.books.booking_dates import EntryKey
@@ -73,6 +78,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Query
+    from bitnexus.node.books.account_reads import AccountFilter
     from bitnexus.node.runtime.node import Node
 
 _OK: Final = 200
@@ -80,6 +86,8 @@ PAGE_SHARE: Final = 0.5
 """A page of accounts ends early after this share of `timeout_ms`, so that a client progresses."""
 _MAX_SCANNED_NAMES: Final = 10_000
 """A page with `match` or `contains` ends after this many names, even if none matches."""
+_MAX_CHECKED_STATES: Final = 2_000
+"""A page with a filter by balance or metadata ends after this many accounts."""
 LIMIT: Final = IntParam("limit", 1, MAX_PAGE_ROWS, 100, "The maximum number of items")
 _PREFIX: Final = TextParam("prefix", "Only accounts whose name starts with this text")
 _MATCH: Final = TextParam(
@@ -114,7 +122,16 @@ _NAMES: Final = TextParam(
     'Only these accounts, as a JSON array such as `["ada","shop"]`. They are returned in this order'
     " and on one page, regardless of `limit`. Missing and forbidden accounts are omitted",
 )
-ACCOUNTS_PARAMETERS: Final = (_PREFIX, _MATCH, _CONTAINS, _NAMES, LIMIT, AFTER, *READ_PARAMETERS)
+ACCOUNTS_PARAMETERS: Final = (
+    _PREFIX,
+    _MATCH,
+    _CONTAINS,
+    *STATE_PARAMETERS,
+    _NAMES,
+    LIMIT,
+    AFTER,
+    *READ_PARAMETERS,
+)
 TRIAL_BALANCE_PARAMETERS: Final = (_PREFIX, _MATCH, _CONTAINS, LIMIT, AFTER, *ACCOUNT_PARAMETERS)
 ENTRIES_PARAMETERS: Final = (
     FROM,
@@ -235,7 +252,11 @@ async def account_reply(
 
 async def read_accounts(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with a page of accounts. For a scoped token, search only within its scope."""
+    wanted = parse_account_filter(request.query)
     if (names := _listed_names(request)) is not None:
+        if wanted is not None:
+            detail = "must not be combined with `min_balance`, `max_balance` or `metadata`"
+            raise fault_error(ProblemKind.INVALID_REQUEST, "query.names", detail)
         index = await pass_barrier(api, request)
         states = map(api.node.account_at_hand, names)
         is_small = all(one and one.controls.metadata_id is None for one in states)
@@ -247,7 +268,7 @@ async def read_accounts(api: ApiContext, request: ApiRequest) -> Reply:
         return Reply(_OK, encode_exact(AccountPage(accounts=accounts, next=None, read_index=index)))
     check_names(request, "after")
     index, afters = await pass_barrier(api, request), request.query.readings("after")
-    accounts, last = await _page_of_accounts(api, request, afters, index, None)
+    accounts, last = await _page_of_accounts(api, request, afters, index, None, wanted)
     return Reply(_OK, encode_exact(AccountPage(accounts=accounts, next=last, read_index=index)))
 
 
@@ -540,16 +561,31 @@ async def read_balances(api: ApiContext, request: ApiRequest) -> Reply:
 
 
 async def _page_of_accounts(
-    api: ApiContext, request: ApiRequest, afters: Sequence[str], index: int, day: str | None
+    api: ApiContext,
+    request: ApiRequest,
+    afters: Sequence[str],
+    index: int,
+    day: str | None,
+    wanted: AccountFilter | None = None,
 ) -> tuple[list[Account], str | None]:
     """Return a page of accounts, and the name to continue after. It omits later accounts."""
     books, limit = api.node.books, request.query.integer("limit")
     check_names(request, "prefix", "match", "contains")
     async with _slot(api, request, by_date=day is not None):
-        names, scanned = await _matching_names(api, request, afters, limit + 1)
+        most = limit if wanted is None else _MAX_CHECKED_STATES
+        names, scanned = await _matching_names(api, request, afters, most + 1)
         within_s = request.query.integer("timeout_ms") / 1000 * PAGE_SHARE
-        accounts, count = await books.accounts(
-            names[:limit], index=index, day=day, within_s=within_s
+        accounts, count = await (
+            books.accounts(names[:most], index=index, day=day, within_s=within_s)
+            if wanted is None
+            else books.search(
+                names[:most],
+                wanted,
+                index=index,
+                limit=limit,
+                within_s=within_s,
+                is_writing=lambda: api.node.is_writing,
+            )
         )
     return accounts, names[count - 1] if len(names) > count else scanned
 

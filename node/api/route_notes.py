@@ -27,7 +27,11 @@ _EARLIER_SIZE: Final = (
 )
 
 ROUTE_NOTES: Final = {
-    "listAccounts": _NAME_SCAN,
+    "listAccounts": (
+        f"{_NAME_SCAN} It checks the balance and the metadata of at most 2,000 accounts. An account"
+        " must match all filters. A page can be empty although `next` is set, so continue with the"
+        " same filters until `next` is null."
+    ),
     "readAccount": _BY_DATE,
     "listEntries": _BY_DATE,
     "getStatement": (

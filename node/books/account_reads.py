@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from bitnexus.consensus.accounts.amounts import atoms_per_unit
 from bitnexus.consensus.accounts.operations import (
     LockPeriod,
 )
@@ -25,7 +26,8 @@ from bitnexus.node.books.booking_dates import EntryKey
 from bitnexus.node.books.date_reads import DateReader
 from bitnexus.node.books.decision_reads import STEP_ROWS, DecisionReader, place_of, state_in
 from bitnexus.node.books.hold_reads import HoldReader
-from bitnexus.node.books.read_budget import ENTRY_BYTES, ReadBudget, charge
+from bitnexus.node.books.metadata_filter import MetadataFilter
+from bitnexus.node.books.read_budget import ENTRY_BYTES, ReadBudget, charge, search_budget
 from bitnexus.node.books.transfer_reads import TransferReader
 from bitnexus.node.index.date_messages import ReadMarks
 from bitnexus.node.protocol.account_types import TrialBalance, sums_of
@@ -59,6 +61,9 @@ SAMPLED_ENTRIES: Final = 250_000
 """A sample of balances covers at most this many of an account's newest entries."""
 _PREFETCHED_BYTES: Final = 64 << 10
 _STEP_NAMES: Final = 20
+_MAX_PAUSE_S: Final = 0.008
+"""A search takes its next step after this time, even if writes are still in flight."""
+_POLL_S: Final = 0.002
 _STEP_PLACES: Final = 1_000
 _MARKS: Final = msgspec.json.Decoder(dict[int, Place] | None)
 
@@ -75,6 +80,21 @@ class EntryQuery(msgspec.Struct, frozen=True):
     by_date: bool = False
     """If true, `first` and `last` must be days, and select by booking date."""
     after: EntryKey | None = None
+
+
+class AccountFilter(msgspec.Struct, frozen=True):
+    """The conditions on an account's state, which must all hold. The bounds are inclusive."""
+
+    min_atoms: int | None
+    max_atoms: int | None
+    metadata: MetadataFilter | None
+
+    def matches_balance(self, state: AccountState) -> bool:
+        """Return True if the account's balance is within the bounds."""
+        atoms = state.balance * atoms_per_unit(state.decimals)
+        return (self.min_atoms is None or self.min_atoms <= atoms) and (
+            self.max_atoms is None or atoms <= self.max_atoms
+        )
 
 
 class AccountReader:
@@ -192,6 +212,40 @@ class AccountReader:
         for state, own in zip(states, metadata, strict=False):
             await charge(ENTRY_BYTES)
             accounts.append(replace(account_view(state, index), metadata=own))
+        return accounts, count
+
+    async def search(
+        self,
+        names: Sequence[str],
+        wanted: AccountFilter,
+        *,
+        index: int,
+        limit: int,
+        within_s: float,
+        is_writing: Callable[[], bool],
+    ) -> tuple[list[types.Account], int]:
+        """Return up to `limit` of the named accounts that match, and how many names were checked.
+
+        Like `accounts`, it ends early, so the result can be empty although later names match.
+        Each step first waits briefly while `is_writing`, because a payment takes many event-loop
+        iterations, and each iteration would otherwise run a step.
+        """
+        accounts: list[types.Account] = []
+        count, budget, ends_s = 0, search_budget(), time.monotonic() + within_s
+        while step := names[count : count + _STEP_NAMES]:
+            pause_ends_s = time.monotonic() + _MAX_PAUSE_S
+            while is_writing() and time.monotonic() < pause_ends_s:  # noqa: ASYNC110 - an event would cost every write
+                await asyncio.sleep(_POLL_S)
+            for state in filter(wanted.matches_balance, await self.states(step, index)):
+                source = await self.decisions.metadata_source(state)
+                if wanted.metadata is None or (source and wanted.metadata.matches(source)):
+                    accounts.append(account_view(state, index, source))
+                    budget.encode(accounts[-1].metadata)
+                    if len(accounts) == limit:
+                        return accounts, names.index(state.name) + 1
+            count += len(step)
+            if budget.is_spent or time.monotonic() >= ends_s:
+                break
         return accounts, count
 
     async def trial_balance(

@@ -7,14 +7,11 @@ page's cursor, which would otherwise disclose something about other transfers.
 from __future__ import annotations
 
 import unicodedata
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
-
-import msgspec
 
 from bitnexus.consensus.accounts.amounts import to_atoms
 from bitnexus.consensus.accounts.operations import FollowUp
-from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.node.books.metadata_filter import MetadataFilter
 from bitnexus.node.books.read_budget import charge
 
 if TYPE_CHECKING:
@@ -26,10 +23,6 @@ if TYPE_CHECKING:
 
 _LOOKUP_BYTES: Final = 4 << 10
 """The charge for the fixed cost of reading a follow-up's original."""
-_METADATA_DECODER: Final = msgspec.msgpack.Decoder()
-
-_Scalar = tuple[bool, str | float]
-"""A metadata value after a flag for booleans, because Python takes True for 1."""
 
 
 class TransferFilter:
@@ -47,7 +40,7 @@ class TransferFilter:
         last_day: str | None = None,
     ) -> None:
         """`memos` and the values of `metadata` are lists of alternatives."""
-        self._metadata = {key: _scalars(texts) for key, texts in (metadata or {}).items()}
+        self._metadata = MetadataFilter(metadata) if metadata else None
         self._memos = [_folded(text) for text in memos]
         self._min_atoms, self._max_atoms, self._currency = min_atoms, max_atoms, currency
         self._selects_posting = (min_atoms, max_atoms, currency) != (None, None, None)
@@ -79,14 +72,7 @@ class TransferFilter:
         return any(text in memo for text in self._memos)
 
     def _has_metadata(self, line: Sequence[Recorded]) -> bool:
-        if not self._metadata:
-            return True
-        decoded = (_METADATA_DECODER.decode(one.decision.operation.payload) for one in line)
-        objects = [one for one in decoded if isinstance(one, dict)]
-        return all(
-            any(_scalar(one.get(key)) in wanted for one in objects)
-            for key, wanted in self._metadata.items()
-        )
+        return not self._metadata or self._metadata.matches(*(one.decision for one in line))
 
 
 async def _with_originals(recorded: Recorded, decisions: DecisionReader) -> list[Recorded]:
@@ -98,20 +84,6 @@ async def _with_originals(recorded: Recorded, decisions: DecisionReader) -> list
         await charge(_LOOKUP_BYTES)
         line.append(await decisions.known(terms.original))
     return line
-
-
-def _scalars(texts: Sequence[str]) -> set[_Scalar | None]:
-    """Return the values that the texts stand for: each text, and its number or boolean."""
-    values: list[object] = [*texts]
-    for text in texts:
-        if text == text.strip():
-            with suppress(*DECODE_ERRORS):
-                values.append(msgspec.json.decode(text, type=bool | int | float))
-    return set(map(_scalar, values))
-
-
-def _scalar(value: object) -> _Scalar | None:
-    return (isinstance(value, bool), value) if isinstance(value, str | int | float) else None
 
 
 def _folded(text: str) -> str:

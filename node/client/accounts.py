@@ -48,7 +48,13 @@ from bitnexus.node.client.outcomes import (
     validating,
 )
 from bitnexus.node.client.retrying import RETRIED, OutOfTimeError, Request, failure_of, worse_of
-from bitnexus.node.client.search import SearchFilters, filter_query
+from bitnexus.node.client.search import (
+    MetadataValue,
+    SearchFilters,
+    bounds_query,
+    filter_query,
+    metadata_query,
+)
 from bitnexus.node.client.shared_requests import (
     MAX_NAMES_BYTES,
     AccountRead,
@@ -88,7 +94,7 @@ from bitnexus.node.protocol.shapes import Receipt
 from bitnexus.node.protocol.tree_types import TreePage
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
     from contextlib import AbstractContextManager
 
     from bitnexus.node.client.http import Response
@@ -98,6 +104,7 @@ if TYPE_CHECKING:
     from bitnexus.node.protocol.input.account_requests import By
     from bitnexus.node.protocol.input.identifiers import IdLike
     from bitnexus.node.protocol.input.operation_lists import Draft
+    from bitnexus.node.protocol.input.operations import AmountLike
     from bitnexus.node.protocol.operation_results import AnyResult
 
 _ACCOUNTS: Final = LEDGER_PATH + "accounts"
@@ -189,6 +196,9 @@ class AccountCalls(HttpCalls, WriteMethods):
         prefix: str = "",
         *,
         match: str | None = None,
+        min_balance: AmountLike | None = None,
+        max_balance: AmountLike | None = None,
+        metadata: Mapping[str, MetadataValue] | None = None,
         consistency: Consistency = "linearizable",
         min_index: int | None = None,
         page_size: int = 100,
@@ -196,10 +206,20 @@ class AccountCalls(HttpCalls, WriteMethods):
         """Yield the accounts whose name starts with `prefix`, sorted by name.
 
         In `match`, `*` is one segment of a name, and a final `:**` adds an account's children.
+        `min_balance` and `max_balance` are inclusive and may be negative. `metadata` has top-level
+        values, as in `activity`. These filters read each account that `prefix` and `match` select.
+
         Later pages may reflect later blocks. `trial_balance` reads all accounts at one block.
         """
         read = partial(
-            self.accounts_page, prefix, match=match, consistency=consistency, limit=page_size
+            self.accounts_page,
+            prefix,
+            match=match,
+            min_balance=min_balance,
+            max_balance=max_balance,
+            metadata=metadata,
+            consistency=consistency,
+            limit=page_size,
         )
         async for page in all_pages(read, min_index):
             for account in page.accounts:
@@ -210,13 +230,17 @@ class AccountCalls(HttpCalls, WriteMethods):
         prefix: str = "",
         *,
         match: str | None = None,
+        min_balance: AmountLike | None = None,
+        max_balance: AmountLike | None = None,
+        metadata: Mapping[str, MetadataValue] | None = None,
         consistency: Consistency = "linearizable",
         min_index: int | None = None,
         limit: int = 100,
         after: str | None = None,
     ) -> AccountPage:
-        """Return one page of `accounts`. `after` is the previous page's `next`."""
-        query = query_of(
+        """Return one page of `accounts`, which can be empty. `after` is the last page's `next`."""
+        query = bounds_query(min_balance=min_balance, max_balance=max_balance)
+        query |= metadata_query(metadata) | query_of(
             prefix=as_text("prefix", prefix),
             match=None if match is None else as_text("match", match),
             limit=limit,

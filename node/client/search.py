@@ -1,4 +1,4 @@
-"""The filters of `activity`, and their conversion to query parameters."""
+"""The filters of `activity` and `accounts`, and their conversion to query parameters."""
 
 from __future__ import annotations
 
@@ -40,14 +40,24 @@ def filter_query(filters: SearchFilters) -> dict[str, str]:
     query = query_of(
         **{"from": moment_text(filters.get("since")), "to": moment_text(filters.get("until"))}
     )
-    for name in ("min_amount", "max_amount"):
-        if (amount := filters.get(name)) is not None:
-            with validating():
-                query[name] = amount_text(name, amount)
+    query |= bounds_query(
+        min_amount=filters.get("min_amount"), max_amount=filters.get("max_amount")
+    )
     for name in ("currency", "memo"):
         if (text := filters.get(name)) is not None:
             query[name] = as_text(name, text)
-    metadata: object = filters.get("metadata")
+    return query | metadata_query(filters.get("metadata"))
+
+
+def bounds_query(**bounds: AmountLike | None) -> dict[str, str]:
+    """Return the query parameters of the amounts that are not None. Raises UsageError."""
+    with validating():
+        return {name: amount_text(name, one) for name, one in bounds.items() if one is not None}
+
+
+def metadata_query(metadata: object) -> dict[str, str]:
+    """Return the parameters `metadata.KEY` for a mapping or None. Raises UsageError."""
+    query = {}
     if isinstance(metadata, Mapping):
         for key, value in metadata.items():
             name = path_segment("metadata." + as_text("a key of metadata", key))

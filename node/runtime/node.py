@@ -520,6 +520,13 @@ class Node(AccountMethods):
         return self._parts.replica.halt_reason if self._parts.is_running else None
 
     @property
+    def is_writing(self) -> bool:
+        """True if a write is queued or pending at this node, or is in an unapplied block."""
+        replica = self._parts.replica
+        is_queued = replica.load.queued > 0 or replica.load.waiting > 0
+        return is_queued or replica.raft.log.last_index > replica.applied_index
+
+    @property
     def is_full(self) -> bool:
         """True if the node is overloaded, so a submit can be rejected without reading its body."""
         return self._parts.is_running and (

@@ -3,12 +3,13 @@
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { AccountTags } from "./account_actions.js";
-import { amountsIn } from "./amount_input.js";
+import { InputError, amountsIn } from "./amount_input.js";
 import { AccountLink, ErrorNote, Title, useQuery } from "./components.js";
 import { fetchFresh, findTransfers, transferPath } from "./history.js";
 import { Money } from "./money.js";
 import { useScan } from "./scan.js";
 import { INDEX, isBlockNumber } from "./search.js";
+import { checkMetadata } from "./search_form.js";
 import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
 import { number } from "./format.js";
 
@@ -33,9 +34,12 @@ export const SearchView = ({ subject: text, clusterState: { cluster } }) => html
       <a href=${addressOf("transfers", null, { memo: text })}>Transfers page</a> does.</p>
     <p><a href=${addressOf("user", text)}>Show the records of the user <bdi>${text}</bdi></a></p></section>`;
 
-/** `linkTo` returns the address of a name, if that is not the account's page. */
-export function MatchingAccounts({ text, linkTo }) {
-  const scan = useScan("accounts", (after) => fetchFresh("api/v1/ledger/accounts", { contains: text, after, limit: PAGE_ROWS }), { rows: PAGE_ROWS });
+/** `linkTo` returns the address of a name, if that is not the account's page. `filters` are further parameters of the list. */
+export function MatchingAccounts({ text, linkTo, filters }) {
+  const scan = useScan("accounts", (after) => {
+    checkMetadata(filters ?? {});
+    return fetchFresh("api/v1/ledger/accounts", { contains: text, ...filters, after, limit: PAGE_ROWS });
+  }, { rows: PAGE_ROWS });
   return html`
     <section aria-label="Accounts"><div class="heading"><h2>Accounts</h2></div>
       <div class="panel">${scan.rows.length > 0 && html`<table class="entries">
@@ -44,8 +48,9 @@ export function MatchingAccounts({ text, linkTo }) {
           ${linkTo ? html`<a href=${linkTo(row.account)}><bdi>${row.account}</bdi></a>` : html`<${AccountLink} account=${row.account} />`} <${AccountTags} account=${row} /></td>
           <td class="n amount"><${Money} amount=${row.balance} currency=${row.currency} /></td></tr>`)}</tbody></table>`}
         ${scan.isBusy && html`<p class="loading" role="status">Searching${scan.next && html` the names after <bdi>${scan.next}</bdi>`}…</p>`}
-        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft no-match">No account's name contains this text.</p>`}
-        ${scan.resume && html`<p class="rest"><button type="button" class="link" onClick=${scan.resume}>Show more accounts</button></p>`}</div>
+        ${scan.isDone && scan.rows.length === 0 && html`<p class="rest soft no-match">${filters ? "No account matches these filters." : "No account's name contains this text."}</p>`}
+        ${scan.resume && !(scan.problem instanceof InputError) && scan.problem?.status !== 400 && html`
+          <p class="rest"><button type="button" class="link" onClick=${scan.resume}>Show more accounts</button></p>`}</div>
       ${scan.problem && html`<${ErrorNote} problem=${scan.problem} />`}
     </section>`;
 }

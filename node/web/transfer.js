@@ -84,12 +84,14 @@ const Postings = ({ postings }) => html`
   <table class="postings">
     <thead><tr><th scope="col">Account</th><th scope="col" class="n">Debit</th><th scope="col" class="n">Credit</th>
       <th scope="col" class="n after">Balance afterwards</th></tr></thead>
-    <tbody>${postings.map(({ account, amount, currency, balance }) => html`<tr>
+    <tbody>${postings.map(({ account, amount, currency, balance, held }) => html`<tr>
       <td><${AccountLink} account=${account} /></td>
       <td class="n">${signOf(amount) < 0 && html`<${Money} amount=${negate(amount)} currency=${currency} />`}</td>
       <td class="n">${signOf(amount) >= 0 && html`<${Money} amount=${amount} currency=${currency} />`}</td>
-      <td class="n after soft">${balance === null ? "–" : html`<${Money} amount=${balance} currency=${currency} />`}</td></tr>`)}</tbody>
+      <td class="n after soft">${balance === null ? "–" : html`<${Money} amount=${balance} currency=${currency} /><${Held} amount=${held} />`}</td></tr>`)}</tbody>
   </table>`;
+
+const Held = ({ amount }) => signOf(amount) > 0 && html`<div><small><${Money} amount=${amount} /> held</small></div>`;
 
 const Details = ({ transfer }) => html`<${Facts} rows=${[
   ["Memo", transfer.memo && html`<span class="text" dir="auto">${transfer.memo}</span>`],

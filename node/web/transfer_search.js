@@ -1,78 +1,37 @@
-// The search of the transfers view: its form, and a scan that shows its progress and can be stopped or saved as CSV.
+// The search of the transfers view: its fields, and a scan that shows its progress and can be stopped or saved as CSV.
 
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
-import { ErrorNote, Freshness, QueryResult, saveFile, useAction, useQuery } from "./components.js";
+import { ErrorNote, Freshness, QueryResult, saveFile, useQuery } from "./components.js";
 import { transfersCsv } from "./csv.js";
 import { fetchFresh } from "./history.js";
 import { addressOf } from "./router.js";
 import { useScan } from "./scan.js";
+import { checkMetadata } from "./search_form.js";
 import { MatchingAccounts } from "./search_results.js";
 import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
 import { count, number } from "./format.js";
 
 const PAGE_ROWS = 50;
 const FILE_PAGE_ROWS = 1000;
-const METADATA = "metadata.";
 const FIELDS = [
   ["under", "Account or group", { type: "text", placeholder: "customers:ada" }],
   ["memo", "Memo contains", { type: "text" }],
-  ["min_amount", "Minimum amount", { type: "text", inputmode: "decimal" }],
-  ["max_amount", "Maximum amount", { type: "text", inputmode: "decimal" }],
+  ["min_amount", "Minimum amount", { type: "text", inputmode: "decimal" }, (text) => readAmount(text, undefined, "the minimum amount")],
+  ["max_amount", "Maximum amount", { type: "text", inputmode: "decimal" }, (text) => readAmount(text, undefined, "the maximum amount")],
   ["from", "First day", { type: "date", max: "9999-12-31" }],
   ["to", "Last day", { type: "date", max: "9999-12-31" }],
-  ["currency", "Currency", { type: "text" }],
+  ["currency", "Currency", { type: "text" }, (text) => text.toUpperCase()],
 ];
-
-/** Return the filters of an address that make a search. They have the names of the API's parameters. */
-export const searchIn = (filters) => Object.fromEntries(Object.entries(filters)
-  .filter(([name, value]) => name.startsWith(METADATA) || (value && FIELDS.some(([field]) => field === name))));
-
-/** The inputs are uncontrolled, so that a poll cannot erase them. */
-export function SearchForm({ search, onSearch }) {
-  const [submit, , problem] = useAction((event) => {
-    event.preventDefault();
-    onSearch(readForm(new FormData(event.target)));
-  });
-  const isSearch = Object.keys(search).length > 0;
-  const keys = Object.keys(search).filter((name) => name.startsWith(METADATA));
-  return html`
-    <details class="fold screen-only" open=${isSearch}><summary>Search by metadata, amount, date or memo</summary>
-      <form class="filters period search-fields" aria-label="Search transfers" autocomplete="off" onSubmit=${submit}>
-        ${(keys.length > 0 ? keys : [METADATA]).map((name) => html`
-          <label>Metadata key<input type="text" name="key" placeholder="invoice" defaultValue=${name.slice(METADATA.length)} /></label>
-          <label>Metadata value<input type="text" name="value" defaultValue=${search[name]} /></label>`)}
-        ${FIELDS.map(([name, title, attributes]) => html`<label>${title}<input name=${name} ...${attributes} defaultValue=${search[name]} /></label>`)}
-        <p class="take-away"><button class="main">Search</button>
-          ${isSearch && html`<button type="button" class="link" onClick=${() => onSearch({})}>Show all</button>`}</p>
-      </form>
-      ${problem && html`<${ErrorNote} problem=${problem} />`}
-    </details>`;
-}
-
-/** Convert the form's fields to filters. Throws InputError. */
-function readForm(form) {
-  const search = Object.fromEntries(FIELDS.map(([name]) => [name, form.get(name).trim()]));
-  search.currency = search.currency.toUpperCase();
-  search.min_amount &&= readAmount(search.min_amount, undefined, "the minimum amount");
-  search.max_amount &&= readAmount(search.max_amount, undefined, "the maximum amount");
-  const values = form.getAll("value");
-  form.getAll("key").forEach((key, place) => {
-    const [name, value] = [key.trim(), values[place].trim()];
-    if (!name !== !value || METADATA + name in search) throw new InputError("Enter each metadata key once, with its value.");
-    if (name) search[METADATA + name] = value;
-  });
-  return search;
-}
+export const TRANSFER_SEARCH = { title: "Search transfers", summary: "Search by metadata, amount, date or memo", exampleKey: "invoice", fields: FIELDS };
 
 export function SearchResults({ query }) {
   const firstPage = useRef(null);
   const [shown, setShown] = useState(PAGE_ROWS);
   const isSaving = useRef(false);
   const scan = useScan("transfers", async (after) => {
-    // A request omits empty values, so the node would not apply this filter.
-    if (Object.keys(query).some((name) => name.startsWith(METADATA) && !query[name])) throw new InputError("Enter a value for each metadata key.");
+    checkMetadata(query);
     if (query.under && query.outcome === "declined") throw new InputError("A search by account finds no declines. Clear the field “Account or group”.");
     const page = await fetchFresh(ACTIVITY_PATH, { ...query, after, limit: isSaving.current ? FILE_PAGE_ROWS : PAGE_ROWS });
     firstPage.current ??= page;

@@ -5,7 +5,8 @@ import { addressOf, go } from "./router.js";
 import { NewButtons } from "./new_buttons.js";
 import { Freshness, PageLink, QueryResult, Title, useQuery } from "./components.js";
 import { fetchFresh, findTransfers } from "./history.js";
-import { SearchForm, SearchResults, searchIn } from "./transfer_search.js";
+import { SearchForm, searchIn } from "./search_form.js";
+import { SearchResults, TRANSFER_SEARCH } from "./transfer_search.js";
 import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
 
 const PAGE_ROWS = 50;
@@ -13,7 +14,7 @@ const OUTCOMES = [["", "All"], ["accepted", "Accepted"], ["declined", "Declined"
 
 export function TransfersView({ filters, access }) {
   const { reference, outcome = "" } = filters;
-  const search = reference ? {} : searchIn(filters);
+  const search = reference ? {} : searchIn(filters, TRANSFER_SEARCH);
   const address = addressOf("transfers", null, { outcome, ...search });
   const find = (event) => {
     event.preventDefault();
@@ -27,7 +28,7 @@ export function TransfersView({ filters, access }) {
       <form class="find" key=${reference} onSubmit=${find}>
         <input type="search" name="reference" aria-label="Reference" placeholder="Reference" defaultValue=${reference} /><button>Find</button></form>
     </div>
-    <${SearchForm} key=${`form ${address}`} search=${search} onSearch=${(chosen) => go(addressOf("transfers", null, { outcome, ...chosen }))} />
+    <${SearchForm} key=${`form ${address}`} of=${TRANSFER_SEARCH} search=${search} onSearch=${(chosen) => go(addressOf("transfers", null, { outcome, ...chosen }))} />
     ${Object.keys(search).length > 0
       ? html`<${SearchResults} key=${JSON.stringify(filters)} query=${{ outcome, ...search }} />`
       : html`<${TransferPages} filters=${filters} />`}`;

@@ -1,4 +1,4 @@
-"""The search on the explorer's Transfers page."""
+"""The search on the explorer's Transfers and Accounts pages."""
 
 import csv
 import json
@@ -7,6 +7,7 @@ from urllib.parse import parse_qs
 import pytest
 from playwright.sync_api import expect
 
+from bitnexus.node.api import account_reads
 from bitnexus.node.books import read_budget
 from tests.browser.test_page_accounts import MARKUP, PHONE, books, visit
 from tests.node.books_stage import pay
@@ -15,8 +16,8 @@ __all__ = ["books"]
 pytestmark = pytest.mark.cluster
 
 
-def search(page, **fields):
-    form = page.get_by_role("form", name="Search transfers")
+def search(page, noun="transfers", **fields):
+    form = page.get_by_role("form", name=f"Search {noun}")
     for label, text in fields.items():
         form.get_by_label(label.replace("_", " ")).fill(text)
     form.get_by_role("button", name="Search").click()
@@ -114,3 +115,47 @@ def test_a_long_scan_can_be_stopped_and_continued_and_saves_all_results(page, bo
     assert ("transfers.csv", 266, 133) == (name, len(rows), len({row["transfer"] for row in rows}))
     page.get_by_role("button", name="Show more").click()
     expect(results(page).locator("td.what")).to_have_count(101)
+
+
+def test_a_reference_lists_the_return_of_a_payout(page, books):
+    node, (bank, ada, _) = books.node, books.run(books.open())
+    hold = books.run(node.transfer(ada, bank, "60", "EUR", hold_s=600, reference=ada, memo="Sent"))
+    paid = books.run(node.capture(hold.id, reference="bank-7731", memo="Paid"))
+    books.run(node.reverse(paid.id, memo="Returned"))
+    visit(page, books, f"transfers?reference={ada}", token="ada")
+    expect(page.locator("td.what a")).to_have_text(["Sent", "Paid", "Returned"])
+    page.get_by_role("link", name="Sent").click()
+    expect(page.get_by_role("region", name="Postings")).to_contain_text("60.00 held")
+
+
+@pytest.mark.parametrize("context_options", [PHONE])
+def test_a_controller_finds_overdrawn_customers(page, books, monkeypatch):
+    node, (bank, ada, _) = books.node, books.run(books.open())
+    monkeypatch.setattr(account_reads, "_MAX_CHECKED_STATES", 1)  # results in empty pages
+    names = [f"{ada}:{name}" for name in "abc"]
+    for name, tier in zip(names, (MARKUP, "basic", MARKUP), strict=True):
+        terms = {"currency": "EUR", "decimals": 8, "floor": None, "metadata": {"tier": tier}}
+        books.run(node.open_account(name, **terms))
+    books.run(node.transfer(names[1], names[0], "0.00000001", "EUR"))
+    books.run(node.transfer(names[2], bank, "12.50", "EUR"))
+    visit(page, books, "accounts")
+    page.get_by_role("link", name="Negative balance").click()
+    found = page.locator("td.what a")
+    expect(found.first).to_be_visible()
+    page.get_by_label("Filter accounts").fill(f"{ada}:")
+    expect(found).to_have_text(names[1:])
+    page.get_by_text("Search by balance").click()
+    search(page, "accounts", Metadata_key="tier", Metadata_value=MARKUP)
+    expect(found).to_have_text(names[2:])
+    search(page, "accounts", Minimum_balance="-12,49")
+    expect(found).to_have_text(names[:1])
+    page.reload()
+    expect(found).to_have_text(names[:1])
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+    for bound, text in [
+        ("0", "No account matches"),
+        ("1,250", "ambiguous"),
+        ("-13", "is less than"),
+    ]:
+        search(page, "accounts", Maximum_balance=bound)
+        expect(page.get_by_role("main")).to_contain_text(text)

@@ -26,6 +26,25 @@ def test_lists_take_a_pattern(served, command):
     assert "whole segment" in command("account list --match 'a*'", ExitCode.REFUSED).error
 
 
+def test_the_list_selects_by_balance_and_metadata(served, command):
+    _, ada, _ = served.open()
+    command(f"""account open {ada}:a --currency EUR --floor none --metadata '{{"kyc": true}}'""")
+    command(f"account open {ada}:b --currency EUR")
+    command(f"transfer {ada}:a {ada}:b 5 EUR")
+    cases = {
+        "--max-balance -0.01": "a",
+        "--min-balance 5": "b",
+        """--metadata '{"kyc": true}'""": "a",
+    }
+    for option, name in cases.items():
+        assert (
+            f"{ada}:{name}" == command(f"account list {ada}: {option} --json").document["account"]
+        )
+    assert "no matching accounts" in command("account list --min-balance 99999999").stdout
+    assert "balance" in command("account list --min-balance 1,5", ExitCode.REFUSED).error
+    assert "JSON object" in command("account list --metadata null", ExitCode.USAGE).error
+
+
 def test_a_decline_is_shown_by_every_command(served, command):
     _, ada, shop = served.open()
     declined = command(f"transfer {ada} {shop} 500 EUR --json", ExitCode.DECLINED)

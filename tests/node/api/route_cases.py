@@ -54,6 +54,7 @@ def read_cases(of):
     past = {"at_index": of.blocks[-1]}
     ranges = [{"order": "asc"}, {"order": "desc"}, period, period | {"by": "date"}]
     filters = [{}, {"prefix": of.payer[:1], "match": "*:**", "contains": "absent"}]
+    states = [{"metadata.": "absent"}, {"min_balance": "9" * 38}, {"max_balance": "9" * 38}]
     records = [{}, {"kind": of.kind, "from": "2000-01-01", "to": "2999-01-01"}]
     searches = [{"metadata.": "absent"}, {"memo": "absent"}, {"min_amount": "9" * 38}, period]
     lookup = {"reference": of.reference}
@@ -64,7 +65,8 @@ def read_cases(of):
         return [Case(subject, query) for query in queries or [{}]]
 
     return {
-        "listAccounts": cases(None, *filters) + [Case(None, q, None, (200, 413)) for q in names],
+        "listAccounts": cases(None, *filters, *states)
+        + [Case(None, q, None, (200, 413)) for q in names],
         "readAccount": cases(of.payer, {}, past, dated, {"at": "2999-01-01"}),
         "listEntries": cases(of.payer, *ranges),
         "getStatement": cases(of.payer, *ranges[1:], past | {"by": "time", "time_zone": "UTC"}),

@@ -36,7 +36,7 @@ const SCALARS: Record<string, [expected: string, test: (value: unknown) => boole
   signal: ["an AbortSignal", (value) => value instanceof AbortSignal],
 };
 /** The fields whose absence changes neither what a write moves nor whose data a read returns. */
-const MAY_BE_UNDEFINED = /^(\w+Options\.(?!dry_run)|\w+Query\.(?!account$|under$|match$|\w*prefix$)|\w+\.(memo|reference|metadata|hold)$)/;
+const MAY_BE_UNDEFINED = /^(?!AccountsQuery\.(metadata|\w+_balance)$)(\w+Options\.(?!dry_run)|\w+Query\.(?!account$|under$|match$|\w*prefix$)|\w+\.(memo|reference|metadata|hold)$)/;
 const MAX_DEPTH = 64;
 
 /** Returns a copy of `value` if it follows `rule`, which has the syntax of `RULES`. Throws InvalidContentError. */

@@ -68,6 +68,12 @@ export interface AccountsQuery {
   match?: string;
   /** Only accounts whose name contains this text, ignoring case and accents. A page can be empty although `next` is set */
   contains?: string;
+  /** Only accounts with at least this balance, which may be negative */
+  min_balance?: string;
+  /** Only accounts with at most this balance, which may be negative */
+  max_balance?: string;
+  /** Parameters such as `metadata.tier=gold`. Only accounts whose metadata has this string, number or boolean at this top-level key */
+  metadata?: Record<string, string | number | boolean>;
   /** The maximum number of items */
   limit?: number;
   /** The `next` cursor of the previous page */
@@ -151,6 +157,13 @@ export interface ChangedAccount {
   kind: "open" | "update";
   position: number;
   group?: GroupPlace;
+}
+
+/** The sum of balances in one currency. */
+export interface CurrencySum {
+  currency: string;
+  /** An exact decimal string, such as "19.99" */
+  balance: string;
 }
 
 export interface EntriesQuery {
@@ -764,6 +777,111 @@ export interface TransferWebhook {
   data: Transfer;
 }
 
+/** Rows as of block `read_index`. Pass `next` as `after` until `next` is null. While the node computes the sums, pages have no rows, and `scanned_index` and `scanned_accounts` report the progress. `sums` covers all accounts below the prefix, and is null in a flat list. */
+export interface TreePage {
+  rows: TreeRow[];
+  sums: TreeSum[] | null;
+  next: string | null;
+  /** The index of a block. The genesis block is 0 */
+  read_index: number;
+  /** The index of a block. The genesis block is 0 */
+  scanned_index: number;
+  scanned_accounts: number;
+  /** True if the period is selected by booking date and is entirely locked. Default: false */
+  locked?: boolean;
+  /** The last locked booking date at `read_index` */
+  locked_through?: string | null;
+}
+
+export interface TreeQuery {
+  /** The group to list, with its final `:`. In a flat list, any prefix */
+  prefix?: string;
+  /** `flat` lists every account, without groups */
+  layout?: "tree" | "flat";
+  /** The first booking date of the period */
+  from?: string;
+  /** The last booking date of the period */
+  to?: string;
+  /** As of this block. The node waits until it has it */
+  at_index?: number;
+  /** The maximum number of items */
+  limit?: number;
+  /** The `next` cursor of the previous page */
+  after?: string;
+  /** `linearizable` includes every write acknowledged before the request. `local` reads this node's applied state, which may be stale */
+  consistency?: "linearizable" | "local";
+  /** Wait until this block is applied. Pass the index of a receipt or a `read_index` to get read-your-writes and monotonic reads across nodes with consistency=local */
+  min_index?: number;
+}
+
+/** An account, or a group: the account `name`, if it exists, and all accounts below `name:`. */
+export interface TreeRow {
+  name: string;
+  is_group: boolean;
+  sums: TreeSum[];
+  own?: TreeSum | null;
+  /** Default: false */
+  closed?: boolean;
+  /** debits, all or null */
+  frozen?: string | null;
+}
+
+/** The sums over accounts of one currency. `positive` sums only the positive balances. `opening`, `money_in` and `money_out` are null unless the request names a period. */
+export interface TreeSum {
+  currency: string;
+  accounts: number;
+  /** An exact decimal string, such as "19.99" */
+  balance: string;
+  /** An exact decimal string, such as "19.99" */
+  held: string;
+  /** An exact decimal string, such as "19.99" */
+  positive: string;
+  /** An exact decimal string, such as "19.99" */
+  opening?: string | null;
+  /** An exact decimal string, such as "19.99" */
+  money_in?: string | null;
+  /** An exact decimal string, such as "19.99" */
+  money_out?: string | null;
+}
+
+/** Accounts as of block `read_index`, and the sums of their balances. All pages describe the same block. `sums` covers the accounts of this page. Over all accounts of the ledger, each sum is zero. */
+export interface TrialBalance {
+  accounts: Account[];
+  sums: CurrencySum[];
+  next: string | null;
+  /** The index of a block. The genesis block is 0 */
+  read_index: number;
+  /** True if the period is selected by booking date and is entirely locked. Default: false */
+  locked?: boolean;
+  /** The last locked booking date at `read_index` */
+  locked_through?: string | null;
+  /** Set if days were selected by recording time, and `by=date` may differ */
+  notice?: string;
+}
+
+export interface TrialBalanceQuery {
+  /** Only accounts whose name starts with this text */
+  prefix?: string;
+  /** Only accounts that match this pattern, such as `*:wallet`. `*` is one segment of a name, and a final `:**` is an account with all its children. A page can be empty although `next` is set */
+  match?: string;
+  /** Only accounts whose name contains this text, ignoring case and accents. A page can be empty although `next` is set */
+  contains?: string;
+  /** The maximum number of items */
+  limit?: number;
+  /** The `next` cursor of the previous page */
+  after?: string;
+  /** As of the end of a day such as 2026-12-20 (UTC), or an RFC 3339 time such as 2026-12-20T14:30:00Z */
+  at?: string;
+  /** As of this block. The node waits until it has it */
+  at_index?: number;
+  /** `time` selects by recording time. `date` selects by booking date, takes only days, and may scan all entries of the account */
+  by?: "time" | "date";
+  /** `linearizable` includes every write acknowledged before the request. `local` reads this node's applied state, which may be stale */
+  consistency?: "linearizable" | "local";
+  /** Wait until this block is applied. Pass the index of a receipt or a `read_index` to get read-your-writes and monotonic reads across nodes with consistency=local */
+  min_index?: number;
+}
+
 /** The fields that identify an operation. */
 export interface TruncatedData {
   /** The transaction's id */
@@ -792,7 +910,7 @@ export interface TruncatedWebhook {
 /** The type of each request field. */
 export const RULES = {
   AccountQuery: {"at?": "string", "at_index?": "integer", "by?": "string", "consistency?": "string", "min_index?": "integer"},
-  AccountsQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  AccountsQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "min_balance?": "string", "max_balance?": "string", "metadata?": "scalar{}", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   ActivityQuery: {"outcome?": "string", "account?": "string", "under?": "string", "metadata?": "scalar{}", "min_amount?": "string", "max_amount?": "string", "currency?": "string", "from?": "string", "to?": "string", "memo?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   AvailableBounds: {"min?": "string", "max?": "string"},
   EntriesQuery: {"from?": "string", "to?": "string", "by?": "string", "order?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
@@ -809,4 +927,6 @@ export const RULES = {
   ReadQuery: {"consistency?": "string", "min_index?": "integer"},
   ReferenceQuery: {"reference": "string", "follow_ups?": "string", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
   StatementQuery: {"from?": "string", "to?": "string", "by?": "string", "time_zone?": "string", "order?": "string", "at_index?": "integer", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  TreeQuery: {"prefix?": "string", "layout?": "string", "from?": "string", "to?": "string", "at_index?": "integer", "limit?": "integer", "after?": "string", "consistency?": "string", "min_index?": "integer"},
+  TrialBalanceQuery: {"prefix?": "string", "match?": "string", "contains?": "string", "limit?": "integer", "after?": "string", "at?": "string", "at_index?": "integer", "by?": "string", "consistency?": "string", "min_index?": "integer"},
 };

@@ -8,6 +8,7 @@ import { type Call, type CallOptions, type LedgerOptions, Nodes, type Request } 
 import { errorOf, expectMatch, Failure, kindOf } from "./problems.js";
 import { proveAccount, proveDecision } from "./proof_calls.js";
 import type * as proofs from "./proof_types.js";
+import { sumByCurrency } from "./sums.js";
 
 type With<Field extends keyof api.NewTransfer> = Required<Pick<api.NewTransfer, Field>>;
 /** A transfer has `postings`, or else a source, a target and an amount. */
@@ -26,6 +27,7 @@ export interface ListOptions extends CallOptions {
 type Page = { next: string | null; read_index: number };
 
 const BASE = "/api/v1/ledger/";
+const LARGEST_PAGE = 1_000;
 
 /** A client of one cluster. Create it once, and share it between concurrent calls. */
 export class Ledger {
@@ -137,7 +139,7 @@ export class Ledger {
     return this.#get(`groups/${idToUuid(id)}`, "ReadQuery", query, options, isMatch);
   }
 
-  /** Yields the accounts, sorted by name. */
+  /** Yields the accounts that match the filters, sorted by name. */
   async *accounts(query: api.AccountsQuery = {}, options?: CallOptions): AsyncGenerator<api.Account, void> {
     for await (const page of pages(query, (next) => this.accountsPage(next, options))) yield* page.accounts;
   }
@@ -165,6 +167,28 @@ export class Ledger {
     return this.#get(`accounts/${pathSegment(account)}/statement`, "StatementQuery", query, options, isMatch);
   }
 
+  /** Returns the accounts of all pages as of one block, and the exact sums of their balances per currency. */
+  async trialBalance(query: api.TrialBalanceQuery = {}, options?: CallOptions): Promise<api.TrialBalance> {
+    const all: api.TrialBalance[] = [];
+    const first = { limit: LARGEST_PAGE, ...checked(query, "TrialBalanceQuery", "query") };
+    for await (const page of pages(first, (next) => this.trialBalancePage(next, options))) all.push(page);
+    return { ...all[0], accounts: all.flatMap((page) => page.accounts), sums: sumByCurrency(all.flatMap((page) => page.sums)), next: null };
+  }
+
+  /** Returns one page of a trial balance. Its `sums` cover only that page. */
+  async trialBalancePage(query: api.TrialBalanceQuery = {}, options?: CallOptions): Promise<api.TrialBalance> {
+    return this.#get("trial-balance", "TrialBalanceQuery", query, options, (page: api.TrialBalance) => page.accounts && page.sums);
+  }
+
+  /** Yields the pages of the group `prefix`, such as "customers:", as of one block. Pages have no rows while the node computes the sums. */
+  accountTree(query: api.TreeQuery = {}, options?: CallOptions): AsyncGenerator<api.TreePage, void> {
+    return pages(query, (next) => this.accountTreePage(next, options));
+  }
+
+  async accountTreePage(query: api.TreeQuery = {}, options?: CallOptions): Promise<api.TreePage> {
+    return this.#get("account-tree", "TreeQuery", query, options, (page: api.TreePage) => page.rows && page.scanned_index !== undefined);
+  }
+
   /** Yields the transfers that match the filters, newest first. */
   activity(query: api.ActivityQuery = {}, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
     return transfers(query, (next) => this.activityPage(next, options));
@@ -174,7 +198,7 @@ export class Ledger {
     return this.#get("activity", "ActivityQuery", query, options, hasTransfers);
   }
 
-  /** Yields the transfers with a reference, oldest first, each followed by its follow-ups. */
+  /** Yields the transfers with a reference, oldest first, and the follow-ups that inherit it. `follow_ups: "all"` adds the other follow-ups. */
   findTransfers(query: api.ReferenceQuery, options?: CallOptions): AsyncGenerator<api.Transfer, void> {
     return transfers(query, (next) => this.findTransfersPage(next, options));
   }

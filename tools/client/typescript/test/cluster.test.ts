@@ -65,6 +65,47 @@ test("activity is filtered by metadata, amount and memo", async () => {
   await assert.rejects(find({ metadata: { invoice: undefined as never } }), client.InvalidContentError);
 });
 
+test("a lookup finds a returned payout, whose lines have the held amount", async () => {
+  const [ada] = await open("payout");
+  const hold = await ledger.transfer({ ...pay(ada, "bank", "60.00"), hold_s: 600, reference: "payout-1" });
+  const capture = await ledger.capture({ original: hold.id, amount: "50.00", reference: "bank-7731" });
+  await ledger.reverse({ original: capture.id });
+  const kinds = async (follow_ups?: "all") => (await all(ledger.findTransfers({ reference: "payout-1", follow_ups, limit: 1 }))).map(({ kind }) => kind);
+  assert.deepEqual([await kinds(), await kinds("all")], [["hold"], ["hold", "capture", "reverse"]]);
+  assert.deepEqual([hold.postings[0], ...capture.released!].map(({ balance, held }) => [balance, held]), [["100.00", "60.00"], ["50.00", "0.00"]]);
+});
+
+test("accounts are filtered by balance and metadata", async () => {
+  for (const name of "abc") await ledger.openAccount({ account: `state:${name}`, currency, floor: "none", metadata: { "a&b": name !== "b" } });
+  await ledger.transfer(pay("state:c", "state:b", "0.01"));
+  const find = async (query: client.AccountsQuery) => (await all(ledger.accounts({ prefix: "state:", limit: 1, ...query }))).map(({ account }) => account);
+  assert.deepEqual(await find({ max_balance: "-0.01" }), ["state:c"]);
+  assert.deepEqual(await find({ min_balance: "0", metadata: { "a&b": true } }), ["state:a"]);
+  await assert.rejects(find({ min_balance: "1,5" }), { name: "RejectedError", message: /min_balance/ });
+  for (const name of ["min_balance", "max_balance", "metadata"]) await assert.rejects(find({ [name]: undefined }), client.InvalidContentError);
+});
+
+test("a trial balance and a tree have exact sums at one block", async () => {
+  const large = "90071992547409931";
+  const balances = [["JPY", 0, large], ["EUR", 2, `-${large}.25`], ["EUR", 8, "0.00000001"], ["JPY", 0, "-2"], ["EUR", 2, large]] as const;
+  let at_index = 0;
+  for (const [place, [currency, decimals, amount]] of balances.entries()) {
+    const names = [`sums-other:${place}`, `sums:${place}:cash`];
+    for (const account of names) await ledger.openAccount({ account, currency, decimals, floor: "none" });
+    const [from, to] = amount.startsWith("-") ? names.reverse() : names;
+    at_index = (await ledger.transfer({ from, to, currency, amount: amount.replace("-", "") })).index;
+  }
+  await ledger.transfer(pay("sums-other:4", "sums:4:cash", "7.00"));
+  const query = { prefix: "sums:", at_index };
+  const joined = await ledger.trialBalance({ ...query, limit: 1 });
+  assert.deepEqual(joined.sums, [{ currency, balance: "-0.24999999" }, { currency: "JPY", balance: "90071992547409929" }]);
+  assert.deepEqual(joined, await ledger.trialBalancePage(query));
+  assert.deepEqual((await ledger.trialBalance({ prefix: "sums" })).sums.map(({ balance }) => balance), ["0.00000000", "0"]);
+  const tree = await all(ledger.accountTree({ ...query, limit: 2 }));
+  assert.deepEqual(tree.flatMap(({ rows }) => rows.map(({ sums }) => sums[0].balance)), joined.accounts.map(({ balance }) => balance));
+  await assert.rejects(ledger.trialBalance({ prefix: undefined }), client.InvalidContentError);
+});
+
 test("any account name survives the path", async () => {
   for (const account of ["a/b?c#d", "a+b %41", "zoë"]) {
     await ledger.openAccount({ account, currency });

@@ -1,0 +1,50 @@
+"""Compares the metadata of transfers and accounts with the values in a query."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from bitnexus.consensus.payload import DECODE_ERRORS
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from bitnexus.consensus.accounts.results import Decision
+
+_METADATA_DECODER: Final = msgspec.msgpack.Decoder()
+
+_Scalar = tuple[bool, str | float]
+"""A metadata value after a flag for booleans, because Python takes True for 1."""
+
+
+class MetadataFilter:
+    """The strings, numbers or booleans that metadata must have at its top-level keys."""
+
+    def __init__(self, alternatives: Mapping[str, Sequence[str]]) -> None:
+        self._wanted = {key: _scalars(texts) for key, texts in alternatives.items()}
+
+    def matches(self, *decisions: Decision) -> bool:
+        """Return True if each key has a wanted value in the metadata of any of the decisions."""
+        decoded = (_METADATA_DECODER.decode(one.operation.payload) for one in decisions)
+        objects = [one for one in decoded if isinstance(one, dict)]
+        return all(
+            any(_scalar(one.get(key)) in wanted for one in objects)
+            for key, wanted in self._wanted.items()
+        )
+
+
+def _scalars(texts: Sequence[str]) -> set[_Scalar | None]:
+    """Return the values that the texts stand for: each text, and its number or boolean."""
+    values: list[object] = [*texts]
+    for text in texts:
+        if text == text.strip():
+            with suppress(*DECODE_ERRORS):
+                values.append(msgspec.json.decode(text, type=bool | int | float))
+    return set(map(_scalar, values))
+
+
+def _scalar(value: object) -> _Scalar | None:
+    return (isinstance(value, bool), value) if isinstance(value, str | int | float) else None
