@@ -36,6 +36,7 @@ from bitnexus.cluster.new.directories import (
 from bitnexus.cluster.new.joining import RequestedNode, place_node
 from bitnexus.cluster.new.machines import check_name, checked_host, plan_machines
 from bitnexus.cluster.new.settings import INDIRECT_PREFIXES, inherited_settings
+from bitnexus.cluster.new.tokens import access_for_new_node
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
@@ -209,7 +210,8 @@ def add(directory: DirectoryArgument, *, options: AddedNode) -> None:
     """Create the directory for a node that joins the running cluster, and print the next steps.
 
     The node gets the shared settings of the running members. With the name or the
-    address of a member that is down, it becomes that member's replacement.
+    address of a member that is down, it becomes that member's replacement. If administrator.token
+    is missing or rejected, the command uses BITNEXUS_TOKEN.
     """
     requested = RequestedNode(
         host=checked_host(options.node),
@@ -220,7 +222,7 @@ def add(directory: DirectoryArgument, *, options: AddedNode) -> None:
     check_postgres(options.postgres)
     authority = load_authority(directory, options.ca_key)
     source = None if options.from_backup is None else open_source(options.from_backup)
-    cluster, machine, lost = place_node(directory, requested, source)
+    cluster, machine, lost, running_access = place_node(directory, requested, source)
     assert cluster.status is not None, "a running node introduced the cluster"
     given = {} if options.postgres is None else {"postgres_dsn": options.postgres}
     settings, missing = inherited_settings(cluster.status, given, directory)
@@ -232,7 +234,16 @@ def add(directory: DirectoryArgument, *, options: AddedNode) -> None:
         others = tuple(one for one in cluster.invitation.members if one != lost)
         cluster = replace(cluster, invitation=replace(cluster.invitation, members=others))
     refuse_taken(new, cluster.invitation)
-    add_node(directory, machine, cluster, authority=authority, settings=settings, source=source)
+    access = access_for_new_node(directory, running_access)
+    add_node(
+        directory,
+        machine,
+        cluster,
+        authority=authority,
+        access=access,
+        settings=settings,
+        source=source,
+    )
     for warning in missing:
         warn(f"{machine.name} {warning} in {new.data_dir / NODE_FILE}")
     if options.as_json:

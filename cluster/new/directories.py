@@ -176,6 +176,7 @@ def add_node(
     cluster: Introduction,
     *,
     authority: Authority,
+    access: str,
     settings: Mapping[str, object],
     source: Source | None = None,
 ) -> Member:
@@ -188,7 +189,6 @@ def add_node(
     """
     place = directory / machine.name
     with _staged(place, _NODE_FILES) as building:
-        access = (directory / ACCESS_FILE).read_text(encoding="utf-8")
         files = NodeFiles(
             authority=authority,
             access=access,

@@ -19,6 +19,7 @@ from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE
 from bitnexus.cluster.cli.restore import refuse_other_cluster
 from bitnexus.cluster.new.directories import CA_FILE, TOKEN_FILE, known_addresses
 from bitnexus.cluster.new.machines import default_ports, plan_machines
+from bitnexus.cluster.new.tokens import read_running_access
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.outcomes import MemberState
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from bitnexus.cluster.cli.restore import Source
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
+    from bitnexus.node.protocol.access_file import AccessFile
 
 SILENCE_WAIT_S: Final = 5.0
 """The time within which the cluster reports a member that has just failed as silent."""
@@ -51,19 +53,19 @@ class RequestedNode:
 
 def place_node(
     directory: Path, requested: RequestedNode, source: Source | None
-) -> tuple[Introduction, Machine, Member | None]:
-    """Return the cluster, the new node's name and addresses, and the lost member that it replaces.
+) -> tuple[Introduction, Machine, Member | None, AccessFile | None]:
+    """Return the cluster, the new node's place, the member that it replaces, and the tokens in use.
 
     Raises:
         CommandError: no node responds, or the name or the address belongs to a running member.
     """
-    cluster = _ask_cluster(directory, source)
+    cluster, access = _ask_cluster(directory, source)
     lost = _addressed_member(requested, cluster.invitation.members)
     deadline_s = time.monotonic() + SILENCE_WAIT_S
     while lost is not None and not _is_silent(lost, cluster):
         if time.monotonic() < deadline_s:
             time.sleep(_POLL_S)
-            cluster = _ask_cluster(directory, source)
+            cluster, access = _ask_cluster(directory, source)
         elif lost.name == requested.name or requested.peer_ports:
             raise CommandError(
                 f"{lost.name} at {lost.peer} is a running member. Choose another name and address. "
@@ -80,7 +82,7 @@ def place_node(
         peer_ports=requested.peer_ports or [peer_port],
         http_ports=requested.http_ports or [http_port],
     )
-    return cluster, machine, lost
+    return cluster, machine, lost, access
 
 
 def _addressed_member(requested: RequestedNode, members: Sequence[Member]) -> Member | None:
@@ -111,8 +113,27 @@ def _default_name(directory: Path, members: Sequence[Member], lost: Member | Non
     return next(name for name in names if name not in taken and not (directory / name).exists())
 
 
-def _ask_cluster(directory: Path, source: Source | None) -> Introduction:
-    """Fetch the members as the administrator, from a node whose chain contains `source`.
+def _ask_cluster(directory: Path, source: Source | None) -> tuple[Introduction, AccessFile | None]:
+    """Query the cluster with the directory's token, or else with BITNEXUS_TOKEN.
+
+    The file comes first, because the variable may hold a weaker token, or that of another cluster.
+    """
+    file, personal = directory / TOKEN_FILE, os.environ.get(TOKEN_VARIABLE, "")
+    if file.exists() or not personal:
+        with naming(file):
+            token = file.read_text(encoding="utf-8").strip()
+        try:
+            return _ask_with(token, directory, source)
+        except CommandError as error:
+            if error.exit_code != ExitCode.NOT_ALLOWED or personal in {"", token}:
+                raise
+    return _ask_with(personal, directory, source)
+
+
+def _ask_with(
+    token: str, directory: Path, source: Source | None
+) -> tuple[Introduction, AccessFile | None]:
+    """Fetch the members and the access file's summary from a node whose chain contains `source`.
 
     A node that has a leader is preferred, because the view of a removed or isolated node is stale.
     """
@@ -121,7 +142,7 @@ def _ask_cluster(directory: Path, source: Source | None) -> Introduction:
         refuse_other_cluster(source, cluster_id(genesis))
     responses: dict[str, Introduction] = {}
     failure = None
-    with _as_administrator(directory):
+    with _as_administrator(directory, token):
         for address in sorted({one.http for one in genesis.members} | known_addresses(directory)):
             url = f"https://{address}"
             try:
@@ -139,15 +160,12 @@ def _ask_cluster(directory: Path, source: Source | None) -> Introduction:
         url, cluster = responses.popitem()
         if source is not None:
             refuse_other_chain(url, source.head)
-    return cluster
+        return cluster, read_running_access(url, timeout_s=_REQUEST_TIMEOUT_S)
 
 
 @contextmanager
-def _as_administrator(directory: Path) -> Iterator[None]:
+def _as_administrator(directory: Path, token: str) -> Iterator[None]:
     """Temporarily set the token and CA variables as the cluster's client.sh does."""
-    file = directory / TOKEN_FILE
-    with naming(file):
-        token = file.read_text(encoding="utf-8").strip()
     ours = {TOKEN_VARIABLE: token, _TRUST_VARIABLE: str(directory / CA_FILE)}
     before = {name: os.environ.get(name) for name in ours}
     os.environ.update(ours)

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Annotated, Final
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import transaction_ids
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.keys.access import ANYBODY, ApiClient, Users
+from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.json_types import Shape
 from bitnexus.node.protocol.outcomes import ReceiptStatus, TransactionState
@@ -139,16 +140,19 @@ class Access(Shape, frozen=True, kw_only=True):
     users: Annotated[
         list[str], Meta(description="User ids, or prefixes ending in *. Empty means all users")
     ]
+    file: AccessFile | UnsetType = UNSET
 
 
-def read_access(_api: ApiContext, request: ApiRequest) -> Reply:
+def read_access(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the name, rights and user scope of the request's token."""
     client = request.client
     is_guarded = client is not ANYBODY
+    file = api.access_file() if Right.ADMINISTER in client.rights else None
     access = Access(
         guarded=is_guarded,
         name=client.name if is_guarded else None,
         may=[right for right in _SHOWN_RIGHTS if right in client.may],
         users=[] if client.users is None else client.users.patterns,
+        file=file or UNSET,
     )
     return json_reply(_OK, access)

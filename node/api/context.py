@@ -21,6 +21,7 @@ from bitnexus.node.system.limits.step_limiter import StepLimiter
 if TYPE_CHECKING:
     from bitnexus.node.api.events import EventFeed
     from bitnexus.node.api.explorer import Explorer
+    from bitnexus.node.protocol.access_file import AccessFile
     from bitnexus.node.runtime.node import Node
 
 __all__ = ["ApiContext", "ApiRequest", "Handler"]
@@ -35,6 +36,7 @@ class ApiContext:
     openapi: bytes
     events: EventFeed
     more_metrics: Callable[[], Mapping[str, int]] = dict
+    access_file: Callable[[], AccessFile | None] = lambda: None
     counts: Counter[int] = field(default_factory=Counter)
     """The number of responses by status code."""
     bodies: BodyDecodeLimiter = field(default_factory=BodyDecodeLimiter)

@@ -161,8 +161,9 @@ async def _traced(
     """Await a submit, and record it in the request's trace and in the audit log."""
     trace = request.trace
     trace.submit(raws[0])
+    sender = Sender(request.client.name, trace.ids)
     try:
-        return await audited(submit, node, Sender(request.client.name, trace.ids), raws, writes)
+        return await audited(submit, node, sender, raws, writes, is_requested=trace.is_audited)
     finally:
         trace.settle()
 

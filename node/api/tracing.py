@@ -50,6 +50,8 @@ class RequestTrace(msgspec.Struct, gc=False):
     open_submits: int = 0
     has_denied_item: bool = False
     """True if the response is a list in which an item has the status 403."""
+    is_audited: bool = False
+    """True if the client has requested audit lines for its account operations."""
 
     @property
     def ids(self) -> dict[str, str]:

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 TYPE_PREFIX: Final = "urn:bitnexus:problem:"
+AUDIT_HEADER: Final = "bitnexus-audit"
+"""The request header that adds the request's account operations to the audit log."""
 CLUSTER_ID_HEADER: Final = "bitnexus-cluster-id"
 """The request header for the expected cluster id. A node rejects the request on a mismatch."""
 INCARNATION_HEADER: Final = "bitnexus-incarnation"

@@ -111,19 +111,24 @@ def audited(
     sender: Sender,
     raws: Sequence[bytes],
     writes: Sequence[Write] = (),
+    *,
+    is_requested: bool,
 ) -> Awaitable[list[Outcome]]:
     """Add logging to the `submit` of `raws`. `writes` describes them, unless they are records."""
-    if not (places := audited_places(node, len(raws), writes)):
+    if not (places := audited_places(node, writes, [is_requested] * len(raws))):
         return submit
     return AuditedSubmit(node, dict.fromkeys(places, sender), raws, writes).follow(submit)
 
 
-def audited_places(node: Node, count: int, writes: Sequence[Write]) -> Sequence[int]:
-    """Return the positions to log among `count` transactions. `writes` is empty for records."""
+def audited_places(node: Node, writes: Sequence[Write], requested: Sequence[bool]) -> Sequence[int]:
+    """Return the positions of the transactions to log. `writes` is empty for records.
+
+    `requested` states for each transaction whether its request has the audit header.
+    """
     places: Sequence[int] = (
-        range(count)
+        range(len(requested))
         if node.config.audit_all_writes
-        else [place for place, one in enumerate(writes) if one.kind in _ALWAYS_LOGGED]
+        else [at for at, one in enumerate(writes) if requested[at] or one.kind in _ALWAYS_LOGGED]
     )
     is_logged = places and (current_queue() or _embedded_log.isEnabledFor(logging.INFO))
     return places if is_logged else ()

@@ -52,7 +52,7 @@ export async function fetchText(path, { query = {}, body, timeoutMs = TIMEOUT_MS
   const headers = { "X-Requested-With": "XMLHttpRequest" };
   const sentToken = token;
   if (sentToken) headers.Authorization = `Bearer ${sentToken}`;
-  if (body !== undefined) headers["Content-Type"] = "application/json";
+  if (body !== undefined) Object.assign(headers, { "Content-Type": "application/json", "BitNexus-Audit": "true" });
   const signal = AbortSignal.timeout(timeoutMs);
   let response;
   let text;

@@ -11,7 +11,9 @@ from bitnexus.cluster.cli.files import read_genesis
 from bitnexus.cluster.cli.init import Introduction
 from bitnexus.cluster.new import joining
 from bitnexus.node.config import NodeConfig, load_config
+from bitnexus.node.keys.access import clients_digest, load_clients
 from bitnexus.node.process.errors import ExitCode
+from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.protocol.shapes import MemberState
 from bitnexus.node.recovery.bootstrap import Invitation
 from bitnexus.node.runtime.shared_settings import (
@@ -68,6 +70,9 @@ def make(tmp_path, monkeypatch):
             return Introduction(genesis, Invitation(bytes(32), 0, genesis.members), status)
 
         monkeypatch.setattr(joining, "introduce", introduce)
+        digest = clients_digest(load_clients(tmp_path / "access.toml")).hex()
+        access = AccessFile(digest=digest, revoked=[])
+        monkeypatch.setattr(joining, "read_running_access", lambda *_, **__: access)
 
     return make
 

@@ -266,6 +266,7 @@ class HttpConnection(asyncio.Protocol):
             return 0
         self._cors = head.sender.cors
         self._traced_head, self.trace = head, begin_trace(head.request_id, head.trace_id)
+        self.trace.is_audited = head.sender.is_audited
         fields, start = head.sender.fields, len(head.text)
         end = start + fields.body_bytes
         if end <= len(data) and not fields.is_chunked:

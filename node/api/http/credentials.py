@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from bitnexus.node.api.http.tls import tls_context
 from bitnexus.node.config import ConfigError
-from bitnexus.node.keys.access import changes_between, clients_digest, load_clients
+from bitnexus.node.keys.access import changes_between, clients_digest, load_clients, revocations
 from bitnexus.node.keys.file_modes import open_files, refuse_world_writable
+from bitnexus.node.protocol.access_file import AccessFile
+from bitnexus.node.system.files.text import TextFileError, read_text
 from bitnexus.node.system.log import get_logger
 from bitnexus.node.system.printable import printable
 
@@ -37,6 +39,9 @@ class Credentials:
         access, certificate, key = config.access_file, config.tls_certificate, config.tls_key
         self._clients = _WatchedFiles(
             lambda: None if access is None else read_clients(access), access
+        )
+        self._revoked = _WatchedFiles(
+            lambda: [] if access is None else _read_revoked(access), access
         )
         self._now_s = now_s
         self.clients = self._clients.value
@@ -62,6 +67,13 @@ class Credentials:
         return self._tls.value
 
     @property
+    def access_file(self) -> AccessFile | None:
+        """The summary of the loaded access file, or None if authentication is off."""
+        if self.clients is None:
+            return None
+        return AccessFile(digest=self.access_digest.hex(), revoked=self._revoked.value)
+
+    @property
     def alarm(self) -> str | None:
         """The ACCESS alarm for unusable files and unsafe file permissions, or None."""
         faults = [one for one in (self._clients.fault, self._tls.fault) if one is not None]
@@ -78,6 +90,7 @@ class Credentials:
         is_renewed = self._clients.refresh()
         if is_renewed and (clients := self._clients.value) is not None:
             self.clients, self.access_digest = clients, clients_digest(clients)
+            self._revoked.refresh()
             changes = changes_between(before, clients)
             _log.info("credentials_renewed", clients=len(clients), **changes)
         return self._drop_expired() or is_renewed
@@ -127,6 +140,14 @@ class _WatchedFiles(Generic[_Value]):
     def _stamps(self) -> list[tuple[int, int, int] | None]:
         """Return the inode, ctime and size of each file, to detect changes."""
         return [_stamp(file) for file in self._files]
+
+
+def _read_revoked(file: Path) -> list[str]:
+    """Return the digests that an access file marks as revoked, in hex. Raises ConfigError."""
+    try:
+        return sorted(digest.hex() for digest in revocations(read_text(file)))
+    except (OSError, TextFileError) as error:
+        raise ConfigError(file=file, key="", detail=str(error)) from error
 
 
 def read_clients(file: Path) -> Mapping[bytes, ApiClient]:

@@ -226,9 +226,11 @@ class SubmitJob(BatchJob):
             return
         self._callers += self._connections
         self._applied_index = node.applied_index
+        requested = []
         for connection, transaction in zip(self._connections, transactions, strict=True):
             connection.trace.submit(transaction)
-        if slots := audited_places(node, len(transactions), writes):
+            requested.append(connection.trace.is_audited)
+        if slots := audited_places(node, writes, requested):
             senders = {
                 slot: Sender(self._clients[slot].name, self._connections[slot].trace.ids)
                 for slot in slots

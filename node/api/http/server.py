@@ -96,6 +96,7 @@ class HttpServer:
             scheme="http" if self._tls() is None else "https",
             on_fault=on_fault,
             more_metrics=lambda: {**more_metrics(), **self._metrics()},
+            access_file=lambda: None if credentials is None else credentials.access_file,
             # Event streams must leave connections free for submits.
             max_streams=min(max_streams, self._max_connections // 2),
             leader_timeout_s=leader_timeout_s,

@@ -64,6 +64,7 @@ from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
 from bitnexus.node.keys.access import ANYBODY, ApiClient
 from bitnexus.node.protocol.batch_limits import MAX_BODY_BYTES
 from bitnexus.node.protocol.problem_kinds import (
+    AUDIT_HEADER,
     CLUSTER_ID_HEADER,
     INCARNATION_HEADER,
     INCARNATIONS_HEADER,
@@ -79,6 +80,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.http.authentication import Authentication
     from bitnexus.node.api.routes import Route
     from bitnexus.node.api.tracing import RequestTrace
+    from bitnexus.node.protocol.access_file import AccessFile
     from bitnexus.node.runtime.node import Node
 
 API_VERSION: Final = "1.0.0"
@@ -97,6 +99,7 @@ _MAX_REMEMBERED_BYTES: Final = 2048
 _LINE_END: Final = b"\r\n"
 _NO_BODY: Final = error_reply(fault_error(ProblemKind.INVALID_REQUEST, "body", "must be empty"))
 _CLUSTER_ID: Final = CLUSTER_ID_HEADER.encode("ascii")
+_AUDIT: Final = AUDIT_HEADER.encode("ascii")
 _INCARNATION: Final = INCARNATION_HEADER.encode("ascii")
 _OTHER_CLUSTER: Final = error_reply(
     fault_error(
@@ -126,6 +129,8 @@ class RequestContext(msgspec.Struct, frozen=True):
     """The encoded CORS header fields for the response."""
     mismatch: Reply | None
     """The error response if the request names another cluster or another incarnation."""
+    is_audited: bool
+    """True if the request has a `BitNexus-Audit` header."""
 
 
 class RequestHead(msgspec.Struct, frozen=True):
@@ -175,6 +180,7 @@ class Service:
         scheme: str = "http",
         on_fault: Callable[[BaseException], None] | None = None,
         more_metrics: Callable[[], Mapping[str, int]] = dict,
+        access_file: Callable[[], AccessFile | None] = lambda: None,
         max_streams: int = DEFAULT_STREAMS,
         leader_timeout_s: float = LEADER_TIMEOUT_S,
         cors_origins: Iterable[str] = (),
@@ -186,7 +192,9 @@ class Service:
         """
         if api is None:
             feed = EventFeed(node, max_streams=max_streams, leader_timeout_s=leader_timeout_s)
-            api = ApiContext(node, _explorer(), _openapi_document(), feed, more_metrics)
+            api = ApiContext(
+                node, _explorer(), _openapi_document(), feed, more_metrics, access_file
+            )
         self.api = api
         self.connections: set[ServedConnection] = set()
         self.admitted = Admission(max_connections)
@@ -358,8 +366,9 @@ class Service:
         has_key = bool(fields.values(IDEMPOTENCY_KEY))
         rejection = self._authentication.host_rejection(fields)
         cors = self._cors.response_fields(fields)
+        is_audited = bool(fields.values(_AUDIT))
         return RequestContext(
-            fields, client, rejection, name, has_key, cors, self._mismatch(fields)
+            fields, client, rejection, name, has_key, cors, self._mismatch(fields), is_audited
         )
 
     def _mismatch(self, fields: HeaderFields) -> Reply | None:

@@ -196,6 +196,33 @@ async def test_every_write_is_logged_only_with_the_option(books, request, caplog
     assert kinds == re.findall(r"write_made client=admin operation=(\w+)", caplog.text)
 
 
+@pytest.mark.parametrize("token", ["admin", "ada"])
+async def test_header_adds_each_account_operation_to_the_log(books, logged, token):
+    _, ada, shop = await books.open()
+    one, headers = pay(ada, shop, "1"), {"BitNexus-Audit": "true"}
+    for path, body in (
+        ("transfers", one),
+        ("transfers/batch", {"transfers": [one]}),
+        ("operations", {"operations": [{"transfer": one}] * 2, "atomic": True}),
+        ("transfers", one | {"hold_s": 600}),
+    ):
+        await books.post(path, body, token=token)
+        last = await books.post(path, body, token=token, headers=headers)
+    await books.post(f"transfers/{last.json()['id']}/capture", {}, token="shop", headers=headers)
+    await books.post("transactions", {"user_id": ada, "kind": "k", "payload": 1}, headers=headers)
+    made = [line for line in logged("event client operation") if "asked" not in line]
+    assert [*[f"write_made {token} transfer"] * 5, "write_made shop capture"] == made
+
+
+async def test_header_applies_only_to_its_own_transfer_in_a_shared_submit(books, logged):
+    _, ada, shop = await books.open()
+    writes = Writes(books)
+    senders = [writes.send(pay(ada, shop, amount, id=f"shared-{amount}")) for amount in "x123"]
+    senders[2].trace.is_audited = True
+    await senders[2].reply
+    assert ["shared-2"] * 2 == logged("text_id")
+
+
 @pytest.mark.usefixtures("all_writes")
 async def test_transfers_that_share_a_submit_keep_their_senders(books, logged):
     _, ada, shop = await books.open()

@@ -1,0 +1,90 @@
+"""Gives an added or restored node the cluster directory's tokens, without any revoked token."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from bitnexus.cluster.cli.access_merge import describe_changes
+from bitnexus.cluster.cli.calls import call
+from bitnexus.cluster.cli.files import naming, read_genesis, reading
+from bitnexus.cluster.cli.output import warn
+from bitnexus.cluster.new.directories import ACCESS_FILE, CLIENT_SCRIPT
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.config import GENESIS_FILE
+from bitnexus.node.keys.access import clients_digest, parse_clients, revocations, revoke
+from bitnexus.node.protocol.access_file import AccessFile
+from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.node.system.files.text import read_text
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.config import NodeConfig
+
+
+class _Access(msgspec.Struct, frozen=True):
+    file: AccessFile | None = None
+
+
+def read_running_access(url: str, *, timeout_s: float) -> AccessFile | None:
+    """Return the summary of a node's access file, or None if the node does not report it."""
+
+    async def read(ledger: LedgerClient) -> _Access:
+        try:
+            return await ledger._get("/api/v1/access", _Access, {})  # noqa: SLF001 - no public method
+        except NotFoundError:  # a node of version 0.1
+            return _Access()
+
+    return call([url], read, timeout_s=timeout_s).file
+
+
+def access_for_new_node(directory: Path, running: AccessFile | None) -> str:
+    """Return the access file of a new node, and warn if the cluster directory may be outdated."""
+    file = directory / ACCESS_FILE
+    with reading(file):
+        local = read_text(file)
+    revoked = revocations(local).union(map(bytes.fromhex, running.revoked if running else ()))
+    text = revoke(local, revoked, file)
+    for change in describe_changes(local, text):
+        warn(f"{file} still lists a revoked token: {change} from the new node's copy")
+    if running is None:
+        warn(
+            f"check that {file} lists no revoked token. Only members newer than 0.7 report their "
+            "revocations, and only to a token with the right to administer"
+        )
+    elif running.digest != clients_digest(parse_clients(text, file)).hex():
+        warn(
+            f"{file} has other tokens or rights than the running cluster. Before you start the "
+            f"new node, replace its {ACCESS_FILE} with the file of a running node"
+        )
+    return text
+
+
+def update_restored_access(config: NodeConfig) -> None:
+    """Replace the access file of a node in a cluster directory, which dates from its creation."""
+    data_dir = config.data_dir.resolve()
+    own, current = data_dir / ACCESS_FILE, data_dir.parent / ACCESS_FILE
+    genesis = current.with_name(GENESIS_FILE)
+    if config.access_file is None:
+        return
+    if not (
+        config.access_file.resolve() == own
+        and all(
+            file.is_file() for file in (own, current, genesis, current.with_name(CLIENT_SCRIPT))
+        )
+        and read_genesis(genesis) == read_genesis(config.genesis_file)
+    ):
+        warn(f"before you start the node, check that {config.access_file} lists no revoked token")
+        return
+    with reading(own):
+        before = read_text(own)
+    with reading(current):
+        text = read_text(current)
+    text = revoke(text, revocations(text) | revocations(before), current)
+    with naming(own):
+        write_atomically(own, text)
+    if changes := describe_changes(before, text):
+        warn(f"{own} now has the tokens of {current}: {'; '.join(changes)}")

@@ -1,0 +1,74 @@
+"""Two administrators of a real node, after the shared token was revoked."""
+
+import shutil
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from bitnexus.node.keys.access import load_clients
+from bitnexus.node.process.errors import ExitCode
+from tests.node.cli_stage import run
+from tests.node.real_nodes import free_ports
+
+pytestmark = pytest.mark.cluster
+COPY = "--file ada/access.toml --copy-to machine/access.toml"
+
+
+def command(line, code=0, token=""):
+    result = run(*line.split(), env={"BITNEXUS_TOKEN": token})
+    assert code == result.code, result.stderr
+    return result
+
+
+def names(directory):
+    return [client.name for client in load_clients(Path(directory, "access.toml")).values()]
+
+
+@contextmanager
+def running(directory):
+    with subprocess.Popen([sys.executable, "-m", "bitnexus.node", "--data-dir", directory]) as node:
+        try:
+            command(f"node wait --data-dir {directory}")
+            yield
+        finally:
+            node.terminate()
+
+
+@pytest.fixture
+def tokens(tmp_path, monkeypatch):
+    """Creates the cluster directories ada and bob, and returns the shared and a personal token."""
+    monkeypatch.chdir(tmp_path)
+    peer, http = free_ports(2)
+    command(f"cluster new ada --nodes 127.0.0.1 --peer-port {peer} --http-port {http}")
+    monkeypatch.setenv("BITNEXUS_NODES", f"https://127.0.0.1:{http}")
+    monkeypatch.setenv("SSL_CERT_FILE", "ada/ca.crt")
+    shutil.copytree("ada/node1", "machine")
+    Path("ada/node1/identity.key.unused").unlink()
+    personal = command(f"token new ops --may read --may administer --json {COPY}").document["token"]
+    shutil.copytree("ada", "bob")
+    return Path("ada/administrator.token").read_text().strip(), personal
+
+
+def test_node_from_an_older_directory_gets_no_revoked_token(tokens):
+    shared, personal = tokens
+    peer, http = free_ports(2)
+    add = f"cluster add --node 127.0.0.1 --peer-port {peer} --http-port {http}"
+    with running("machine"):
+        assert "" == command(f"{add} ada", token=personal[::-1]).stderr
+        reader = command(f"token new reader --may read --json {COPY}").document["token"]
+        command(f"token remove administrator {COPY}")
+        deadline_s = time.monotonic() + 60
+        while run("member", "list", env={"BITNEXUS_TOKEN": shared}).code == 0:
+            assert time.monotonic() < deadline_s
+        command(f"{add} bob", ExitCode.NOT_ALLOWED)
+        warnings = command(f"{add} bob", token=personal).stderr
+        assert ["ops"] == names("bob/node2")
+        assert "removed administrator" in warnings
+        assert "other tokens or rights than the running cluster" in warnings
+        Path("ada/administrator.token").unlink()
+        assert "" == command(f"{add} ada", token=personal).stderr
+        assert "lists no revoked token" in command(f"{add} bob", token=reader).stderr
