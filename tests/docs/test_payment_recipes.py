@@ -180,7 +180,7 @@ def test_a_rolling_limit_frees_each_payment_after_a_day(memory_ledger):
     def pay(amount):
         with memory_ledger.atomic() as group:
             group.transfer("ada:wallet", "shop", amount, "EUR")
-            group.transfer("ada:daily", "bank", amount, "EUR", hold_s=DAY_S)
+            group.transfer("limits:ada", "bank", amount, "EUR", hold_s=DAY_S)
 
     application = Application(memory_ledger, "Rolling spending limit")
     application.run()
@@ -193,6 +193,12 @@ def test_a_rolling_limit_frees_each_payment_after_a_day(memory_ledger):
     assert books == application.books()
     assert "insufficient_funds" == reason_of(pay, "20.01")
     pay("20.00")
+
+
+def test_a_payment_within_a_rolling_limit_appears_once_in_the_feed(memory_ledger):
+    Application(memory_ledger, "Rolling spending limit").run()["pay_within_limit"]("lunch", "7.00")
+    memory_ledger.advance(seconds=DAY_S + 1)
+    assert memory_ledger.get_transfer("lunch") == next(memory_ledger.activity(under="ada"))
 
 
 @pytest.mark.parametrize("hold_s", [None, 60, 7 * DAY_S])
@@ -216,7 +222,7 @@ def test_a_cancellation_after_a_capture_keeps_the_limit_in_use(memory_ledger, fi
     recipe["pay_within_limit"]("card", "30.00", 600)
     memory_ledger.capture("card", amount="29.99", final=final)
     assert ["not_held"] * 2 == [reason_of(recipe["cancel"], "card") for _ in range(2)]
-    assert [50, 0] == [memory_ledger.account(name).held for name in ("ada:daily", "ada:wallet")]
+    assert [50, 0] == [memory_ledger.account(name).held for name in ("limits:ada", "ada:wallet")]
 
 
 def test_a_cancellation_after_a_void_by_the_shop_releases_the_limit(memory_ledger):
@@ -224,7 +230,7 @@ def test_a_cancellation_after_a_void_by_the_shop_releases_the_limit(memory_ledge
     recipe["pay_within_limit"]("card", "30.00", 600)
     memory_ledger.void("card")
     recipe["cancel"]("card")
-    assert 20 == memory_ledger.account("ada:daily").held
+    assert 20 == memory_ledger.account("limits:ada").held
 
 
 def test_an_exchange_moves_both_currencies_or_neither(memory_ledger):
