@@ -36,6 +36,7 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     Attempt,
     PostedEntries,
     Row,
+    entry_text,
     latest_attempts,
     staged_record,
 )
@@ -448,6 +449,10 @@ class TransferImport(TableImport):
             first, second = row.account, second if row.amount < 0 else first
         return NewTransaction(user_id=first, kind=second, payload=payload)
 
+    def _row_text(self, entry: Entry) -> str:
+        row = Row.of(entry)
+        return entry_text(row.date, row.amount, row.other, row.memo)
+
     def _roles(self) -> list[tuple[str, str]]:
         names = {"to": "account", "from": "counter-account"} if self._statement_of else {}
         return [(names.get(role, role), column) for role, column in super()._roles()]
@@ -545,7 +550,7 @@ class TransferImport(TableImport):
         if all(one.line in matches.similar for one in rows):
             return False  # `_resolve` reports these rows.
         if is_likely:
-            self._report.refuse(rows, ExitCode.ALREADY_THERE, DUPLICATE_ADVICE)
+            self._refuse_pairs(rows, ExitCode.ALREADY_THERE, DUPLICATE_ADVICE)
         self._report.note_rows(list(rows), "possible duplicate in")
         return False
 

@@ -64,9 +64,11 @@ class ImportReport:
         if len(notes) > SHOWN_FAULTS:
             self.note(f"{verb} {len(notes) - SHOWN_FAULTS:,} more")
 
-    def refuse(self, faults: list[Fault], code: ExitCode, advice: str = "") -> NoReturn:
-        """List the first validation errors and raise CommandError."""
-        shown = sorted(faults)[:SHOWN_FAULTS]
+    def refuse(
+        self, faults: list[Fault], code: ExitCode, advice: str = "", *, lists_all: bool = False
+    ) -> NoReturn:
+        """List the first validation errors, or all of them, and raise CommandError."""
+        shown = sorted(faults)[: None if lists_all else SHOWN_FAULTS]
         for fault in shown:
             if self.as_json:
                 write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})

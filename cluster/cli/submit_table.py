@@ -5,11 +5,17 @@ from __future__ import annotations
 import sys
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, NoReturn
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
 from bitnexus.cluster.bookkeeping.imports.lookups import committed, read_rights
-from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy, match_rows
+from bitnexus.cluster.bookkeeping.imports.matching import (
+    Match,
+    Matches,
+    last_copy,
+    match_rows,
+    payload_text,
+)
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.staging import Staging
 from bitnexus.cluster.cli.output import (
@@ -202,8 +208,13 @@ class TableImport:
         """Apply `--similar` and `--rest` to the possible duplicates, or raise CommandError."""
         request, matches = self._request, self.matches
         is_undated = not self._table.is_dated and self._table.options.id_from is None
+        weak = sorted(row for row, match in matches.similar.items() if match.is_weak)
         if request.similar == "skip" or (is_undated and request.rest and not matches.conflicts):
             doubtful = matches.similar | matches.conflicts
+            for row in weak:
+                warn(
+                    f"row {row} counts as new, but has the id of {_recorded_as(doubtful.pop(row))}"
+                )
             notes = [(row, _recorded_as(doubtful[row])) for row in sorted(doubtful)]
             self._report.note_rows([] if is_undated else notes, "treating as known:")
             matches.known |= doubtful
@@ -212,7 +223,7 @@ class TableImport:
                 Fault(row, f"its id or reference is already used by {_recorded_as(match)}")
                 for row, match in matches.conflicts.items()
             ]
-            self._report.refuse(faults, ExitCode.REFUSED, self._conflict_advice())
+            self._refuse_pairs(faults, ExitCode.REFUSED, self._conflict_advice())
         elif matches.similar and (is_undated or not (request.similar or request.again)):
             verb = "has no date and equals" if is_undated else "nearly matches"
             faults = [
@@ -225,6 +236,12 @@ class TableImport:
             advice = (
                 f". Pass `{skip}` if they are the same transactions, or `{record}` if they are new."
             )
+            if weak:
+                rows = ",".join(map(str, weak))
+                advice += (
+                    " Both options record a row that has another text and another date or amount. "
+                    f"If the bank has only changed those entries, also pass `--skip-rows {rows}`."
+                )
             if getattr(self._table.options, "account", None) and not is_undated:
                 advice += " To compare the file with the account, use `bitnexus reconcile`."
             if matches.is_unsplit:
@@ -232,7 +249,22 @@ class TableImport:
                     f". Totals exclude those lines. Pass `{record}` to record the rows again "
                     f"with their amounts, or `{skip}` to record only the other rows."
                 )
-            self._report.refuse(faults, ExitCode.ALREADY_THERE, advice)
+            refuse = self._report.refuse if is_undated else self._refuse_pairs
+            refuse(faults, ExitCode.ALREADY_THERE, advice)
+
+    def _refuse_pairs(self, faults: list[Fault], code: ExitCode, advice: str) -> NoReturn:
+        """List every possible duplicate with the values of its row, and raise CommandError."""
+        details = dict(faults)
+        pairs = [
+            Fault(one.row, f"{details[one.row]}; the row has {self._row_text(one.entry)}")
+            for one in self.staging
+            if one.row in details
+        ]
+        self._report.refuse(pairs, code, advice, lists_all=True)
+
+    def _row_text(self, entry: Entry) -> str:
+        """Return a row's values in the form of `Match.description`."""
+        return payload_text(entry.as_new().payload)
 
 
 def _recorded_as(match: Match) -> str:

@@ -44,6 +44,8 @@ class Match(NamedTuple):
 
     identifier: bytes | None
     description: str = ""
+    is_weak: bool = False
+    """True if the text differs, and also the date or the amount. Some banks reuse their ids."""
 
 
 @dataclass(slots=True)
@@ -361,8 +363,11 @@ def _days(values: _Values) -> set[tuple[int, int, int]]:
     return {(year % 100, month, day) for year, month, day in readings}
 
 
-def _match(item: HistoryItem) -> Match:
-    payload = item.payload
+def payload_text(payload: object) -> str:
+    """Return the distinct values of a payload as one short line."""
     values = dict.fromkeys(map(str, payload.values())) if isinstance(payload, dict) else [payload]
-    text = " | ".join(map(str, filter(None, values)))[:_SHOWN_CHARACTERS]
-    return Match(UUID(item.id).bytes, f"{text} (block {item.index})")
+    return " | ".join(map(str, filter(None, values)))[:_SHOWN_CHARACTERS]
+
+
+def _match(item: HistoryItem) -> Match:
+    return Match(UUID(item.id).bytes, f"{payload_text(item.payload)} (block {item.index})")

@@ -87,12 +87,7 @@ class TransferMatcher:
             for match in matches.known.values():
                 if match.identifier is not None and self._statement_of is not None:
                     posted.take(self._statement_of, uuid_text(match.identifier))
-        for row in self._rows():
-            if row.line in matches.known or row.line in matches.conflicts:
-                continue
-            is_sent = row.line not in self.declined or retries_declined
-            if near := is_sent and posted.take_near(row, needs_other=self._statement_of is None):
-                (matches.known if near[1] else matches.similar)[row.line] = near[0]
+        self._match_similar(posted, matches, retries_declined=retries_declined)
         doubt_undated(self._table, self._staging, matches)
         for line in self.declined.keys() - matches.similar.keys():
             matches.known.setdefault(line, DECLINED)
@@ -110,6 +105,23 @@ class TransferMatcher:
     def sends_id(self, row: Row, copy: int) -> bool:
         """Return whether a new row is recorded under the value of its column `id`."""
         return self._keeps_ids and not copy and row.line not in self.spent_ids
+
+    def _match_similar(
+        self, posted: PostedEntries, matches: Matches, *, retries_declined: bool
+    ) -> None:
+        """Match by date and amount first, so that a reused id cannot take another row's entry."""
+
+        def open_rows() -> Iterator[Row]:
+            decided = {*matches.known, *matches.conflicts, *matches.similar}
+            decided.update(() if retries_declined else self.declined)
+            return (Row.of(one.entry) for one in self._staging if one.row not in decided)
+
+        for row in open_rows():
+            if near := posted.take_near(row, needs_other=self._statement_of is None):
+                (matches.known if near[1] else matches.similar)[row.line] = near[0]
+        for row in open_rows() if self._table.has_unique_references else ():
+            if match := posted.take_referenced(row):
+                matches.similar[row.line] = match
 
     async def _attempts(
         self, ledger: LedgerClient, matches: Matches, missing: set[str]

@@ -19,6 +19,7 @@ import msgspec
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE, for_each
 from bitnexus.cluster.bookkeeping.imports.matching import Match
 from bitnexus.cluster.bookkeeping.imports.series import series_key
+from bitnexus.cluster.bookkeeping.imports.staging import normalized
 from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.protocol.amounts import EXACT
@@ -42,6 +43,7 @@ MARK_KEY: Final = "bitnexus_import"
 """The metadata key that identifies the import of a transfer, or the undo of a reversal."""
 _REDATED_DAYS: Final = 7
 """How far a bank may move the date of an entry that keeps its id."""
+_SHOWN_CHARACTERS: Final = 100
 _SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
 
 
@@ -102,7 +104,7 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
             amount=f"{self.amount.copy_abs():f}",
             currency=currency,
             date=self.date,
-            memo=_row_memo(self.memo) if self.key else self.memo,
+            memo=row_memo(self.memo) if self.key else self.memo,
             reference=self.reference,
             metadata={**(self.metadata or {}), MARK_KEY: mark},
             key=self._key(attempt),
@@ -123,9 +125,9 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     def equals(self, transfer: Transfer) -> bool:
         """Return whether a recorded transfer has this row's accounts, amount and details."""
         amounts = {one.account: one.amount for one in transfer.postings}
-        details = (self.date or transfer.date, _row_memo(self.memo), self.reference)
+        details = (self.date or transfer.date, row_memo(self.memo), self.reference)
         is_equal = amounts == self.changes
-        return is_equal and details == (transfer.date, _row_memo(transfer.memo), transfer.reference)
+        return is_equal and details == (transfer.date, row_memo(transfer.memo), transfer.reference)
 
     def _key(self, attempt: int) -> str:
         return f"{self.key}:{attempt}" if attempt else self.key
@@ -195,6 +197,7 @@ class _Posted(NamedTuple):
     others: list[str]
     description: str
     is_reversed: bool
+    memo: str | None
 
 
 class PostedEntries:
@@ -244,12 +247,16 @@ class PostedEntries:
             if entry is not None and (not needs_other or row.other in entry.others):
                 match = self.take(row.account, transfer_id)
                 return match and (match, transfer_id == row.id_of(debited=entry.others[0]))
-        # Some banks reuse ids, so a changed entry must have kept its date or its amount.
+        return None
+
+    def take_referenced(self, row: Row) -> Match | None:
+        """Take an entry with the row's bank id, and with either its date or its amount."""
         for kept in (row.date, row.amount):
             ids = self._referenced.get((row.account, row.reference, kept), [])
             while ids:
-                if match := self.take(row.account, ids.pop()):
-                    return match, False
+                if entry := self._entries.pop((row.account, transfer_id := ids.pop()), None):
+                    texts = {normalized(one or "") for one in (entry.memo, row.memo)}
+                    return Match(UUID(transfer_id).bytes, entry.description, len(texts) > 1)
         return None
 
     def amounts_on(self, day: str | None) -> list[Decimal]:
@@ -259,18 +266,24 @@ class PostedEntries:
     def _add(self, account: str, row: StatementRow) -> None:
         if not row.amount or row.transfer is None or (row.memo or "").startswith(OPENING_MEMO):
             return
-        parts = (row.date, f"{row.amount:f}", *row.counterparties[:1], row.memo)
-        text = f"{' | '.join(filter(None, parts)):.100} (block {row.index})"
-        posted = _Posted(row.date, row.amount, row.counterparties, text, row.status == "reversed")
+        text = entry_text(row.date, row.amount, *row.counterparties[:1], row.memo)
+        text += f" (block {row.index})"
+        is_reversed = row.status == "reversed"
+        posted = _Posted(row.date, row.amount, row.counterparties, text, is_reversed, row.memo)
         self._entries[account, row.transfer] = posted
-        if row.status != "reversed" and row.kind != "reverse":
+        if not is_reversed and row.kind != "reverse":
             self._near[account, row.date, row.amount].append(row.transfer)
             if row.reference and self._has_unique_references:
                 for kept in (row.date, row.amount):
                     self._referenced[account, row.reference, kept].append(row.transfer)
 
 
-def _row_memo(memo: str | None) -> str | None:
+def entry_text(day: str | None, amount: Decimal, *texts: str | None) -> str:
+    """Return a row or an entry as one short line."""
+    return " | ".join(filter(None, (day, f"{amount:f}", *texts)))[:_SHOWN_CHARACTERS]
+
+
+def row_memo(memo: str | None) -> str | None:
     """Return a row's memo in a form that does not mark an opening balance. Payers write memos."""
     return memo[0].lower() + memo[1:] if memo and memo.startswith(OPENING_MEMO) else memo
 

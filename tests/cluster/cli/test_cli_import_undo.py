@@ -81,6 +81,52 @@ def test_an_entry_id_with_another_date_or_amount_needs_a_decision(books, entry):
     assert "nearly matches" in books.load(ofx([(*entry, "A1", "Text")]), code=21).stderr
 
 
+def numbered(*entries):
+    """Return an OFX file whose ids start at 1. Its later balance checks nothing."""
+    rows = [(f"2026-03-{day:02}", n, at, text) for at, (day, n, text) in enumerate(entries, 1)]
+    return ofx(rows, "0").replace("<DTASOF>20260331", "<DTASOF>20260409")
+
+
+def load_numbered(books, entries, options="", code=0):
+    books.file.write_text(numbered(*entries))
+    accounts = f"--account {books.prefix}bank --counter-account {books.prefix}other"
+    return books.command(f"import {books.file} {accounts} --open-accounts {options}", code)
+
+
+@pytest.mark.parametrize("new", [(4, -9, "Cinema"), (2, -7, "Cinema")])
+def test_skipping_similar_rows_records_a_new_entry_with_a_reused_id(books, new):
+    load_numbered(books, [(1, -2, "Tram"), (2, -9, "Lunch"), (2, -30, "Fuel")])
+    second = [(2, -30, "Fuel"), new]
+    assert "`--skip-rows 2`" in load_numbered(books, second, code=21).stderr
+    assert "0 recorded" in load_numbered(books, second, "--similar skip --skip-rows 2").stdout
+    assert "row 2 counts as new" in load_numbered(books, second, "--similar skip").stderr
+    assert -41 + new[1] == books.balances()["bank"]
+
+
+def test_skipping_similar_rows_omits_an_entry_with_a_new_date_or_a_new_id(books):
+    load_numbered(books, [(2, -9, "Lunch"), (1, -2, "Tram")])
+    load_numbered(books, [(4, -9, "Cinema"), (3, -2, "TRAM"), (2, -9, "Lunch")], "--similar skip")
+    assert -20 == books.balances()["bank"]
+
+
+def test_an_entry_that_the_bank_has_rewritten_is_omitted_by_its_row(books):
+    books.load(ofx([("2026-03-02", "-9", "A1", "Pending")]))
+    second = ofx([("2026-03-04", "-9", "A1", "Cinema"), ("2026-03-05", "-1", "A2", "Tram")])
+    books.load(second, "--similar skip", ExitCode.INPUT)
+    books.load(second, "--similar skip --skip-rows 1")
+    assert 990 == books.balances()["bank"]
+
+
+def test_the_question_lists_both_sides_of_every_similar_row(books):
+    entries = [(day, -day, f"Shop {day}") for day in range(1, 27)]
+    load_numbered(books, entries)
+    lines = load_numbered(books, [(d, n, "Card") for d, n, _ in entries[1:]], code=21).stdout
+    assert 25 == lines.count("nearly matches")
+    recorded, row = lines.splitlines()[-1].split("; the row has ")
+    assert f"2026-03-26 | -26.000 | {books.prefix}other | Shop 26" in recorded
+    assert f"2026-03-26 | -26 | {books.prefix}other | Card" == row
+
+
 @pytest.mark.parametrize("text", ["12.50", "2026-04-01", "USD", "DR", "Pending", "Closing balance"])
 def test_the_text_of_a_bank_entry_never_causes_a_question(books, text):
     entries = [("2026-03-02", "5.00", f"{number}.5", text) for number in range(1, 8)]
