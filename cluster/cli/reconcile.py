@@ -14,6 +14,7 @@ import typer
 from bitnexus.cluster.bookkeeping.imports.balances import rounded
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.transfers import Row
+from bitnexus.cluster.bookkeeping.reconcile.bookings import flag_second_bookings
 from bitnexus.cluster.bookkeeping.reconcile.decisions import DecisionFile
 from bitnexus.cluster.bookkeeping.reconcile.items import (
     DEFAULT_DAYS,
@@ -139,12 +140,15 @@ def reconcile_command(
             report = marks.apply(report, partial(sides.compare, report.bank_balance))
         for warning in marks.outdated:
             warn(f"{request.decisions}: {warning}")
+    if any(one.status == "in_transit_at_end" for one in report.findings):
+        nodes.call(partial(flag_second_bookings, report))
     writer = ReportWriter(report, sides.books.page, sides.cluster_id)
     writer.save(file, request.output, request.bank_only)
     if nodes.as_json:
         writer.print_json()
     else:
         writer.print_text(has_items=request.output is None)
+    writer.print_manual_bookings(has_bank_only=request.bank_only is not None)
     _print_notes(report, request)
     if count := report.differences:
         detail = f"{request.account} is not reconciled with {file}: {counted(count, 'difference')}"

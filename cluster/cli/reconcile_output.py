@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections import Counter
 from contextlib import ExitStack
 from decimal import Decimal
@@ -10,6 +11,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, IMPORT_COLUMNS
+from bitnexus.cluster.bookkeeping.reconcile.bookings import ManualBookings
 from bitnexus.cluster.bookkeeping.reconcile.items import date_of, total
 from bitnexus.cluster.bookkeeping.reconcile.previous import checksum
 from bitnexus.cluster.bookkeeping.reconcile.report import DIFFERENCES
@@ -20,6 +22,7 @@ from bitnexus.cluster.cli.output import (
     encode_json,
     print_line,
     print_table,
+    warn,
     write_json,
 )
 from bitnexus.cluster.cli.statement import new_output, writing_workbook
@@ -85,6 +88,7 @@ class ReportWriter:
         self._notes = {k: v for one in report.findings for k, v in report.notes(one).items()}
         self._first, self._last = date_of(report.window.first), date_of(report.window.last)
         self._is_locked = self._last.isoformat() <= (page.locked_through or "")
+        self._manual = ManualBookings(report, page)
 
     def print_text(self, *, has_items: bool) -> None:
         """Print the findings that need attention, and the reconciliation statement.
@@ -151,6 +155,25 @@ class ReportWriter:
                 columns = BOOKING_COLUMNS if self._report.decisions.bookings else IMPORT_COLUMNS
                 _write_csv(stream, columns, self._import_rows())
 
+    def print_manual_bookings(self, *, has_bank_only: bool) -> None:
+        """Print the transfers that no import can record, on stderr."""
+
+        def show(line: Item, problem: str, command: str) -> None:
+            warn(f"the line of {self._amount(line.amount):f} on {date_of(line.day)} {problem}:")
+            sys.stderr.write(f"  {printable(command)}\n")
+
+        for line in self._lines_to_book() if has_bank_only else ():
+            if reason := self._manual.reason(line):
+                problem = f"is not saved for import, because {reason}. To book it, run"
+                show(line, problem, self._manual.command(line))
+        for line, account, command in self._manual.corrections():
+            problem = (
+                f"is already booked to {account!r}, so "
+                f"`book {self._report.decisions.bookings[line.key]}` has no effect. "
+                "To move the amount, clear the decision and run"
+            )
+            show(line, problem, command)
+
     def _section(self, finding: Finding) -> str:
         if self._report.is_explained(finding):
             return "explained"
@@ -196,9 +219,16 @@ class ReportWriter:
         verdict = "reconciled" if self._report.bank_balance is not None else "all lines match"
         if count := self._report.differences:
             verdict = counted(count, "difference")
+        remarks = []
         if count := sum(map(self._report.is_explained, self._findings)):
-            explained = counted(count, "explained item")
-            verdict += f" and {explained}" if self._report.differences else f", with {explained},"
+            remarks.append(counted(count, "explained item"))
+        if count := sum(one.status == "in_transit_at_end" for one in self._findings):
+            amount = self._amount(self._report.adjustments["in_transit_at_end"])
+            remarks.append(
+                f"{counted(count, 'item')} in transit ({amount:f} {self._page.currency})"
+            )
+        if listed := " and ".join(remarks):
+            verdict += f" and {listed}" if self._report.differences else f", with {listed},"
         return f"{verdict} as of block {self._page.read_index}{', locked' * self._is_locked}"
 
     def _print_items(self, findings: list[tuple[int, Finding]]) -> None:
@@ -340,15 +370,21 @@ class ReportWriter:
             (self._verdict(), "", ""),
         ]
 
+    def _lines_to_book(self) -> Iterator[Item]:
+        """Yield the lines that are marked with `book`, or else all lines that only the bank has."""
+        bookings = self._report.decisions.bookings
+        lines = (one.lines[0] for one in self._findings if self._section(one) == "bank_only")
+        return (one for one in lines if not bookings or one.key in bookings)
+
     def _import_rows(self) -> Iterator[Sequence[Cell]]:
-        """Yield the lines that only the bank has, with the account's sign."""
+        """Yield the lines that `import` can book, with the account's sign."""
         is_mirrored, bookings = self._report.is_mirrored, self._report.decisions.bookings
-        for line in (one.lines[0] for one in self._findings if self._section(one) == "bank_only"):
-            if bookings and line.key not in bookings:
-                continue
+        for line in self._lines_to_book():
             if is_mirrored is None:
                 detail = f"{_SIGNS[None]}. For --bank-only, pass `--mirrored` or `--not-mirrored`"
                 raise CommandError(detail, ExitCode.USAGE)
+            if self._manual.reason(line):
+                continue
             amount = self._amount(abs(line.amount))
             sides: tuple[Cell, Cell] = (
                 (amount, "") if (line.amount < 0) == is_mirrored else ("", amount)
@@ -361,6 +397,7 @@ class ReportWriter:
             "note": self._notes.get(item.key),
             "rejected": sorted(self._report.decisions.rejected.get(item.key, ())),
             "partner": item.partner,
+            "fee": item.fee,
             "may_have_cleared": finding.is_open and item in self._report.doubtful,
         }
         return {

@@ -232,10 +232,13 @@ class DecisionFile:
         for found, marked in self._findings(report, "book"):
             report.decisions.bookings |= {one.key: self.marks[one.key].text for one in marked}
             if found.status != "bank_only" and not is_imported(found.lines, found.entries):
+                accounts = {name for one in found.entries for name in one.details}
                 self.outdated += (
                     f"{self.marks[one.key].place}: `book` does not apply, because the ledger may "
-                    "already have this line. If it is another payment, `reject` its match first"
+                    "already have this line. If it is another payment, `reject` its match first. "
+                    "Otherwise write `accept`"
                     for one in marked
+                    if found.is_open or self.marks[one.key].text not in accounts
                 )
         # An import matches the first of several identical lines, so a later line would stay open.
         unbooked: dict[object, Item] = {}

@@ -9,6 +9,7 @@ from base64 import b32encode
 from collections import Counter, defaultdict
 from dataclasses import dataclass, replace
 from datetime import date
+from decimal import Decimal
 from enum import IntEnum
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -22,7 +23,6 @@ from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
-    from decimal import Decimal
 
     from bitnexus.cluster.bookkeeping.imports.transfers import Row
     from bitnexus.node.client.ledger import LedgerClient
@@ -67,6 +67,8 @@ class Item:
     rank: Rank = Rank.EXPECTED
     key: str = ""
     """Identifies the item in every report and in a decisions file."""
+    fee: Decimal = Decimal(0)
+    """The fee that was deducted from a line's amount, in major units."""
 
     @property
     def content(self) -> tuple[object, ...]:
@@ -243,10 +245,8 @@ def bank_line(row: Row, page: Statement) -> Item:
             f"{page.currency}"
         )
     amount = units(row.amount, page.decimals, f"row {row.line}:")
-    details = tuple((row.metadata or {}).values())
-    return Item(
-        day_of(row.date or ""), amount, row.reference or "", row.memo or "", details, row.line
-    )
+    texts = row.reference or "", row.memo or "", tuple((row.metadata or {}).values())
+    return Item(day_of(row.date or ""), amount, *texts, row.line, fee=row.fee)
 
 
 def units(amount: Decimal, decimals: int, label: str = "the balance") -> int:

@@ -49,12 +49,14 @@ class _Member(msgspec.Struct):
     rejected: set[str] = set()
     partner: str | None = None
     may_have_cleared: bool = False
+    fee: Decimal = Decimal(0)
 
     def item(self, decimals: int, sign: int) -> Item:
         amount = units(self.amount, decimals, "the previous report's amount")
         texts = self.reference or "", self.memo or "", self.details
         signed = sign * amount if self.transfer else amount
-        return Item(self.date.toordinal(), signed, *texts, self.row, self.transfer, key=self.key)
+        day = self.date.toordinal()
+        return Item(day, signed, *texts, self.row, self.transfer, key=self.key, fee=self.fee)
 
 
 class _Finding(msgspec.Struct):

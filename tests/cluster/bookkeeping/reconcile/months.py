@@ -376,7 +376,21 @@ class Controller:
         assert 0 == result.code, result.stderr
         for row in lines:
             self._payment_of(row).is_resolved = self._has_imported = True
+        self._check_second_booking(max(lines, key=lambda row: row["date"]), rows)
         return True
+
+    def _check_second_booking(self, row, rows):
+        """Enter an imported line again by hand, on the last day, and then reverse that entry."""
+        day, amount, text = self._payment_of(row).line
+        if day < self._last - DAYS or text.startswith("Fee "):
+            return
+        (second,) = self._ledger.transfers([self._transfer(amount, self._last, None)])
+        self._by_transfer[second.id] = mistake = Payment(self._last, None, [], None)
+        for item in self._reconcile(rows)[0]["items"]:
+            if mistake in map(self._payment_of, item["ledger"]) and not item["bank"]:
+                assert item["status"] in DIFFERENCES, f"a second booking is in transit: {item}"
+        reversal = self._ledger.reverse(second.id, date=self._last.isoformat())
+        self._by_transfer[reversal.id] = mistake
 
     def _run(self, *words):
         result = run(*words, env=self._environment)

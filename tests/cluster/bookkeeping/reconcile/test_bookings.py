@@ -1,5 +1,8 @@
 """Double debits, payout runs and the decision `book`, with a real cluster."""
 
+import shlex
+import subprocess
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -183,3 +186,132 @@ def test_a_counter_account_does_not_override_the_booked_accounts(bank):
     line = f"import 2-new.csv --account {bank.name} --counter-account {bank.other}"
     assert "Pass `--from book`" in bank.command(line, ExitCode.USAGE).error
     assert 0 == bank.ledger.account(bank.name).balance
+
+
+def book(bank, decisions):
+    """Decide and import lines, and return the options that repeat the decisions."""
+    bank.report(CLOSE, DIFFERS)
+    options = f"{CLOSE} {bank.decide(decisions)}"
+    bank.report(options, DIFFERS)
+    import_booked(bank)
+    return options
+
+
+def open_account(bank, name):
+    return bank.ledger.open_account(f"{bank.name}:{name}", currency="EUR", floor=None).account
+
+
+def run_printed(bank, result, **variables):
+    """Let a shell parse the only printed command, and run that command twice."""
+    (line,) = (one for one in result.stderr.splitlines() if one.startswith("  bitnexus "))
+    script = line.replace("bitnexus", r"printf '%s\n'", 1)
+    words = subprocess.check_output(["/bin/sh", "-c", script], env=variables, encoding="utf-8")
+    first, second = (bank.command(f"{shlex.join(words.splitlines())} --json") for _ in "12")
+    assert first.document == second.document
+    return first.document
+
+
+def postings(transfer):
+    return {one["account"]: Decimal(one["amount"]) for one in transfer["postings"]}
+
+
+@pytest.mark.parametrize(
+    ("day", "amount", "is_same_account", "is_second"),
+    [
+        ("03-27", -450, True, True),
+        ("03-28", -450, True, False),
+        ("03-27", -451, True, False),
+        ("03-27", -450, False, False),
+    ],
+)
+def test_an_entry_that_repeats_an_import_is_a_difference(
+    bank, day, amount, is_same_account, is_second
+):
+    bank.lines.append(("03-22", -450, "Annual fee"))
+    book(bank, {"Annual fee": f"book {bank.other if is_same_account else open_account(bank, 'x')}"})
+    bank.record((day, amount, "VOUCHER-7"))
+    report = bank.report(CLOSE, DIFFERS if is_second else 0)
+    status = "ledger_only" if is_second else "in_transit_at_end"
+    assert [status, "matched"] == statuses(report)
+    steps = {name: Decimal(value) for name, value in report["statement"].items() if Decimal(value)}
+    assert {"ledger_balance": amount - 450, status: -amount, "bank_balance": -450} == steps
+
+
+def test_a_transfer_that_is_booked_from_both_statements_is_a_difference(bank):
+    bank.lines.append(("03-29", -2500, "Sweep out"))
+    book(bank, {"Sweep out": f"book {bank.other}"})
+    Path("in.csv").write_text("Date,Text,Amount\n2026-03-30,Sweep in,-2500.00")
+    bank.command(f"import in.csv --account {bank.other} --counter-account {bank.name}")
+    assert ["ledger_only", "matched"] == statuses(bank.report(CLOSE, DIFFERS))
+
+
+@pytest.mark.parametrize("writer", ["one list", "two lists", "application"])
+def test_equal_payouts_stay_in_transit(bank, writer):
+    payouts = [("2026-03-27", "Payout Ada"), ("2026-03-30", "Payout Ben")]
+    rows = [f"{bank.other},{bank.name},50,{day},{memo}" for day, memo in payouts]
+    bank.lines.append(("03-27", -50, "Payout Ada"))
+    files = {"one list": ["\n".join(rows)], "two lists": rows}.get(writer, [])
+    for text in files:
+        column = "reference" if writer == "two lists" else "memo"
+        Path("list.csv").write_text(f"from,to,amount,date,{column}\n{text}")
+        bank.command("import list.csv")
+    for day, memo in () if files else payouts:
+        bank.ledger.transfer(bank.other, bank.name, "50", "EUR", date=day, memo=memo)
+    assert "reconciled, with 1 item in transit (50.00 EUR), as of" in bank.run(CLOSE).stdout
+
+
+@pytest.mark.parametrize(("flag", "sign"), [("--mirrored", 1), ("--not-mirrored", -1)])
+def test_a_line_with_a_fee_is_booked_gross_also_in_the_next_month(bank, flag, sign):
+    header, fees = "Date,Reference,Amount,Fee\n", open_account(bank, "card fees")
+    Path("3.csv").write_text(f"{header}2026-03-06,ch_5502,800.00,23.45\n2026-03-07,fee_1,0,2.00")
+    Path("4.csv").write_text(header)
+    options = f"--account {bank.name} --fee Fee --unsigned credit {flag} --closing-balance 774.55"
+    march = bank.command(f"reconcile 3.csv {options} {CLOSE} --bank-only a.csv --json", DIFFERS)
+    assert ["fee_1"] == [row["reference"] for row in read("a.csv")]
+    assert "net of a fee of 23.45" in march.stderr
+    bank.command(f"import a.csv --account {bank.name} --counter-account '{fees}'")
+    Path("3.json").write_text(march.stdout)
+    key = march.document["items"][0]["bank"][0]["key"]
+    Path("d.csv").write_text(f"key,decision\n{key},book {bank.other}")
+    line = f"reconcile 4.csv {options} {APRIL} --previous 3.json --decisions d.csv"
+    april = bank.command(f"{line} --bank-only b.csv", DIFFERS)
+    assert [] == read("b.csv")
+    booked = run_printed(bank, april, FEE_ACCOUNT=fees)
+    assert booked == run_printed(bank, march, FEE_ACCOUNT=fees, ACCOUNT=bank.other)
+    amounts = {bank.name: "-776.55", bank.other: "800", fees: "-23.45"}
+    assert {name: sign * Decimal(text) for name, text in amounts.items()} == postings(booked)
+    assert (None, "") == (booked["memo"], bank.command(line).stderr)
+
+
+def test_a_line_of_a_locked_month_is_booked_in_the_open_month(bank, request):
+    memo = "O'Neil $(echo x) `echo y` $HOME"
+    bank.lines += [("03-31", 640, memo), ("04-01", -4, "Fee")]
+    bank.report(CLOSE, DIFFERS)
+    Path("last.json").rename("march.json")
+    bank.ledger.lock_period("2026-03-31")
+    request.addfinalizer(lambda: bank.ledger.lock_period(None))
+    april = f"{APRIL} --confirm-amounts --previous march.json"
+    bank.report(april, DIFFERS)
+    april += " " + bank.decide(dict.fromkeys((memo, "Fee"), f"book {bank.other}"))
+    result = bank.run(f"{april} --bank-only new.csv", DIFFERS)
+    assert "through 2026-03-31 are locked" in result.stderr
+    assert "1 recorded" in bank.command(f"import new.csv --account {bank.name} --from book").stdout
+    booked = run_printed(bank, result)
+    assert ("2026-04-01", memo) == (booked["date"], booked["memo"])
+    assert {bank.name: -640, bank.other: 640} == postings(booked)
+    assert "write `accept`" in bank.run(april, DIFFERS).stderr
+    bank.report(april, DIFFERS)
+    bank.decide({memo: "accept"})
+    bank.report(april)
+
+
+def test_a_booking_that_is_changed_after_its_import_prints_the_correction(bank):
+    bank.lines += [("03-20", -4, "Fee")] * 2
+    options, right = book(bank, {"Fee": f"book {bank.other}"}), open_account(bank, "fees")
+    assert "" == bank.run(options).stderr
+    decided = Path("decided.csv")
+    decided.write_text(decided.read_text().replace(f"book {bank.other}", f"book {right}", 1))
+    result = bank.run(options)
+    assert f"already booked to '{bank.other}', so `book {right}` has no effect" in result.stderr
+    run_printed(bank, result)
+    assert [-4, -4] == [bank.ledger.account(name).balance for name in (bank.other, right)]

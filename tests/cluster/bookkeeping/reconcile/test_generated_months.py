@@ -52,6 +52,12 @@ def _without_last_day(ledger, account, window, **options):
 
 
 PLANTS = {
+    "a second booking is in transit": (
+        command_module,
+        "flag_second_bookings",
+        _nothing,
+        "a second booking is in transit",
+    ),
     "a double debit matches the next rent": (
         candidates,
         "is_premature",
