@@ -75,7 +75,7 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
         ),
         "certificate_ends_s": (
             "The expiry time of the node's TLS certificate as a Unix timestamp, or 0 if there is "
-            "no certificate. Run `bitnexus cluster renew` 30 days before the certificate expires."
+            "no certificate. The alarm `CERTIFICATE` reports when a renewal is due."
         ),
     },
     "Latency": {
