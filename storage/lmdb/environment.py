@@ -43,6 +43,7 @@ from bitnexus.storage.errors import (
 )
 from bitnexus.storage.lmdb.free_space import free_bytes_at
 from bitnexus.storage.lmdb.pages import locate_large_value
+from bitnexus.storage.lmdb.progress import reporting_progress
 from bitnexus.storage.lmdb.readers import find_old_readers
 
 if TYPE_CHECKING:
@@ -587,7 +588,8 @@ def verify_pages(path: Path) -> None:
     This takes 1.3 s per gigabyte.
     """
     try:
-        problems = _VERIFY(str(path))
+        with reporting_progress(path):
+            problems = _VERIFY(str(path))
     except (lmdb.verify.VerifyError, FileNotFoundError) as error:  # a partly deleted store
         problems = [str(error)]
     if problems:

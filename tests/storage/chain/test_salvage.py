@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -25,6 +26,7 @@ from bitnexus.storage.chain.salvage import (
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY
 from bitnexus.storage.errors import DamagedStoreError, NoSpaceError
+from bitnexus.storage.lmdb import progress
 from bitnexus.storage.lmdb.environment import Environment
 from bitnexus.storage.lmdb.pages import BRANCH, LEAF, META_PAGE, OVERFLOW, Item, PageFile
 from tests.storage.builders import RESERVE_BYTES, make_transaction
@@ -394,3 +396,25 @@ def test_a_restored_store_stays_so_when_it_is_rebuilt(path, author):
     store, _ = repair(path, [author.genesis, *made])
     assert (False, b"o" * 32) == (store.is_restored, store.owner)
     store.close()
+
+
+@pytest.mark.parametrize("phase", ["check", "scan", "headers"])
+def test_long_read_shows_progress_to_node_wait(path, blocks, monkeypatch, phase):
+    owner, name, work = {
+        "check": (lmdb.verify._Verifier, "verify", lambda: check_pages(path, everything=True)),
+        "scan": (Salvage, "_scan", lambda: Salvage(path, blocks[0])),
+        "headers": (Salvage, "_walk_headers", Salvage(path, blocks[0]).missing),
+    }[phase]
+    read, file = getattr(owner, name), path / "data.mdb"
+
+    def long_read(self):
+        deadline_s = time.monotonic() + 10
+        while not file.stat().st_mtime and time.monotonic() < deadline_s:
+            pass
+        return read(self)
+
+    monkeypatch.setattr(progress, "INTERVAL_S", 0.001)
+    monkeypatch.setattr(owner, name, long_read)
+    os.utime(file, (0, 0))
+    work()
+    assert file.stat().st_mtime
