@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
@@ -22,6 +23,7 @@ from bitnexus.cluster.cli.output import (
     print_lines,
     print_note,
     print_result,
+    warn,
     write_json,
 )
 from bitnexus.cluster.cli.proof_report import report_statement
@@ -31,7 +33,6 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
-    from decimal import Decimal
     from typing import BinaryIO
 
     from bitnexus.cluster.cli.proof_report import OnEntry
@@ -410,7 +411,24 @@ def save_proof(
 def _change(
     method: str, account: str, ids: IdOptions, nodes: WriteOptions, **terms: object
 ) -> None:
-    print_change(nodes.write(method, account, **ids.arguments(), **terms), nodes)
+    current: Account = nodes.write(method, account, **ids.arguments(), **terms)
+    print_change(current, nodes)
+    if method == "update_account" and (names := _differing_terms(current, terms)):
+        warn(
+            f"this request was recorded, but a later update has changed {', '.join(names)}. "
+            "To apply the request again, use a new --id or --key"
+        )
+
+
+def _differing_terms(account: Account, terms: dict[str, Any]) -> list[str]:
+    """Return the terms of an update that an account does not have, as after a replay."""
+    wanted = {name: terms[name] for name in ("frozen", "closed") if name in terms}
+    wanted |= {n: terms[n] and Decimal(terms[n]) for n in ("floor", "ceiling") if n in terms}
+    wanted |= {name: terms[name] for name in ("threshold", "metadata") if terms.get(name)}
+    names = [name for name, value in wanted.items() if getattr(account, name) != value]
+    if terms.get("keys") is not None and set(map(str.lower, terms["keys"])) != set(account.keys):
+        names.append("keys")
+    return [f"`{name}`" for name in names]
 
 
 def metadata_of(text: str | None) -> object:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from bitnexus.cluster.cli.calls import open_client
+from bitnexus.cluster.cli.files import require_text_suffix
 from bitnexus.cluster.cli.node_options import JsonOption, TimeoutOption, node_urls, with_options
 from bitnexus.cluster.cli.output import counted, print_result, progress_bar, warn
 from bitnexus.cluster.offline.audit import rebuild_block
@@ -120,6 +121,7 @@ def export_command(*, options: ExportOptions) -> None:
     A chain with a reused id is exported with a warning, but no node can be restored from that copy.
     """
     data_dir, node, output, what = options.data_dir, options.node, options.output, options.what
+    require_text_suffix(output, ".jsonl")
     if data_dir is not None and node is None:
         where: Path | str = data_dir
     elif node is not None and data_dir is None:

@@ -44,6 +44,14 @@ def reading(file: Path, what: str = "", *, code: ExitCode = ExitCode.INPUT) -> I
         raise CommandError(f"{file}: {what}{error}", code) from error
 
 
+def require_text_suffix(output: Path | None, suffix: str) -> None:
+    """Raise CommandError if `output` is named like a document that plain text cannot be."""
+    if output is not None and output.suffix.lower() in {".xlsx", ".xls", ".ods", ".pdf"}:
+        detail = f"cannot write {output}, because this command writes plain text"
+        advice = "For a spreadsheet, use `bitnexus statement` or `bitnexus trial-balance`"
+        raise CommandError(f"{detail}. Use the suffix {suffix}. {advice}", ExitCode.USAGE)
+
+
 def read_genesis(file: Path) -> Genesis:
     """Read a genesis file; raises CommandError."""
     from bitnexus.consensus.membership.members import load_genesis

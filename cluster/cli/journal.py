@@ -11,7 +11,7 @@ import typer
 from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
 from bitnexus.cluster.bookkeeping.reports.authors import Authors
 from bitnexus.cluster.bookkeeping.reports.journal import Journal
-from bitnexus.cluster.cli.files import naming
+from bitnexus.cluster.cli.files import naming, require_text_suffix
 from bitnexus.cluster.cli.ledger import MAX_PAGE
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.output import counted, print_result, progress_bar, warn
@@ -40,6 +40,7 @@ def journal(
     nodes: ClientOptions,
 ) -> None:
     """Export all accounts and transfers as an hledger journal, with balance assertions."""
+    require_text_suffix(output, ".journal")
     if nodes.as_json and output is None:
         raise CommandError("--json prints a summary, so it requires --output", ExitCode.USAGE)
 

@@ -14,6 +14,7 @@ from bitnexus.cluster.cli.output import (
     print_note,
     print_result,
     print_table,
+    warn,
     write_json,
 )
 from bitnexus.cluster.cli.write_options import WriteOptions
@@ -64,25 +65,38 @@ async def _list_locks(ledger: LedgerClient, nodes: ClientOptions) -> None:
 
 
 def print_lock(lock: PeriodLock, nodes: ClientOptions) -> None:
-    """Print the effect of a period lock."""
-    text = f"booking dates through {lock.through} are" if lock.through else "no booking date is"
-    print_result(lock, f"{text} locked as of block {lock.index}", as_json=nodes.as_json)
-    if note := nodes.call(lambda ledger: _reopening_note(ledger, lock)):
+    """Print the lock that is in force after a write. With --json, print the write's own result."""
+    current, note = nodes.call(lambda ledger: _compare_with_history(ledger, lock))
+    print_result(lock, _lock_text(current), as_json=nodes.as_json)
+    if current.through != lock.through:
+        warn(
+            f"this request was recorded in block {lock.index}, and a later lock has replaced it: "
+            f"{_lock_text(current)}. To apply it again, use a new --id or --key"
+        )
+    if note:
         print_note(note)
 
 
-async def _reopening_note(ledger: LedgerClient, lock: PeriodLock) -> str | None:
-    """Return a warning if `lock` reopened booking dates, because its day may be a typing error."""
+def _lock_text(lock: PeriodLock) -> str:
+    text = f"booking dates through {lock.through} are" if lock.through else "no booking date is"
+    return f"{text} locked as of block {lock.index}"
+
+
+async def _compare_with_history(
+    ledger: LedgerClient, lock: PeriodLock
+) -> tuple[PeriodLock, str | None]:
+    """Return the lock in force, and a note if `lock` reopened dates, as a mistyped day does."""
     try:
         async for one in ledger.period_locks():
-            if (one.index, one.position) >= (lock.index, lock.position):
-                continue
-            if (one.through or "") <= (lock.through or ""):
-                return None
-            return (
-                f"this reopened booking dates through {one.through}. To lock them again, run "
-                f"`bitnexus lock-period {one.through}`"
-            )
+            if (one.index, one.position) > (lock.index, lock.position):
+                return one, None
+            if (one.through or "") > (lock.through or ""):
+                return lock, (
+                    f"this reopened booking dates through {one.through}. To lock them again, run "
+                    f"`bitnexus lock-period {one.through}`"
+                )
+            if one.id != lock.id:
+                break
     except LedgerClientError as error:  # The lock is recorded, so the command must not fail.
-        return f"could not check whether this reopened any booking dates: {error}"
-    return None
+        return lock, f"could not check whether this lock is in force or reopened any dates: {error}"
+    return lock, None

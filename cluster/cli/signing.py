@@ -16,7 +16,7 @@ from bitnexus.cluster.cli.node_options import JsonOption, with_options
 from bitnexus.cluster.cli.operations import print_results
 from bitnexus.cluster.cli.output import print_result
 from bitnexus.cluster.cli.periods import print_lock
-from bitnexus.cluster.cli.transfers import print_transfer
+from bitnexus.cluster.cli.transfers import print_recorded
 from bitnexus.cluster.cli.write_options import SigningOptions, print_prepared, read_signer
 from bitnexus.node.client.environment import pinned_cluster_id
 from bitnexus.node.client.prepared import Prepared
@@ -125,7 +125,7 @@ def submit_prepared(files: PreparedFiles, *, nodes: SigningOptions) -> None:
     if isinstance(result, list):
         print_results(result, nodes)
     elif isinstance(result, Transfer):
-        print_transfer(result, nodes)
+        print_recorded(result, nodes)
     elif isinstance(result, Account):
         print_change(result, nodes)
     elif isinstance(result, PeriodLock):

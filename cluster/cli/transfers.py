@@ -18,6 +18,7 @@ from bitnexus.cluster.cli.output import (
     print_line,
     print_note,
     print_table,
+    warn,
     write_json,
 )
 from bitnexus.cluster.cli.write_options import WriteOptions
@@ -187,11 +188,11 @@ def transfer(
     if len(words) == len(_SIMPLE_FORM) - (terms.up_to is not None) and not postings:
         source, target, *amount, currency = words
         route = [source, *(then_from or ())], target, amount[0] if amount else None, currency
-        print_transfer(nodes.write("transfer", *route, **arguments), nodes)
+        print_recorded(nodes.write("transfer", *route, **arguments), nodes)
     elif then_from or (postings and words):
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif postings:
-        print_transfer(nodes.write("transfer", postings=_postings(postings), **arguments), nodes)
+        print_recorded(nodes.write("transfer", postings=_postings(postings), **arguments), nodes)
     elif nodes.key_files or nodes.prepare:
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif len(words) == 1 and not given:
@@ -284,7 +285,7 @@ def _follow_up(
     **terms: object,
 ) -> None:
     terms |= booking.arguments() | {"postings": _postings(postings)}
-    print_transfer(nodes.write(method, parse_id(original, "ID"), **terms), nodes)
+    print_recorded(nodes.write(method, parse_id(original, "ID"), **terms), nodes)
 
 
 def _postings(texts: list[str] | None) -> list[tuple[str, str, str]] | None:
@@ -370,6 +371,22 @@ async def _print_all(transfers: AsyncIterator[Transfer], nodes: ClientOptions) -
         print_transfer(found, nodes)
         count += 1
     return count
+
+
+def print_recorded(result: Transfer, nodes: ClientOptions) -> None:
+    """Print the result of a write. Without --json, a replay shows the transfer's current state."""
+    current = result
+    if result.replayed:
+        try:
+            current = nodes.call(lambda ledger: ledger.get_transfer(result.id))
+        except CommandError as error:  # The transfer is recorded, so the command must not fail.
+            warn(f"this is the result of an earlier request, and may be outdated: {error}")
+    print_transfer(result if nodes.as_json else current, nodes)
+    if current.status != result.status:
+        warn(
+            f"this request was already recorded in block {result.index}, and its status is now "
+            f"{current.status}. To record another transfer, use a new --id or --key"
+        )
 
 
 def print_transfer(found: Transfer, nodes: ClientOptions) -> None:

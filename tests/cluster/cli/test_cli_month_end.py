@@ -69,6 +69,56 @@ def test_moving_the_lock_back_names_the_reopened_dates(command):
         assert f"reopened booking dates through {before}" in command(f"lock-period {day}").stderr
 
 
+def test_a_replayed_lock_reports_the_lock_in_force(command):
+    lock, lift = "lock-period 2020-12-31 --id close-2020", "lock-period none --id reopen-2020"
+    first = command(f"{lock} --json").document
+    assert "warning" not in command(lock).stderr
+    command(lift)
+    assert command(lock).stdout.startswith("no booking date is locked")
+    replay = command(f"{lock} --json")
+    assert (first, True) == (replay.document, "a later lock has replaced it" in replay.stderr)
+    command(f"{lock}-again")
+    replay = command(lift)
+    assert "through 2020-12-31 are locked" in replay.stdout
+    assert "this reopened" not in replay.stderr
+    command("lock-period none")
+
+
+@pytest.mark.parametrize(
+    ("change", "undo", "term"),
+    [
+        ("update --frozen all", "update --frozen none", "frozen"),
+        ("close", "reopen", "closed"),
+        ("update --floor -5 --ceiling none", "update --floor 0", "floor"),
+        ("update --metadata '{\"a\": 1.5}'", "update --metadata {}", "metadata"),
+    ],
+)
+def test_a_replayed_update_warns_that_it_was_undone(served, command, change, undo, term):
+    shop = served.open()[2]
+    line = f"account {change} {shop} --id change-{shop}"
+    assert ["", ""] == [command(line).stderr for _ in range(2)]
+    assert "" == command(f"account {undo} {shop}").stderr
+    replay = command(line)
+    assert f"{shop} is open: balance 0.00 EUR, floor 0.00\n" == replay.stdout
+    assert f"a later update has changed `{term}`." in replay.stderr
+
+
+def test_a_replayed_hold_shows_its_current_status(served, command):
+    _, ada, shop = served.open()
+    line = f"transfer {ada} {shop} 5 EUR --hold 600 --id hold-{ada}"
+    assert ["", ""] == [command(line).stderr for _ in range(2)]
+    command(f"void hold-{ada}")
+    assert "voided" in command(line).stdout
+    replay = command(f"{line} --json")
+    assert ("held", True) == (replay.document["status"], "now voided" in replay.stderr)
+
+
+def test_plain_text_is_not_written_to_a_workbook(served, command, tmp_path):
+    for line in ("journal", f"export --node {served.url}"):
+        assert "plain text" in command(f"{line} -o {tmp_path}/j.XLSX", ExitCode.USAGE).error
+    assert [] == list(tmp_path.iterdir())
+
+
 def test_an_auditors_mistakes_are_explained(served, command, tmp_path):
     command("account open bank --currency EUR --floor none")
     command("account open Müller --currency EUR")
