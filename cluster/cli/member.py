@@ -25,6 +25,7 @@ from bitnexus.cluster.cli.output import (
     print_result,
     print_table,
     progress_bar,
+    warn,
     write_json,
 )
 from bitnexus.consensus.membership.members import GenesisError, Member, check_members
@@ -367,18 +368,19 @@ def wait_promoted(
     nodes: ClientOptions, new: NewMember, made: CommittedMembers, wait_timeout_s: float | None
 ) -> None:
     """Wait up to `wait_timeout_s` for the promotion of the learner that `made` lists."""
+    delay = _AuditDelay()
 
     async def work(ledger: LedgerClient) -> MemberState:
         async with asyncio.timeout(wait_timeout_s):
-            return await _until_promoted(ledger, new, made, url=nodes.urls[0])
+            return await _until_promoted(ledger, new, made, delay, url=nodes.urls[0])
 
     try:
         member = call(nodes.urls, work, timeout_s=nodes.timeout)
     except TimeoutError as error:
-        detail = (
-            f"{new.name} is still a learner after {wait_timeout_s:g} s. It is promoted once it has "
-            "caught up. Check with `bitnexus status` that it is running"
+        cause = delay.cause or (
+            "It is promoted once it has caught up. Check with `bitnexus status` that it is running"
         )
+        detail = f"{new.name} is still a learner after {wait_timeout_s:g} s. {cause}"
         raise CommandError(detail, ExitCode.NOT_PROMOTED) from error
     role = "a read replica" if member.read_replica else "a voter"
     print_result(member, f"{new.name} has caught up and is now {role}", as_json=nodes.as_json)
@@ -401,12 +403,34 @@ def current_status(nodes: ClientOptions) -> Cluster:
     return nodes.call(work)
 
 
+class _AuditDelay:
+    """Warns once if a learner that has caught up keeps waiting for the audit of its index."""
+
+    def __init__(self) -> None:
+        self.cause = ""
+        self._since_s = time.monotonic()
+        self._has_warned = False
+
+    def note(self, learner: MemberState) -> None:
+        if not (learner.unaudited_index and learner.state == "in step"):
+            self.cause, self._since_s = "", time.monotonic()
+            return
+        self.cause = (
+            f"{learner.name} has caught up, but votes only after the audit of its adopted index. "
+            "Wait for the audit, whose progress `bitnexus status` shows, or remove the members "
+            "that share that index or are unreachable (docs/members.md#when-an-adopted-node-votes)"
+        )
+        if not self._has_warned and time.monotonic() >= self._since_s + PROGRESS_S:
+            self._has_warned = True
+            warn(self.cause)
+
+
 def _is_ready_replica(member: MemberState) -> bool:
     return member.read_replica and member.state == "in step"
 
 
 async def _until_promoted(
-    ledger: LedgerClient, new: NewMember, made: CommittedMembers, *, url: str
+    ledger: LedgerClient, new: NewMember, made: CommittedMembers, delay: _AuditDelay, *, url: str
 ) -> MemberState:
     """Poll the learner by its key, because a stale view may list its predecessor by that name."""
     with _catch_up_progress(new.name, made.block_index) as move_on:
@@ -421,6 +445,7 @@ async def _until_promoted(
             if member is not None:  # `match_index` does not advance during a bulk copy
                 index = max(member.match_index or 0, member.applied_index or 0)
                 move_on(min(index, made.block_index))
+                delay.note(member)
             await asyncio.sleep(POLL_S)
 
 

@@ -150,7 +150,13 @@ def _survivor(membership: Membership, identity: Identity, *, is_read_replica: bo
             "(docs/site-loss.md#a-backup)"
         )
     if member.public_key in membership.learners and not is_read_replica:
-        raise RecoveryRefusedError(f"{member.name} is a learner and may lack committed blocks")
+        raise RecoveryRefusedError(
+            f"{member.name} is a learner and may lack committed blocks. A new member stays a "
+            "learner until it has caught up, and an adopted node can stay a learner until its "
+            "audit ends. If a voter has survived, recover that voter. Otherwise add "
+            "`read_replica = true` to this node's node.toml, repeat the command without --yes, "
+            "and check the last block in the plan"
+        )
     return member
 
 

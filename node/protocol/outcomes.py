@@ -168,6 +168,7 @@ class MemberHealth:
     version: str | None = None
     max_chain_format: int | None = None
     read_replica: bool = False
+    unaudited_index: bool = False
     settings: Settings | None = None
 
 

@@ -334,6 +334,9 @@ class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
     read_replica: Annotated[
         bool, Meta(description="True for a learner that is not promoted automatically")
     ] = False
+    unaudited_index: Annotated[
+        bool, Meta(description="True until the member has audited an index that it has adopted")
+    ] = False
     settings: (
         Annotated[
             dict[str, Any],

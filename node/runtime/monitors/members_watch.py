@@ -514,6 +514,7 @@ def _health(
         version=report.version,
         max_chain_format=report.max_chain_format,
         read_replica=report.is_read_replica,
+        unaudited_index=bool(report.index_donors),
         settings=report.settings,
     )
 

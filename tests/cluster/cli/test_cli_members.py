@@ -209,6 +209,19 @@ def test_a_wait_times_out(stage):
     assert "node4" in [one.name for one in stage.node.membership.members]
 
 
+@pytest.mark.parametrize(("state", "mentions"), [("in step", 2), ("silent", 0)])
+def test_a_wait_names_the_audit_once_and_at_its_timeout(stage, monkeypatch, state, mentions):
+    async def view(*_):
+        member = MemberState(**NODE4, role="learner", state=state, unaudited_index=True)
+        return SimpleNamespace(members=[member])
+
+    monkeypatch.setattr(cli_members, "_leaders_view", view)
+    monkeypatch.setattr(cli_members, "PROGRESS_S", 0)
+    result = stage.run("member", "add", "--file", stage.file, "--wait", "--wait-timeout", 0.1)
+    assert ExitCode.NOT_PROMOTED == result.code
+    assert mentions == result.stderr.count("votes only after the audit")
+
+
 def test_a_wait_ends_when_the_member_is_removed(stage):
     """A member that another client removes would never become a voter."""
 
