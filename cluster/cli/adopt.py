@@ -45,7 +45,7 @@ def adopt_command(
     data_dir: Annotated[Path, typer.Option(help="The new node, which has never started.")],
     source: Annotated[
         Path,
-        typer.Option("--from", help="The data directory to empty, on the same file system."),
+        typer.Option("--from", help="The data directory to empty, on the same mount."),
     ],
     node: Annotated[
         str,
@@ -79,6 +79,7 @@ def adopt_command(
         with adoption.open_chain() as chain:
             inheritance = adoption.check(chain)
             cluster, last = call(urls, partial(_compare, adoption, chain), timeout_s=timeout)
+            adoption.check_key(chain, cluster.members)
             saved, last_hash = _keep_tail(chain, last, save_tail), chain.tip(last).hash.hex()
         if inheritance is not None and inheritance.last_index > last:
             inheritance = None  # an index cannot be truncated
@@ -130,7 +131,7 @@ async def _compare(
         else:
             differing = index
         index = (common + differing) // 2
-    return cluster, common
+    return await ledger.cluster(), common  # the first status may predate a promotion
 
 
 def _keep_tail(chain: ChainStore, last_index: int, file: Path | None) -> int:

@@ -7,13 +7,15 @@ repeated. The new node's first start claims the chain and draws a disk ID (`open
 
 from __future__ import annotations
 
+import errno
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.consensus.membership.members import genesis_block
-from bitnexus.node.keys.identity import is_unused, load_identity
+from bitnexus.node.keys.identity import is_unused, load_identity, unused_file
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
@@ -41,10 +43,12 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.config import NodeConfig
+    from bitnexus.node.protocol.shapes import MemberState
 
 CHECKED_BLOCKS: Final = 1_000
 """The newest blocks are verified at once, because a torn copy is most likely to damage them."""
 _CHECKED_BYTES: Final = 4 << 20
+_MISSING_FILE: Final = ".mount-check"
 _RELEASED: Final = bytes(32)
 """The owner of a chain that only an unused key can claim."""
 
@@ -93,6 +97,22 @@ class Adoption:
                 f"taken at one instant, or delete {donor.index_dir} to let the node rebuild it",
                 ExitCode.CORRUPT,
             ) from error
+
+    def check_key(self, chain: ChainStore, members: Sequence[MemberState]) -> None:
+        """Raise CommandError if the chain or the cluster shows that the new key has been used.
+
+        A learner that has never reported is accepted, because `member add` can precede this step.
+        """
+        key, roster = self.bootstrap.identity.public_key, roster_of(chain)
+        used = {chain.owner, *roster.latest.voters, *roster.former(roster.latest_index)}
+        started = (one for one in members if one.role != "learner" or one.version is not None)
+        if key in used or any(one.public_key == key.hex() for one in started):
+            raise CommandError(
+                f"a member has already used the key {key.hex()}, so "
+                f"{unused_file(self._new.identity_file)} is stale. Create a node with a new key, "
+                "with `bitnexus cluster add` or `bitnexus node init --join`. Nothing was changed",
+                ExitCode.REFUSED,
+            )
 
     def move(self, last_index: int, inheritance: Inheritance | None) -> None:
         """Move the blocks through `last_index` and, with `inheritance`, the indexes."""
@@ -165,7 +185,24 @@ def _why_immovable(donor: NodeConfig, target: Path) -> str:
             return f"{file} is linked to another path, where a node may use it. Make a real copy"
         if store.stat().st_dev != target.stat().st_dev:
             return f"{target} is not on the file system of {store}. Move it there first"
+        if _crosses_mounts(store, target):
+            return (
+                f"{target} and {store} are on different mounts, so the files cannot be renamed. "
+                "Put both directories under one mount, such as one volume of a container"
+            )
     return ""
+
+
+def _crosses_mounts(source: Path, target: Path) -> bool:
+    """Return True if two directories are on different mounts, even of one file system.
+
+    Linux compares the mounts before it looks up the file, so renaming a missing file tests this.
+    """
+    try:
+        (source / _MISSING_FILE).rename(target / _MISSING_FILE)
+    except OSError as error:
+        return error.errno == errno.EXDEV
+    return False
 
 
 def _newest_blocks(chain: ChainStore) -> list[Block]:

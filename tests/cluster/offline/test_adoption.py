@@ -4,6 +4,8 @@ import asyncio
 import json
 import os
 import shutil
+import subprocess
+import sys
 from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
@@ -19,7 +21,7 @@ from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.node.config import load_config
 from bitnexus.node.index.range_audit import audit_range
 from bitnexus.node.index.stored import open_index, read_secret
-from bitnexus.node.keys.identity import IdentityError
+from bitnexus.node.keys.identity import IdentityError, load_identity, unused_text
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, open_chain
@@ -32,11 +34,12 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError
 from bitnexus.storage.index import store
 from bitnexus.storage.index.inherited import load_inheritance
-from tests.cluster.offline.test_bulk_restore import chain_with, false_decline
+from tests.cluster.offline.test_bulk_restore import Bank, chain_with, false_decline, quiet
 from tests.node.archive_stage import bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import free_ports
+from tests.programs import require_program
 
 
 class Stage:
@@ -136,7 +139,37 @@ def id_in(block):
     return transaction_id(block.transactions[0])
 
 
+def other_branch(stage):
+    """Return a chain that forks from the donor's chain, and is at least as long."""
+    bank = Bank(genesis=stage.blocks[0])
+    bank.trade()
+    bank.seal()
+    while len(bank.chain) < len(stage.blocks):
+        quiet.pay(bank)
+    return bank.chain
+
+
+def index_of_other_branch(stage):
+    shutil.rmtree(stage.old / "index")
+    index_blocks(stage.old, other_branch(stage)[: len(stage.blocks)])
+
+
+def donors_own_key(stage):
+    key = load_identity(Path(shutil.copy(stage.old / "identity.key", stage.new)))
+    (stage.new / "identity.key.unused").write_bytes(unused_text(key.public_key))
+    (stage.new / "member.json").unlink()
+
+
+def list_member(stage, *, is_learner):
+    learners = frozenset([stage.member.public_key] * is_learner)
+    stage.node.membership = Membership((stage.node.member, stage.member), learners)
+
+
 REFUSALS = {
+    "the cluster lacks the blocks": (9, lambda s: setattr(s.node, "blocks", other_branch(s))),
+    "rebuilt: its block": (11, index_of_other_branch),
+    "identity.key.unused is stale": (16, lambda s: list_member(s, is_learner=False)),
+    "has already used the key": (16, donors_own_key),
     "never started": (16, lambda s: (s.new / "identity.key.unused").unlink()),
     "already has a chain": (16, lambda s: shutil.copytree(s.old / "chain", s.new / "chain")),
     "has no chain": (16, lambda s: shutil.rmtree(s.old / "chain")),
@@ -164,6 +197,26 @@ def test_refusal_changes_nothing(stage, words):
     before = stage.files()
     refused = stage.adopt("--timeout", 2 if words == "no majority" else 60)
     assert (code, True) == (refused.code, words in refused.stderr), refused.stderr
+    assert before == stage.files()
+
+
+def test_learner_that_was_added_before_its_first_start_can_adopt(stage):
+    list_member(stage, is_learner=True)
+    assert 0 == stage.adopt().code
+
+
+@pytest.mark.parametrize("mount", ["old", pytest.param("old/index", marks=pytest.mark.thorough)])
+def test_another_mount_of_the_same_file_system_is_refused(stage, mount):
+    require_program("unshare")
+    script = 'mount --bind "$0" "$0" && exec "$@"'
+    mounted = "unshare", "--map-root-user", "--mount", "sh", "-c", script, stage.path / mount
+    if subprocess.call([*mounted, "true"]):
+        pytest.skip("needs user namespaces")
+    before = stage.files()
+    places = "--data-dir", stage.new, "--from", stage.old, "--node", stage.url
+    adopt = sys.executable, "-m", "bitnexus.cluster.cli.app", "node", "adopt", *places
+    refused = subprocess.run([*mounted, *adopt], capture_output=True, text=True, check=False)
+    assert (16, True) == (refused.returncode, "different mounts" in refused.stderr)
     assert before == stage.files()
 
 
@@ -304,6 +357,8 @@ def test_copy_of_a_running_voter_votes_only_after_its_audit(stage, monkeypatch):
             with pytest.raises(ChangeError, match="new and node-1 have copies of one index"):
                 await admin.promote("new", timeout_s=60)
             assert key in admin.membership.learners
+            waiting = [one.member for one in donor.status().members if one.health.unaudited_index]
+            assert [stage.member] == waiting
             may_audit.set()
             await heir.wait_applied(added.index + 1, timeout_s=120)
             assert key in admin.membership.voters
