@@ -56,7 +56,7 @@ from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
 from bitnexus.node.system.files.damaged_blocks import load_damaged
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
-from bitnexus.node.system.files.recovery_marker import save_marker
+from bitnexus.node.system.files.recovery_marker import Marker, save_marker
 from bitnexus.node.system.files.saved_alarms import ALARMS_DIRECTORY, clear_alarms, load_alarms
 from bitnexus.node.system.files.staged import require_empty_directory, staged_directory
 from bitnexus.storage.chain.salvage import KnownMembership
@@ -114,14 +114,15 @@ class RecoveryRequest:
     defers_audit: bool = False
     """True to leave the checks of signatures and decisions to the running node."""
 
-    @property
-    def required_copies(self) -> list[str]:
-        """The settings of the copies whose loss no option accepts."""
+    def marker(self, index: int) -> Marker:
+        """Return the marker of the recovery at block `index`, with the checks that remain due."""
         accepted = {
             "backup_repository": self.ignores_repository or self.until is not None,
             "postgres_dsn": self.ignores_postgres or self.until is not None,
         }
-        return [setting for setting, is_accepted in accepted.items() if not is_accepted]
+        copies = tuple(setting for setting, is_accepted in accepted.items() if not is_accepted)
+        accepts_members = self.ignores_responding or self.replaces_production
+        return Marker(index, copies, checks_members=not accepts_members)
 
 
 @cleaning_up()
@@ -216,7 +217,7 @@ def run_recovery(
                 _refuse_if_answering(alive, request, config)
                 if source is None and request.defers_audit:
                     _defer_audit(config.data_dir, chain, tail, bootstrap.identity)
-                save_marker(config.data_dir, tail.last_index + 1, request.required_copies)
+                save_marker(config.data_dir, request.marker(tail.last_index + 1))
                 tail.save()
                 block = _begin_incarnation(chain, key or bootstrap.identity, recovery)
         if is_confirmed:

@@ -6,9 +6,11 @@ response is therefore untrusted. Only its `changes` can be verified (`node.proof
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -18,8 +20,11 @@ from bitnexus.node.config import is_loopback, join_address, split_address
 from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.peers.probe import probe
 from bitnexus.node.protocol.json_types import Hash, Shape
+from bitnexus.node.system.aio.futures import resolver
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from bitnexus.consensus.membership.members import Member
 
 SUPERSEDED: Final = "SUPERSEDED"
@@ -29,6 +34,8 @@ SPLIT_BRAIN: Final = "SPLITBRAIN"
 HISTORY_PATH: Final = "/api/v1/cluster/history"
 MAX_HISTORY_BYTES: Final = 4 << 20
 """The size limit of a response. It allows for more than a thousand membership changes."""
+
+_Result = TypeVar("_Result")
 
 
 class ClusterHistory(Shape, frozen=True, kw_only=True):
@@ -61,6 +68,39 @@ def fetch_history(
             if response.status == HTTPStatus.OK:
                 return msgspec.json.decode(response.body, type=ClusterHistory)
     return None
+
+
+def is_serving(
+    address: str, *, schemes: tuple[str, ...], timeout_s: float, incarnation: bytes
+) -> bool:
+    """Return True if a node of that incarnation is ready at `address`."""
+    for scheme in schemes:
+        history = fetch_history(address, schemes=(scheme,), timeout_s=timeout_s)
+        if history is not None and history.incarnations[-1] == incarnation.hex():
+            with suppress(OSError):
+                response = probe(scheme, address, "/readyz", timeout_s=timeout_s)
+                return response.status == HTTPStatus.OK
+    return False
+
+
+def start_request(request: Callable[[], _Result]) -> asyncio.Future[_Result | None]:
+    """Run a request on a daemon thread, because a name lookup cannot be interrupted."""
+    loop = asyncio.get_running_loop()
+    done: asyncio.Future[_Result | None] = loop.create_future()
+
+    def work() -> None:
+        result = None
+        try:
+            result = request()
+        finally:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(resolver(done), result)
+
+    try:
+        threading.Thread(target=work, name="history probe", daemon=True).start()
+    except RuntimeError:  # out of threads, which fails only this request
+        done.set_result(None)
+    return done
 
 
 def http_address(member: Member) -> str:

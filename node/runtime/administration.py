@@ -75,12 +75,14 @@ class Administration:
         wait_approved: Callable[[float], Awaitable[None]],
         confirm_clock: Callable[[], Awaitable[int]],
         check_promotion: Callable[[Member], Awaitable[None]],
+        check_address: Callable[[Member, float], Awaitable[None]],
     ) -> None:
         """`switch_format` takes a chain format and a timeout; see `Node.require_format`."""
         self._switch_format = switch_format
         self._wait_approved = wait_approved
         self._confirm_clock = confirm_clock
         self._check_promotion = check_promotion
+        self._check_address = check_address
         self._loop = loop
         self._replica = replica
 
@@ -97,8 +99,7 @@ class Administration:
         key = member.public_key.hex()
         asked = {"member": member.name, "public_key": key, "peer": member.peer, "http": member.http}
         with _logged(ChangeKind.ADD, client, **asked) as result:
-            self._refuse_taken(member)
-            return await self._make(Change(ChangeKind.ADD, member), timeout_s, result)
+            return await self._place(Change(ChangeKind.ADD, member), timeout_s, result)
 
     async def promote(
         self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
@@ -130,8 +131,7 @@ class Administration:
         with _logged(ChangeKind.MOVE, client, member=name, peer=peer, http=http) as result:
             before = self.membership.named(name)
             after = Member(name, before.public_key, peer or before.peer, http or before.http)
-            self._refuse_taken(after, but=name)
-            return await self._make(Change(ChangeKind.MOVE, after), timeout_s, result)
+            return await self._place(Change(ChangeKind.MOVE, after), timeout_s, result)
 
     async def upgrade(self, *, timeout_s: float, client: str = _IN_PROCESS) -> int:
         """Switch the chain to the newest format, and return that format. Any node accepts this."""
@@ -238,6 +238,19 @@ class Administration:
             if kind is ChangeKind.PROMOTE:
                 await self._check_promotion(self.membership.named(name))
             return await self._make(Change(kind, self.membership.named(name)), timeout_s, result)
+
+    async def _place(
+        self, change: Change, timeout_s: float, result: dict[str, object]
+    ) -> CommittedChange:
+        """Add or move a member, unless its name, key or addresses are in use."""
+        member = change.member
+        moved = member.name if change.kind is ChangeKind.MOVE else None
+        self._refuse_taken(member, but=moved)
+        self.membership.after(change)  # an invalid address must not be contacted
+        started_s = time.monotonic()
+        await self._check_address(member, timeout_s / 2)
+        self._refuse_taken(member, but=moved)  # another change may have been made meanwhile
+        return await self._make(change, timeout_s - round(time.monotonic() - started_s, 1), result)
 
     def _refuse_follower(self) -> None:
         """Reject the request on a follower, whose membership may be out of date."""

@@ -230,6 +230,7 @@ class Components:
         self._open_reads(lookup)
         await self._open_snapshots(opened)
         self._open_signing()
+        await self._open_history()
         self.administration = Administration(
             self.loop,
             self.replica,
@@ -237,8 +238,8 @@ class Components:
             wait_approved=self.approvals.wait_exchanged,
             confirm_clock=self.clock.confirm,
             check_promotion=lambda learner: self._promotions.check(learner),  # noqa: PLW0108 - set below
+            check_address=self.history.check_address,
         )
-        await self._open_history()
         self.halts = HaltGuard(config.data_dir, self.chain, self.loop)
         await self._open_transport(opened)
         if self._node.failed is not None or self._is_stopped():
@@ -288,6 +289,8 @@ class Components:
         chain_format = min(config.initial_chain_format, config.max_chain_format)
         if key is not None or chain_format > 1:
             self._run_task(opened, self.administration.initialize_chain(chain_format, key))
+        self._run_task(opened, self.takeover.run())
+        self._run_task(opened, self.takeover.check_members(self.history.find_old_site))
         self._start_copies(opened)
         self._run_task(opened, self._copy_then_audit())
         self._run_task(opened, self.halts.run())
@@ -418,7 +421,8 @@ class Components:
 
     async def _open_history(self) -> None:
         """Create the history monitor, and stay out of consensus if the node was stopped before."""
-        self.rollbacks = RollbackMonitor(self.loop, self.raft, self.chain, self.config.data_dir)
+        self.rollbacks = RollbackMonitor(self.loop, self.raft, self.chain, self.config)
+        self.takeover = self.rollbacks.takeover
         self.history = HistoryMonitor(
             self.config,
             self.bootstrap,
@@ -426,7 +430,7 @@ class Components:
             self.chain,
             halt=self.loop.halt,
             health=lambda: self.watch.health(),  # noqa: PLW0108 - set with the transport
-            doubts_recovery=lambda: self.rollbacks.doubts_recovery,
+            may_publish=lambda: self.takeover.may_publish,
         )
         await self.history.check_files()
 
@@ -482,9 +486,7 @@ class Components:
         if self.config.backup_repository is not None:
             self.backup = ContinuousBackup(
                 self.config,
-                is_leader=lambda: (
-                    self.raft.leadership is not None and not self.rollbacks.doubts_recovery
-                ),
+                is_leader=lambda: self.raft.leadership is not None and self.takeover.may_publish,
                 applied_index=lambda: self.replica.applied_index,
             )
             self._run_task(opened, self.rollbacks.run(self.backup))
@@ -507,7 +509,7 @@ class Components:
             )
             comparison = PostgresComparison(dsn, self.checkpointer, self.raft, self.chain)
             self._run_task(opened, self.rollbacks.run(comparison))
-            self._run_task(opened, self.rollbacks.run_writer(self.checkpointer.run))
+            self._run_task(opened, self.takeover.run_when_active(self.checkpointer.run))
         if dsn is not None or self.backup is not None:
             self._run_task(opened, self.repairs.ask_archive())
 
@@ -610,7 +612,7 @@ class Components:
             self.dates.alarm,
             self.audit.alarm,
             self.history.alarm,
-            *self.rollbacks.alarms.values(),
+            *self.takeover.alarms.values(),
             *access,
             backup,
             *self._node.witnessing.alarms,

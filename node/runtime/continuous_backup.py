@@ -75,6 +75,8 @@ class ContinuousBackup:
         self.was_read = asyncio.Event()
         """Set when the first run has read the repository's recoveries, or cannot read them."""
         self._divergence: Divergence | None = None
+        self.is_contained = False
+        """True if the repository had blocks in the last run, and the chain had all of them."""
         self._compared = asyncio.Event()
         """Set if `find_divergence` has not yet returned the result of the latest comparison."""
         self._is_comparing = False
@@ -149,6 +151,11 @@ class ContinuousBackup:
         """True if a run has found a block that the chain lacks; see `find_divergence`."""
         return self._compared.is_set() and self._divergence is not None
 
+    @property
+    def may_have_changed(self) -> bool:
+        """True if a run has compared the repository since the last `find_divergence`."""
+        return self._compared.is_set()
+
     async def find_divergence(self) -> Divergence | None:
         """Return the result of a run's comparison once. Request a run if no result is new."""
         if not (self._compared.is_set() or self._is_comparing):
@@ -195,6 +202,8 @@ class ContinuousBackup:
         """Return the time from the start of the last run to the next run."""
         interval_s = self._config.backup_interval_s
         if self._last_error is not None:
+            if may_append and self._appended_s is None and self._divergence is not None:
+                return 0  # a node that has just become active must publish its recovery
             return min(interval_s, RETRY_S)
         pause_s = RETRY_S if self._has_due_check else IDLE_S
         if not self._waiting and self._index <= self._applied_index():
@@ -251,14 +260,15 @@ class ContinuousBackup:
             case Checked():
                 self._note_check(report)
 
-    def _note_comparison(self, divergence: Divergence | None) -> None:
+    def _note_comparison(self, divergence: Divergence | None, *, has_end: bool = False) -> None:
         """Record the first result of a run."""
         if self._is_comparing:
             self._is_comparing, self._divergence = False, divergence
+            self.is_contained = has_end
             self._compared.set()
 
     def _note_end(self, index: int, *, sealed_s: float) -> None:
-        self._note_comparison(None)
+        self._note_comparison(None, has_end=index >= 0)
         if index < self._index:
             _log.warning("backup_shortened", index=index, previous_index=self._index)
             self._appended_s = None

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.accounts.operations import Expire, decode_operation
 from bitnexus.consensus.block import (
     InvalidBlockError,
     check_content,
@@ -20,8 +21,10 @@ from bitnexus.consensus.block import (
     is_format_switch,
     tip_after,
 )
+from bitnexus.consensus.decisions import is_decision, operations_in
 from bitnexus.consensus.membership.changes import change_kind
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
 from bitnexus.node.recovery.repository.errors import RepositoryError
 from bitnexus.node.recovery.repository.repository import Listing
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError, StorageError
@@ -45,18 +48,23 @@ class Divergence(msgspec.Struct, frozen=True):
     sealer: bytes
     end_index: int
     end_hash: bytes
+    is_harmless: bool = False
+    """True if a recovery has dropped the branch, which has only elections and expiries."""
 
 
-class EmptyBranch:
-    """Checks that a branch has only the valid, empty blocks that elections seal.
+class BranchCheck:
+    """Checks that a branch is harmless, because the ledger is the same with and without it.
 
-    Such a branch is harmless, because the ledger is the same with and without its blocks.
+    The valid, empty blocks of elections are always harmless. Expiries are harmless only on a branch
+    that a recovery has dropped. On any other branch, they prove a rollback or a running clone.
     """
 
     def __init__(self, chain: ChainStore, first: int) -> None:
         """Start after block `first - 1` of the chain. Raises StorageError."""
-        changes = (chain.block(index) for index in chain.change_indexes() if index < first)
-        self._sealers = Roster(chain.block(0), changes).electors(first)
+        changes = list(map(chain.block, chain.change_indexes()))
+        earlier = [block for block in changes if block.index < first]
+        self._sealers = Roster(chain.block(0), earlier).electors(first)
+        self._is_dropped = any(map(_is_recovery, changes[len(earlier) :]))
         self._cluster_id = chain.cluster_id
         self._tip = chain.tip(first - 1)
 
@@ -69,7 +77,13 @@ class EmptyBranch:
         except InvalidBlockError:
             return False
         self._tip = tip_after(self._tip, block)
-        return not block.transactions and not is_format_switch(block)
+        if not block.transactions:
+            return not is_format_switch(block)
+        return self._is_dropped and all(map(_is_expiry, block.transactions))
+
+    def harmless(self, found: Divergence) -> Divergence | None:
+        """Return the report of an accepted branch. Only a recovered node needs that report."""
+        return msgspec.structs.replace(found, is_harmless=True) if self._is_dropped else None
 
 
 def divergence_at(block: Block, *, end_index: int, end_hash: bytes) -> Divergence | None:
@@ -80,10 +94,9 @@ def divergence_at(block: Block, *, end_index: int, end_hash: bytes) -> Divergenc
     try:
         check_signature(block)
         check_content(block)
-        kind = change_kind(block)
+        if _is_recovery(block):
+            return None
     except InvalidBlockError:
-        return None
-    if kind is not None and kind.is_recovery:
         return None
     sealer = block.header.sealer
     return Divergence(block.index, block.hash, block.previous_hash, sealer, end_index, end_hash)
@@ -92,7 +105,7 @@ def divergence_at(block: Block, *, end_index: int, end_hash: bytes) -> Divergenc
 def repository_divergence(repository: Repository, chain: ChainStore) -> Divergence | None:
     """Compare a repository with all saved blocks.
 
-    Return None if no valid difference is found, or if the repository's branch is harmless.
+    Return None if no valid difference is found. For a harmless branch, see `BranchCheck.harmless`.
     """
     try:
         listing, last = Listing(repository.objects), chain.last_index
@@ -102,26 +115,12 @@ def repository_divergence(repository: Repository, chain: ChainStore) -> Divergen
         if not 0 < first <= end.index:
             return None
         found = divergence_at(repository.block(first), end_index=end.index, end_hash=end.hash)
-        branch, indexes = EmptyBranch(chain, first), range(first, end.index + 1)
-        return None if _is_harmless(repository, listing, branch, indexes) else found
+        branch, indexes = BranchCheck(chain, first), range(first, end.index + 1)
+        if found is not None and _is_harmless(repository, listing, branch, indexes):
+            found = branch.harmless(found)
     except (RepositoryError, StorageError):  # the backup run reports the failure
         return None
-
-
-def has_harmless_branch(repository: Repository, chain: ChainStore) -> bool:
-    """Return True if the repository differs from the chain, but only in empty blocks.
-
-    Raises RepositoryError or StorageError.
-    """
-    listing = Listing(repository.objects)
-    if (end := repository.block_near(_NO_END, listing)) is None:
-        return False
-    first = first_difference(
-        repository, listing, lambda at: chain.header(at).hash, chain.last_index
-    )
-    return 0 < first <= end.index and _is_harmless(
-        repository, listing, EmptyBranch(chain, first), range(first, end.index + 1)
-    )
+    return found
 
 
 def has_transactions(chain: ChainStore, first: int, last: int) -> bool:
@@ -155,9 +154,21 @@ def first_difference(
     return bisect_left(range(first), 1, lo=max(0, first - step + 1), key=differs)
 
 
-def _is_harmless(repository: Repository, listing: Listing, branch: EmptyBranch, at: range) -> bool:
+def _is_harmless(repository: Repository, listing: Listing, branch: BranchCheck, at: range) -> bool:
     """Read one block at a time, because a lagging node finds a transaction after a few blocks."""
     if next(listing.starts()) > at[-1]:  # the unreadable segment may contain transactions
         return False
     blocks = (repository.block_near(index, listing) for index in at)
     return all(block is not None and branch.accepts(block) for block in blocks)
+
+
+def _is_recovery(block: Block) -> bool:
+    kind = change_kind(block)
+    return kind is not None and kind.is_recovery
+
+
+def _is_expiry(raw: bytes) -> bool:
+    try:
+        return is_decision(raw) and type(decode_operation(*operations_in([raw])).terms) is Expire
+    except (InvalidTransactionError, IndexError, *DECODE_ERRORS):
+        return False

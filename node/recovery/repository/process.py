@@ -54,7 +54,7 @@ def main(
         try:
             last = _compare_end(repository, chain, through)
         except OtherChainError:
-            if may_write and overrides_branch(repository, chain, chain_dir.parent, through):
+            if may_write and overrides_branch(repository, chain, chain_dir.parent):
                 publish_recovery(repository, chain, through)
             raise
         _report(last)

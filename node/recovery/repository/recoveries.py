@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence, encode_evidence
-from bitnexus.node.recovery.repository.divergence import has_harmless_branch, has_transactions
+from bitnexus.node.recovery.repository.divergence import repository_divergence
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.repository import REWRITE_ADVICE
 from bitnexus.node.system.files.directory_sync import sync_directory
-from bitnexus.node.system.files.recovery_marker import marked_copies
+from bitnexus.node.system.files.recovery_marker import load_marker
 from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
@@ -99,22 +99,20 @@ def publish_recovery(repository: Repository, chain: Chain, through: int) -> None
         repository.objects.create(name, _content(own))
 
 
-def overrides_branch(
-    repository: Repository, chain: ChainStore, data_dir: Path, through: int
-) -> bool:
+def overrides_branch(repository: Repository, chain: ChainStore, data_dir: Path) -> bool:
     """Return True if a recovery must be published in a repository that it cannot continue.
 
-    An old site that has returned before this node's start adds the empty block of its election.
-    It may be stopped only after this node's first transaction, because this node can halt until
-    then. Of two rival recoveries, only the first is published, or each would stop the other.
+    An old site that has returned before this node's start adds elections and expiries, which must
+    not hide the recovery. Of two rival recoveries, only the first is published, or each would stop
+    the other.
     """
     own = OwnHistory(chain)
     earlier = set(map(evidence_name, own.roster.incarnations[:-1]))
     return (
-        "backup_repository" in marked_copies(data_dir, own.recovery_index)
-        and has_transactions(chain, own.recovery_index + 1, through)
+        "backup_repository" in load_marker(data_dir, own.recovery_index).copies
         and earlier >= {one for one in repository.objects.names(RECOVERIES) if _NAME.fullmatch(one)}
-        and has_harmless_branch(repository, chain)
+        and (found := repository_divergence(repository, chain)) is not None
+        and found.is_harmless
     )
 
 

@@ -10,31 +10,34 @@ The evidence is saved in the data directory, and verified again at each start.
 from __future__ import annotations
 
 import asyncio
-import threading
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.peers.history_probe import (
     SPLIT_BRAIN,
     SUPERSEDED,
     ClusterHistory,
     fetch_history,
     http_address,
+    is_serving,
     request_text,
+    start_request,
 )
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence
 from bitnexus.node.proofs.signed_head import is_valid_signature
 from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.recovery.repository.recoveries import RECOVERIES, save_evidence
-from bitnexus.node.system.aio.futures import resolver, uninterrupted
+from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.config import NodeConfig
@@ -48,6 +51,8 @@ REQUEST_S: Final = 1.0
 """How long a check waits for responses. A later response counts in a later check."""
 FIRST_BACKUP_S: Final = 5.0
 """How long the start of a node waits for its backup process to read the repository."""
+NEW_ADDRESS_S: Final = 2.0
+"""How long a membership change waits for a response from the member's new address."""
 _SOCKET_TIMEOUT_S: Final = 5.0
 
 _log = get_logger("node")
@@ -65,10 +70,12 @@ class HistoryMonitor:
         *,
         halt: Callable[[str], None],
         health: Callable[[], Mapping[MemberId, MemberHealth]],
-        doubts_recovery: Callable[[], bool],
+        may_publish: Callable[[], bool],
     ) -> None:
-        """`halt` stops the node with an alarm. `doubts_recovery` withholds its own evidence."""
-        self._doubts_recovery = doubts_recovery
+        """`halt` stops the node with an alarm. `may_publish` releases its own evidence."""
+        self._may_publish = may_publish
+        # A restored cluster uses TLS even if the original did not.
+        self._schemes = ("https", "http") if config.tls_certificate else ("http", "https")
         self._config = config
         self._raft_log = raft.log
         self._roster = raft.log.roster
@@ -117,7 +124,7 @@ class HistoryMonitor:
         roster = self._roster
         is_known = member in roster.latest.keys or member in roster.former(roster.latest_index)
         is_member = is_known and is_valid_signature(member, self._request_text, signature)
-        is_withheld = self._superseded_by is None and self._doubts_recovery()
+        is_withheld = self._superseded_by is None and not self._may_publish()
         return ClusterHistory(
             incarnations=[one.hex() for one in self.incarnations],
             changes=list(self._evidence) if is_member and not is_withheld else [],
@@ -125,11 +132,49 @@ class HistoryMonitor:
 
     async def check_first(self, backup_read: asyncio.Event | None) -> None:
         """Check all sources once, within a bounded time. Call this before serving clients."""
+        deadline_s = asyncio.get_running_loop().time() + FIRST_BACKUP_S
         await self.check()
         if backup_read is not None:
             with suppress(TimeoutError):
-                await asyncio.wait_for(backup_read.wait(), FIRST_BACKUP_S)
+                async with asyncio.timeout_at(deadline_s):
+                    await backup_read.wait()
             await self.check_files()
+
+    async def find_old_site(self) -> str | None:
+        """Return the address of a ready node of the incarnation that the last recovery replaced."""
+        check = partial(
+            is_serving,
+            schemes=self._schemes,
+            timeout_s=_SOCKET_TIMEOUT_S,
+            incarnation=self._roster.incarnations[-2],
+        )
+        waiting = {start_request(partial(check, at)): at for at in self._addresses()}
+        while waiting:
+            done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+            for request in done:
+                address = waiting.pop(request)
+                if request.result():
+                    return address
+        return None
+
+    async def check_address(self, member: Member, timeout_s: float) -> None:
+        """Raise ChangeError if another incarnation responds at a member's new HTTP address.
+
+        The nodes would poll that address, and halt if it served the evidence of a restore drill.
+        """
+        request = self._request(address := http_address(member), query="")
+        await asyncio.wait([request], timeout=min(timeout_s, NEW_ADDRESS_S))
+        history = request.result() if request.done() else None
+        if history is None or history.incarnations[0] != self._chain.cluster_id.hex():
+            return
+        if (other := history.incarnations[-1]) != self._incarnation.hex():
+            raise ChangeError(
+                ChangeRefusal.INVALID,
+                f"http: a node of incarnation {other} responds at {address}, but this cluster runs "
+                f"incarnation {self._incarnation.hex()}. That node belongs to a restore drill or "
+                "an old site, and a drill would halt this cluster. Shut that node down "
+                "permanently, or choose another address (docs/restoring.md#end-a-drill)",
+            )
 
     async def run(self) -> NoReturn:
         """Check all sources periodically until cancelled."""
@@ -182,7 +227,7 @@ class HistoryMonitor:
     async def _check_members(self) -> None:
         addresses = self._addresses()
         for address in addresses - self._requests.keys():
-            self._requests[address] = self._request(address)
+            self._requests[address] = self._request(address, query=self._query)
         if waiting := [self._requests[address] for address in addresses]:
             await asyncio.wait(waiting, timeout=REQUEST_S)
         before = self.alarm
@@ -209,28 +254,9 @@ class HistoryMonitor:
         in_use = {http_address(one) for one in members if one.public_key in working}
         return set(map(http_address, members)) - in_use
 
-    def _request(self, address: str) -> asyncio.Future[ClusterHistory | None]:
-        """Start a request on a daemon thread, because a name lookup cannot be interrupted."""
-        loop = asyncio.get_running_loop()
-        done: asyncio.Future[ClusterHistory | None] = loop.create_future()
-        # A restored cluster uses TLS even if the original did not.
-        schemes = ("https", "http") if self._config.tls_certificate else ("http", "https")
-
-        def work() -> None:
-            history = None
-            try:
-                history = fetch_history(
-                    address, schemes=schemes, timeout_s=_SOCKET_TIMEOUT_S, query=self._query
-                )
-            finally:
-                with suppress(RuntimeError):  # the loop is closed
-                    loop.call_soon_threadsafe(resolver(done), history)
-
-        try:
-            threading.Thread(target=work, name=f"history of {address}", daemon=True).start()
-        except RuntimeError:  # out of threads, which fails only this request
-            done.set_result(None)
-        return done
+    def _request(self, address: str, *, query: str) -> asyncio.Future[ClusterHistory | None]:
+        fetch = partial(fetch_history, schemes=self._schemes, timeout_s=_SOCKET_TIMEOUT_S)
+        return start_request(partial(fetch, address, query=query))
 
     async def _judge(self, source: str, content: bytes | list[bytes]) -> bool:
         """Verify an evidence file or a list of blocks. Return True if it stopped the node."""

@@ -5,12 +5,13 @@ Import this module lazily, because importing psycopg takes a sixth of a node's s
 
 from __future__ import annotations
 
+import time
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import psycopg
 
-from bitnexus.node.recovery.repository.divergence import Divergence, EmptyBranch, divergence_at
+from bitnexus.node.recovery.repository.divergence import BranchCheck, Divergence, divergence_at
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.storage.chain.store import ChainStore
+
+RECHECK_S: Final = 2.0
+"""The pause between two comparisons while the checkpointer of a recovered node cannot run."""
 
 
 class PostgresComparison:
@@ -35,6 +39,13 @@ class PostgresComparison:
         self._raft = raft
         self._chain = chain
         self._compared_state = self._state
+        self._compared_s = time.monotonic()
+        self.is_contained = False
+
+    @property
+    def may_have_changed(self) -> bool:
+        """True if the last comparison ended at least `RECHECK_S` ago."""
+        return time.monotonic() - self._compared_s >= RECHECK_S
 
     @property
     def may_diverge(self) -> bool:
@@ -44,14 +55,16 @@ class PostgresComparison:
         return bool(is_ahead or checkpointer.alarm) and self._state != self._compared_state
 
     async def find_divergence(self) -> Divergence | None:
-        """Compare the database with all saved blocks. A harmless branch is not reported."""
-        self._compared_state = self._state
+        """Compare the database with all saved blocks, like `repository_divergence`."""
+        self._compared_state, self.is_contained = self._state, False
         try:
             store = await CheckpointStore.connect(self._dsn, cluster_id=self._chain.cluster_id)
             async with store:
                 return await self._search(store)
         except (psycopg.Error, StorageError):  # the checkpointer reports the failure
             return None
+        finally:
+            self._compared_s = time.monotonic()
 
     @property
     def _state(self) -> tuple[int, int]:
@@ -59,26 +72,28 @@ class PostgresComparison:
 
     async def _search(self, store: CheckpointStore) -> Divergence | None:
         if (end := await store.progress()) is None:
+            self.is_contained = True
             return None
         first = await first_difference(store, self._hash_at, min(end.index, self._chain.last_index))
         if first > end.index:
+            self.is_contained = True
             return None
         block = await stored_block(store, first)
         found = divergence_at(block, end_index=end.index, end_hash=end.hash)
-        return None if found is None or await self._is_harmless(store, found) else found
+        return None if found is None else await self._check_branch(store, found)
 
     async def _hash_at(self, index: int) -> bytes:
         return (await uninterrupted(partial(self._chain.header, index))).hash
 
-    async def _is_harmless(self, store: CheckpointStore, found: Divergence) -> bool:
-        branch = await uninterrupted(partial(EmptyBranch, self._chain, found.index))
+    async def _check_branch(self, store: CheckpointStore, found: Divergence) -> Divergence | None:
+        branch = await uninterrupted(partial(BranchCheck, self._chain, found.index))
         try:
             for index in range(found.index, found.end_index + 1):
                 if not branch.accepts(await stored_block(store, index)):
-                    return False
+                    return found
         except StoredBlockError:  # the lost rows may have contained transactions
-            return False
-        return True
+            return found
+        return branch.harmless(found)
 
 
 async def first_difference(

@@ -8,9 +8,8 @@ cluster, because its current leader lacks no committed block.
 
 A copy does not report a branch of valid, empty blocks, because the cluster has lost nothing then.
 
-After a forced recovery, a copy can also have a branch of the old site. That branch halts the node
-only if the recovery has marked the copy, and only until the node's first transaction. Otherwise it
-raises SPLITBRAIN, because the old site may have stopped, and a halt would leave no site in service.
+After a forced recovery, a copy can also have a branch of the old site. This monitor only verifies
+such a branch, and reports it to its `TakeoverMonitor`.
 """
 
 from __future__ import annotations
@@ -20,17 +19,14 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from bitnexus.node.peers.history_probe import SPLIT_BRAIN
 from bitnexus.node.recovery.repository.divergence import has_transactions
+from bitnexus.node.recovery.takeover import Finding
+from bitnexus.node.runtime.monitors.takeover_monitor import TakeoverMonitor, recovery_index
 from bitnexus.node.system.aio.futures import resolver, uninterrupted
-from bitnexus.node.system.files.recovery_marker import marked_copies
-from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from pathlib import Path
-
     from bitnexus.consensus.raft import Raft
+    from bitnexus.node.config import NodeConfig
     from bitnexus.node.recovery.repository.divergence import Divergence
     from bitnexus.node.runtime.loop import MemberLoop
     from bitnexus.storage.chain.store import ChainStore
@@ -41,14 +37,19 @@ READ_S: Final = {"backup_repository": 5.0, "postgres_dsn": 1.0}
 _MAX_READS: Final = 3
 """The reads per comparison. The second result can still predate the node's catch-up."""
 
-_log = get_logger("node")
-
 
 class ChainCopy(Protocol):
     """A store of committed blocks outside the cluster."""
 
     setting: str
     """The configuration key that locates the copy."""
+    is_contained: bool
+    """True if the last comparison has shown that the chain has every block of the copy."""
+
+    @property
+    def may_have_changed(self) -> bool:
+        """True if a node that does not write to the copy should compare it again."""
+        ...
 
     @property
     def may_diverge(self) -> bool:
@@ -63,33 +64,26 @@ class ChainCopy(Protocol):
 class RollbackMonitor:
     """Compares one node's chain with its copies. Use it from one asyncio loop only."""
 
-    def __init__(self, loop: MemberLoop, raft: Raft, chain: ChainStore, data_dir: Path) -> None:
+    def __init__(self, loop: MemberLoop, raft: Raft, chain: ChainStore, config: NodeConfig) -> None:
         self._loop = loop
         self._raft = raft
         self._chain = chain
         self._pausing: set[ChainCopy] = set()
         self._resumed = asyncio.Event()
-        self.alarms: dict[str, str] = {}
-        """The SPLITBRAIN alarm of each copy that has transactions of the old site."""
-        self._marked = marked_copies(data_dir, self._recovered_at)
-        """The copies that can halt this recovered node. Empty once a transaction is found."""
-        if self._marked and has_transactions(chain, self._recovered_at + 1, chain.last_index):
-            self._marked = ()
+        self.takeover = TakeoverMonitor(
+            config, raft, chain, halt=loop.halt, on_decided=self._update_sealing
+        )
+        self._update_sealing()
 
     @property
     def doubts_chain(self) -> bool:
-        """True if the node has halted, or if a comparison that may halt it pauses sealing."""
-        return bool(self._pausing) or self._raft.alarm is not None
-
-    @property
-    def doubts_recovery(self) -> bool:
-        """True if this recovered node must neither stop the old site nor write to a copy."""
-        return bool(self._marked) and self.doubts_chain
+        """True if the node has halted, or may still halt because of a copy or the old site."""
+        return bool(self._pausing) or self._raft.alarm is not None or not self.takeover.may_publish
 
     @property
     def is_starting(self) -> bool:
         """True while the comparisons at the node's start pause sealing."""
-        return bool(self._pausing) and not self._resumed.is_set()
+        return self.takeover.must_wait or (bool(self._pausing) and not self._resumed.is_set())
 
     async def wait_compared(self) -> None:
         """Wait for a bounded time until the comparisons that pause sealing have ended."""
@@ -97,12 +91,7 @@ class RollbackMonitor:
             timeout_s = max(READ_S[copy.setting] for copy in self._pausing)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._resumed.wait(), timeout_s)
-
-    async def run_writer(self, write: Callable[[], Awaitable[None]]) -> None:
-        """Run the writer of a copy as soon as the recovery is not in doubt."""
-        while self.doubts_recovery:  # noqa: ASYNC110 - it depends on several components
-            await asyncio.sleep(POLL_S)
-        await write()
+        await self.takeover.wait_started()
 
     async def run(self, copy: ChainCopy) -> None:
         """Compare a copy now and whenever it may have diverged, until the node halts."""
@@ -110,8 +99,11 @@ class RollbackMonitor:
         while self._raft.alarm is None:
             await self._compare(copy)
             self._pause(copy, is_paused=False)
-            while not copy.may_diverge:  # noqa: ASYNC110 - it depends on several components
+            while not self._is_due(copy):  # noqa: ASYNC110 - it depends on several components
                 await asyncio.sleep(POLL_S)
+
+    def _is_due(self, copy: ChainCopy) -> bool:
+        return copy.may_diverge or (not self.takeover.may_publish and copy.may_have_changed)
 
     async def _compare(self, copy: ChainCopy) -> None:
         """Halt the node if the cluster has lost a block of the copy.
@@ -121,8 +113,10 @@ class RollbackMonitor:
         for _ in range(_MAX_READS):
             found = await self._read(copy)
             if found is not None and await self._is_of_old_site(found):
-                await self._note_old_site(copy, found)
+                self.takeover.note_branch(copy.setting, found)
                 return
+            is_contained = found is None and copy.is_contained
+            self.takeover.note(copy.setting, Finding.NOTHING if is_contained else Finding.UNKNOWN)
             if found is None or not self._is_of_members(found):
                 return
             await self._pause_and_confirm(copy)
@@ -152,7 +146,7 @@ class RollbackMonitor:
 
     @property
     def _recovered_at(self) -> int:
-        return max((index for index, _, _ in self._raft.log.roster.recoveries), default=0)
+        return recovery_index(self._raft)
 
     async def _is_of_old_site(self, found: Divergence) -> bool:
         """Return True if a member of its time sealed the block, and a recovery has dropped it."""
@@ -163,24 +157,6 @@ class RollbackMonitor:
             and await uninterrupted(partial(hash_at, index - 1)) == found.previous_hash
             and await uninterrupted(partial(hash_at, index)) not in {None, found.hash}
         )
-
-    async def _note_old_site(self, copy: ChainCopy, found: Divergence) -> None:
-        """Halt the node if it has not used its recovery yet. Otherwise raise SPLITBRAIN.
-
-        A branch that an earlier recovery dropped halts nothing, because the cluster may have paid
-        between the two recoveries.
-        """
-        log = self._raft.log
-        dropped_at = min(index for index, _, _ in log.roster.recoveries if index >= found.index)
-        if copy.setting in self._marked and dropped_at == self._recovered_at:
-            await self._pause_and_confirm(copy)
-            if not await self._has_transactions(self._recovered_at + 1, log.last_index):
-                self._loop.halt(_outdated_recovery_alarm(copy, found, log.roster.incarnation))
-                return
-            self._marked = ()
-        if copy.setting not in self.alarms:
-            self.alarms[copy.setting] = _split_brain_alarm(copy, found)
-            _log.error("other_history_in_copy", detail=self.alarms[copy.setting])
 
     def _is_of_members(self, found: Divergence) -> bool:
         """Return True if a current member sealed the block after the last recovery."""
@@ -207,9 +183,12 @@ class RollbackMonitor:
 
     def _pause(self, copy: ChainCopy, *, is_paused: bool) -> None:
         self._pausing = self._pausing | {copy} if is_paused else self._pausing - {copy}
-        self._loop.pause_sealing(is_paused=bool(self._pausing))
+        self._update_sealing()
         if not self._pausing:
             self._resumed.set()
+
+    def _update_sealing(self) -> None:
+        self._loop.pause_sealing(is_paused=bool(self._pausing) or self.takeover.must_wait)
 
 
 def _alarm(copy: ChainCopy, found: Divergence) -> str:
@@ -219,27 +198,6 @@ def _alarm(copy: ChainCopy, found: Divergence) -> str:
         "This node has recorded no transaction since, and accepts no writes. Stop all nodes. "
         "Unless another node has newer transactions, recover the cluster from that copy "
         "(docs/forced-recovery.md#a-rolled-back-cluster)"
-    )
-
-
-def _outdated_recovery_alarm(copy: ChainCopy, found: Divergence, incarnation: bytes) -> str:
-    return (
-        f"ROLLEDBACK: the recovery of this node lacks blocks {found.index} to {found.end_index} of "
-        f"the copy at {copy.setting}, which another site has recorded. This node has recorded no "
-        "transaction since, and accepts no writes. If the other site still accepts payments, keep "
-        "that site, and shut this node down permanently. Otherwise stop all nodes of both sites, "
-        f'add ignored_recoveries = ["{incarnation.hex()}"] to this node\'s node.toml, and repeat '
-        "the recovery (docs/forced-recovery.md#an-outdated-recovery)"
-    )
-
-
-def _split_brain_alarm(copy: ChainCopy, found: Divergence) -> str:
-    return (
-        f"{SPLIT_BRAIN}: the copy at {copy.setting} has transactions of the old site, from block "
-        f"{found.index} on, which this recovered cluster lacks. This node stays in service, and "
-        "the old site may accept payments too. Shut down the old nodes. Keep the copy, set "
-        f"{copy.setting} to an empty location, and restart this cluster's nodes. Then reconcile "
-        "the old site's transactions (docs/forced-recovery.md#both-sites-have-paid)"
     )
 
 

@@ -1,7 +1,7 @@
-"""Saves the copies that a recovered node must check again, as `recovery.json` in its directory.
+"""Saves the state of a recovered node, as `recovery.json` in its data directory.
 
-A copy can receive the old site's transactions after the recovery has read it. The marker names
-the settings of the copies whose loss the operator did not accept.
+The marker records the losses that the operator did not accept, and whether the node is still
+pending (`node.recovery.takeover`).
 """
 
 from __future__ import annotations
@@ -13,30 +13,52 @@ import msgspec
 from bitnexus.node.system.files.staged import write_atomically
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
     from pathlib import Path
 
 MARKER_FILE: Final = "recovery.json"
-_ALL_COPIES: Final = ("backup_repository", "postgres_dsn")
+COPY_SETTINGS: Final = ("backup_repository", "postgres_dsn")
 
 
-class _Marker(msgspec.Struct, frozen=True):
+class Marker(msgspec.Struct, frozen=True):
+    """The state of the recovery at block `index`."""
+
     index: int
     copies: tuple[str, ...]
+    """The settings of the copies whose loss the operator did not accept."""
+    checks_members: bool = False
+    """True unless the operator has accepted that the old members are in service."""
+    is_active: bool = False
 
 
-def save_marker(data_dir: Path, recovery_index: int, copies: Collection[str]) -> None:
-    """Save the marker durably. Call this before the recovery block is saved. Raises OSError."""
-    content = msgspec.json.encode(_Marker(recovery_index, tuple(copies)))
-    write_atomically(data_dir / MARKER_FILE, content.decode() + "\n")
+class _File(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Version 0.7 halts for `copies`, so an active node lists them in `active_copies` instead."""
+
+    index: int
+    copies: tuple[str, ...]
+    checks_members: bool = False
+    active_copies: tuple[str, ...] | None = None
 
 
-def marked_copies(data_dir: Path, recovery_index: int) -> tuple[str, ...]:
-    """Return the copies that are marked for a recovery, or all copies if the file is unreadable."""
+def save_marker(data_dir: Path, marker: Marker) -> None:
+    """Save the marker durably. A recovery must save it before its block. Raises OSError."""
+    if marker.is_active:
+        file = _File(marker.index, (), active_copies=marker.copies)
+    else:
+        file = _File(marker.index, marker.copies, marker.checks_members)
+    write_atomically(data_dir / MARKER_FILE, msgspec.json.encode(file).decode() + "\n")
+
+
+def load_marker(data_dir: Path, recovery_index: int) -> Marker:
+    """Return a recovery's marker. It is active if missing, and accepts no loss if unreadable."""
+    missing = Marker(recovery_index, (), is_active=True)
     try:
-        marker = msgspec.json.decode((data_dir / MARKER_FILE).read_bytes(), type=_Marker)
+        file = msgspec.json.decode((data_dir / MARKER_FILE).read_bytes(), type=_File)
     except FileNotFoundError:
-        return ()
+        return missing
     except (OSError, ValueError):
-        return _ALL_COPIES if recovery_index else ()
-    return marker.copies if marker.index == recovery_index else ()
+        file = _File(recovery_index, COPY_SETTINGS, checks_members=True)
+    if not recovery_index or file.index != recovery_index:
+        return missing
+    if file.active_copies is not None:
+        return Marker(file.index, file.active_copies, is_active=True)
+    return Marker(file.index, file.copies, file.checks_members)

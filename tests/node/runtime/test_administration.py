@@ -111,6 +111,7 @@ async def test_follower_refuses_changes_without_validating_them():
         switch_format=None,
         wait_approved=None,
         check_promotion=None,
+        check_address=None,
         confirm_clock=None,
     )
     for call in (

@@ -10,7 +10,7 @@ from bitnexus.node.recovery.repository.errors import OtherChainError, Repository
 from bitnexus.node.recovery.repository.process import main
 from bitnexus.node.recovery.repository.recoveries import evidence_name
 from bitnexus.node.recovery.repository.repository import open_repository
-from bitnexus.node.system.files.recovery_marker import save_marker
+from bitnexus.node.system.files.recovery_marker import Marker, save_marker
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
 from tests.node.recovery.repository.stage import contents
@@ -81,17 +81,17 @@ def test_copy_that_cannot_continue_the_repository_publishes_nothing(old, recover
     assert before == contents(location)
 
 
-@pytest.mark.parametrize("obstacle", [None, "old payment", "no new payment", "no marker", "rival"])
+@pytest.mark.parametrize("obstacle", [None, "old payment", "no marker", "rival"])
 def test_an_election_of_the_old_site_does_not_hide_the_recovery(member_chain, tmp_path, obstacle):
     location = tmp_path / "repository"
     blocks = branch(member_chain, "et" if obstacle == "old payment" else "ee")
     backup_run(make_folder(tmp_path / "old", blocks, committed=OWN + 2), str(location), OWN + 2)
     branch(member_chain, "")
     recovery = member_chain.change(ChangeKind.RECOVER, 1)
-    member_chain.seal() if obstacle == "no new payment" else member_chain.record()
+    member_chain.seal()
     new = make_folder(tmp_path / "new", member_chain.blocks, committed=OWN + 2, number=1)
     if obstacle != "no marker":
-        save_marker(new, recovery.index, ["backup_repository"])
+        save_marker(new, Marker(recovery.index, ("backup_repository",), is_active=True))
     if obstacle == "rival":
         open_repository(str(location)).objects.create(evidence_name(bytes(32)), b"[]")
     with pytest.raises(OtherChainError):

@@ -29,11 +29,11 @@ async def test_new_member_is_not_stopped_by_a_recovery_that_it_has_not_saved_yet
     )
     alarms = []
     monitor = HistoryMonitor(
-        SimpleNamespace(data_dir=tmp_path, ignored_recoveries=()),
+        SimpleNamespace(data_dir=tmp_path, ignored_recoveries=(), tls_certificate=None),
         Bootstrap(identity, None, invitation, None),
         SimpleNamespace(log=log),
         disk,
-        doubts_recovery=lambda: False,
+        may_publish=lambda: True,
         halt=alarms.append,
         health=dict,
     )

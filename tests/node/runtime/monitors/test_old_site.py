@@ -1,8 +1,11 @@
-"""The old site writes to a copy after a recovery. Only a node that has not paid yet may halt."""
+"""The old site returns after a recovery. Only a pending node may halt, and it stops no old node."""
 
 import asyncio
+import json
 import shutil
+import socket
 import tomllib
+from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 
@@ -10,16 +13,19 @@ import pytest
 from msgspec.structs import replace
 
 from bitnexus.consensus.block import Sealer
+from bitnexus.consensus.membership.changes import ChangeError
+from bitnexus.consensus.membership.members import Member
+from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.peers.history_probe import request_text
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.proofs.witness.client import WitnessClient
 from bitnexus.node.protocol.outcomes import RefusedError
-from bitnexus.node.runtime.monitors import history_watch, rollback_monitor
+from bitnexus.node.runtime.monitors import history_watch, rollback_monitor, takeover_monitor
 from bitnexus.node.runtime.node import Node
-from bitnexus.node.system.files.recovery_marker import MARKER_FILE, save_marker
+from bitnexus.node.system.files.recovery_marker import MARKER_FILE, Marker, save_marker
 from tests.node.cli_stage import run
-from tests.node.real_nodes import cluster_folders
+from tests.node.real_nodes import cluster_folders, free_ports
 from tests.node.runtime.monitors.test_rollback import (
     CopyEndingWith,
     copy,
@@ -29,6 +35,7 @@ from tests.node.runtime.monitors.test_rollback import (
 )
 from tests.node.runtime.test_lost_files import codes, record
 from tests.node.test_access_alarm import until
+from tests.slow_database import slow_database
 from tests.storage.builders import make_key
 
 __all__ = ["copy", "dead_store", "quick_polls_and_patient_reads"]
@@ -42,17 +49,39 @@ class Sites:
 
     def __init__(self, base):
         (self.old,) = cluster_folders(base, 1)
-        self.new, self.backup = replace(self.old, data_dir=base / "new"), base / "backup"
+        peer, self.port = free_ports(2)
+        self.new = replace(self.old, data_dir=base / "new", peer_bind=f"127.0.0.1:{peer}")
+        self.backup, key = base / "backup", bytes(make_key(2).verify_key)
+        self.other = Member("other", key, "127.0.0.1:1", f"127.0.0.1:{self.port}")
         self.repository = {"backup_repository": str(base / "repository"), "backup_interval_s": 1}
 
     async def restore(self, *options):
         await write_session([self.old])
+        self.restore_as_is(*options)
+
+    def restore_as_is(self, *options):
         (self.old.data_dir / "node.toml").write_text('name = "node1"\nhttp_port = 0\n')
         command("backup", "--data-dir", self.old.data_dir, "--repository", self.backup)
         self.new.data_dir.mkdir(mode=0o700)
         for name in "identity.key", "genesis.json", "node.toml":
             shutil.copy(self.old.data_dir / name, self.new.data_dir)
         self.recover("--yes", "--from-backup", self.backup, *options)
+
+    async def restore_without_other_member(self, *options):
+        async with Node(self.old) as node:
+            await record(node)
+            await node.administration.add(self.other, timeout_s=120)
+        await self.restore(*options)
+
+    @asynccontextmanager
+    async def at_other_address(self, config):
+        async with Node(config) as node:
+            await until(lambda: node.ready)
+            await (server := HttpServer(node, "127.0.0.1", self.port)).start()
+            try:
+                yield node
+            finally:
+                await server.stop()
 
     def recover(self, *options):
         return command("node", "recover", "--unsafe", "--data-dir", self.new.data_dir, *options)
@@ -148,7 +177,7 @@ async def test_a_site_that_may_be_the_only_one_never_halts(sites, copy, case):
     if case == "recovered by 0.6":
         (sites.new.data_dir / MARKER_FILE).unlink()
     elif case == "marker of another recovery":
-        save_marker(sites.new.data_dir, 1, copy)
+        save_marker(sites.new.data_dir, Marker(1, tuple(copy)))
     elif case == "has paid":
         await write_session([sites.new])
     async with Node(replace(sites.new, **copy)) as node:
@@ -198,6 +227,7 @@ async def test_a_hanging_repository_stops_neither_the_database_nor_the_witness(
     dead_store[0].listen()
     rollback_monitor.READ_S["backup_repository"] = 0.01
     monkeypatch.setattr(history_watch, "FIRST_BACKUP_S", 0.01)
+    monkeypatch.setattr(takeover_monitor, "START_S", 0.01)
     await sites.restore()
     async with Node(
         replace(sites.new, **dead_store[1] | {"postgres_dsn": database}, **WITNESS)
@@ -218,3 +248,141 @@ async def test_a_node_that_halts_at_its_start_submits_no_head(sites, heads, code
         async with asyncio.TaskGroup() as tasks:
             node.witnessing.start_round(tasks)
         assert (True, []) == (code in codes(node), heads)
+
+
+async def test_a_ready_old_site_halts_the_node_until_the_alarm_is_deleted(sites):
+    await sites.restore_without_other_member()
+    async with sites.at_other_address(sites.old):
+        for _ in range(2):
+            async with Node(sites.new) as node:
+                with pytest.raises(RefusedError, match=f"ROLLEDBACK: .* at {sites.other.http}"):
+                    await record(node)
+                assert [] == sites.evidence_from(node)
+                file = node.obstacle.partition(" delete ")[2].split()[0]
+        (sites.new.data_dir / file).unlink()
+        async with Node(sites.new) as node:
+            assert sites.evidence_from(node)
+            await record(node)
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        "not ready",
+        "--although-they-answer",
+        pytest.param("--replace-production", marks=pytest.mark.thorough),
+    ],
+)
+async def test_an_unready_or_accepted_old_member_delays_nothing(sites, case):
+    await sites.restore_without_other_member(*[case] * case.startswith("--"))
+    async with sites.at_other_address(sites.old) as old:
+        old._parts.has_caught_up = case != "not ready"
+        async with Node(sites.new) as node:
+            assert sites.evidence_from(node)
+            await record(node)
+
+
+@pytest.mark.thorough
+async def test_an_old_member_that_never_responds_does_not_keep_the_node_pending(sites, monkeypatch):
+    await sites.restore_without_other_member()
+    monkeypatch.setattr(takeover_monitor, "START_S", 0.01)
+    monkeypatch.setattr(history_watch, "_SOCKET_TIMEOUT_S", 1_000)
+    with socket.create_server(("127.0.0.1", sites.port)):
+        async with Node(sites.new) as node:
+            assert sites.evidence_from(node)
+
+
+@pytest.mark.postgres
+async def test_no_evidence_is_released_before_a_slow_copy_halts_the_node(
+    sites, database, heads, monkeypatch
+):
+    await sites.restore()
+    await write_session([sites.old], postgres_dsn=database)
+    rollback_monitor.READ_S["postgres_dsn"] = 0.01
+    monkeypatch.setattr(takeover_monitor, "START_S", 0.01)
+    with slow_database(database) as (dsn, responding):
+        async with Node(replace(sites.new, postgres_dsn=dsn, **WITNESS)) as node:
+            await until(lambda: node.ready)
+            async with asyncio.TaskGroup() as tasks:
+                node.witnessing.start_round(tasks)
+            assert ([], []) == (sites.evidence_from(node), heads)
+            responding.set()
+            await until(lambda: "ROLLEDBACK" in codes(node))
+
+
+@pytest.mark.postgres
+async def test_an_empty_repository_keeps_the_node_pending_and_comparing(sites, database):
+    await sites.restore()
+    async with Node(replace(sites.new, postgres_dsn=database, **sites.repository)) as node:
+        await until(lambda: node.ready)
+        assert [] == sites.evidence_from(node)
+        await write_session([sites.old], postgres_dsn=database)
+        await until(lambda: "ROLLEDBACK" in codes(node))
+    assert [] == list(sites.backup.parent.glob("repository/*"))
+
+
+async def test_an_idle_node_takes_over_once_its_repository_is_mounted(sites):
+    await sites.restore()
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        assert [] == sites.evidence_from(node)
+        sites.backup.rename(sites.repository["backup_repository"])
+        await until(lambda: sites.published)
+
+
+async def test_an_active_node_never_halts_for_the_old_site_even_before_it_pays(sites):
+    await sites.restore()
+    async with Node(sites.new) as node:
+        assert sites.evidence_from(node)
+    marker = json.loads((sites.new.data_dir / MARKER_FILE).read_text())
+    assert [] == marker["copies"], "version 0.7 would halt for these copies after a downgrade"
+    await write_session([sites.old], **sites.repository)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        assert "SPLITBRAIN" in codes(node)
+        await record(node)
+
+
+async def test_a_node_that_cannot_save_its_marker_is_pending_until_it_pays(sites):
+    await sites.restore()
+    (sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
+    async with Node(sites.new) as node:
+        assert [] == sites.evidence_from(node)
+        await record(node)
+        await until(lambda: sites.evidence_from(node))
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        assert sites.evidence_from(node)
+
+
+async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy, tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        async with Node(sites.old) as node:
+            patch.setattr(type(node._parts.replica.books.expiries), "due_us", lambda _: 1 << 62)
+            for name in ("bank", "shop"):
+                await node.open_account(name, currency="EUR", floor=None)
+            hold = await node.transfer("bank", "shop", "1", "EUR", hold_s=1)
+    snapshot = shutil.copytree(sites.old.data_dir, tmp_path / "snapshot")
+    sites.restore_as_is()
+    metric = "checkpointed_index" if "postgres_dsn" in copy else "backup_index"
+    async with Node(replace(sites.old, **copy)) as node:
+        await until(lambda: node.metrics[metric] >= hold.index + 2)  # an election and the expiry
+    async with Node(replace(sites.old, data_dir=snapshot, **copy)) as node:
+        assert "ROLLEDBACK" in codes(node)
+    async with Node(replace(sites.new, **copy)) as node:
+        await until(lambda: node.obstacle or "postgres_dsn" in copy or sites.published)
+        await record(node)
+        assert "SPLITBRAIN" not in codes(node)
+
+
+async def test_no_member_is_added_or_moved_to_the_address_of_a_drill(sites, monkeypatch):
+    monkeypatch.setattr(history_watch, "NEW_ADDRESS_S", 120)
+    await sites.restore()
+    async with Node(sites.old) as production:
+        await record(production)
+        calls, refusal = production.administration, f"responds at {sites.other.http}"
+        async with sites.at_other_address(sites.new):
+            with pytest.raises(ChangeError, match=refusal):
+                await calls.add(sites.other, timeout_s=120)
+            with pytest.raises(ChangeError, match=refusal):
+                await calls.move("node1", peer=None, http=sites.other.http, timeout_s=120)
+        monkeypatch.setattr(history_watch, "NEW_ADDRESS_S", 0.01)
+        with socket.create_server(("127.0.0.1", sites.port)):  # a silent address is accepted
+            await calls.add(sites.other, timeout_s=120)

@@ -16,7 +16,7 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.recovery.repository.divergence import divergence_at
 from bitnexus.node.runtime import checkpointer, continuous_backup
-from bitnexus.node.runtime.monitors import rollback_monitor
+from bitnexus.node.runtime.monitors import postgres_divergence, rollback_monitor, takeover_monitor
 from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
 from tests.node.real_nodes import cluster_folders, start_all
@@ -31,6 +31,8 @@ pytestmark = pytest.mark.asyncio
 @pytest.fixture(autouse=True)
 def quick_polls_and_patient_reads(monkeypatch):
     monkeypatch.setattr(rollback_monitor, "READ_S", dict.fromkeys(rollback_monitor.READ_S, 120))
+    monkeypatch.setattr(takeover_monitor, "START_S", 120)
+    monkeypatch.setattr(postgres_divergence, "RECHECK_S", 0.05)
     monkeypatch.setattr(rollback_monitor, "POLL_S", 0.05)
     monkeypatch.setattr(continuous_backup, "POLL_S", 0.05)
     monkeypatch.setattr(checkpointer, "STAND_BY_S", 0.05)
@@ -221,7 +223,7 @@ async def test_failover_does_not_wait_for_hanging_copies(tmp_path, dead_store):
 
 
 class CopyEndingWith:
-    setting = "backup_repository"
+    setting, is_contained = "backup_repository", False
 
     def __init__(self, *blocks):
         """Each comparison reports the next of these blocks as missing."""
