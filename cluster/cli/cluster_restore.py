@@ -199,6 +199,12 @@ def _genesis_in(source: BackupSource | RepositorySource) -> Genesis:
 def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
     place = options.directory / machine.name
     print_line(f"{SETTINGS_NOT_RESTORED} {place}/node.toml")
+    may_be_drill = options.insist and not options.replace_production
+    if not (options.postgres or options.ignore_postgres or options.until or may_be_drill):
+        print_line(
+            "if the cluster had a PostgreSQL copy, that copy may have newer payments: do not start "
+            f"this node, but delete {options.directory} and repeat the restore with --postgres"
+        )
     print_line("next:")
     if is_loopback(machine.host):
         print_line(f"    bitnexus node run --data-dir {place}")
@@ -206,11 +212,11 @@ def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
         print_line(f"    scp -rp {place} root@{copy_host(machine.host)}: && rm -r {place}/chain")
         print_line(f"    ssh root@{machine.host} sh {machine.name}/install-service.sh")
     print_line(f"to connect, run `. ./client.sh` in {options.directory}")
-    may_be_drill = options.insist and not options.replace_production
     if may_be_drill:
         print_line(
             "if this is a drill, stop here: give no client this address, enable no backups, and "
-            "ignore the alarm SPLITBRAIN (see docs/restoring.md#run-a-restore-drill)"
+            "ignore the alarm SPLITBRAIN. Record no payment, because its proof would verify as "
+            "production's, and delete the node afterwards (see docs/restoring.md#end-a-drill)"
         )
     print_line(
         f"{'otherwise' if may_be_drill else 'then'} add nodes with `bitnexus cluster add`, and "

@@ -53,7 +53,9 @@ def recipe(page, heading):
 
 def follow(machines, desk, page, heading):
     with machines.step(heading):
-        return "\n".join(desk.type(command) for command in recipe(page, heading))
+        # These clusters have no PostgreSQL.
+        commands = (one.replace(' --postgres "$DSN"', "") for one in recipe(page, heading))
+        return "\n".join(map(desk.type, commands))
 
 
 def keys(desk):

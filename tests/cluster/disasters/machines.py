@@ -14,7 +14,7 @@ import subprocess
 import sys
 import time
 import tomllib
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import httpx
@@ -157,6 +157,7 @@ class Site:
         self.interfere = self.type
         """Runs each line of the manual. A mistake replaces it."""
         self.needs_recovery_key = False
+        self.resources = ExitStack()
         self._ports, self._copies = [], 0
         self.env = {k: v for k, v in os.environ.items() if not k.startswith(("BITNEXUS_", "AWS_"))}
         self.env["PATH"] = f"{Path(sys.executable).parent}:{self.env['PATH']}"
@@ -169,6 +170,7 @@ class Site:
     def close(self):
         for machine in self.machines.values():
             machine.signal(signal.SIGKILL)
+        self.resources.close()
 
     def machine(self, address):
         if address not in self.machines:
@@ -230,8 +232,8 @@ class Site:
             line, on = f"cp {found[1]} {found[3]}", self.machine(found[2])
         if on is not None:
             line = re.sub(r"/var/lib/bitnexus/node|\bnode1\b", str(on.directory), line)
-        if self.dsn and line.startswith("bitnexus cluster restore"):
-            line += ' --postgres "$DSN"'
+        if not self.dsn and line.startswith("bitnexus cluster restore"):
+            line = line.replace(' --postgres "$DSN"', "")
         if self.needs_recovery_key and re.search("node recover .* --from-backup", line):
             line += f" --recovery-key {self.base}/recovery.key"
         line = re.sub(rf"--node ({_ADDRESS})", node_options, line)
