@@ -70,6 +70,7 @@ def draw(seed):
         mistake = list(MISTAKES)[seed // 4 % len(MISTAKES)]
         source = random.choice(["standby", "snapshot", "backup"])
         voters = 3 if source == "snapshot" or "second" in mistake else random.choice([1, 3])
+        has_postgres |= "slow copy" in mistake
         events, has_traffic = (*history, "pay", "back_up"), random.random() < 0.5
         return Scenario(source, None, voters, has_postgres, events, has_traffic, mistake=mistake)
     return Scenario(
@@ -261,6 +262,9 @@ class Run:
         return set(self.ledger.acknowledged)
 
     def _lose_site(self):
+        if "overdue hold" in (self.scenario.mistake or ""):
+            self.ledger.place_hold(self.voters[0])
+            self.back_up()
         with self.ledger.traffic(self.voters[0]) if self.scenario.has_traffic else nullcontext():
             for voter in self.voters:
                 voter.signal(signal.SIGKILL)

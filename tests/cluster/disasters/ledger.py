@@ -12,6 +12,7 @@ from bitnexus.storage.chain.store import ChainStore
 from tests.cluster.disasters.machines import ViolationError, wait
 
 _LEDGER = "/api/v1/ledger"
+_HOLD_S = 10
 
 
 class Ledger:
@@ -45,6 +46,15 @@ class Ledger:
             return self.pay(machine, name, token=token)
 
         wait(attempt, f"the payment {name}")
+
+    def place_hold(self, machine):
+        """Place a hold that becomes overdue soon after the disaster."""
+        body = {"id": "hold", "from": "bank", "to": "shop", "amount": "1", "currency": "JPY"}
+        body["hold_s"] = _HOLD_S
+        self.last_index = wait(lambda: self._write(machine, "transfers", body), "the hold")["index"]
+
+    def has_hold_expired(self, machine):
+        return machine.request(f"{_LEDGER}/transfers/hold").json().get("status") == "expired"
 
     @contextmanager
     def traffic(self, machine):

@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from tests.cluster.disasters.machines import CommandFailedError, ViolationError, wait
 from tests.cluster.disasters.procedures import RECOVERED
+from tests.slow_database import slow_database
 
 _PLAN, _RECOVERY = "node recover|cluster restore", "--yes|cluster restore"
 _START = "systemctl start|install-service"
@@ -29,6 +30,9 @@ MISTAKES = {
     "old site returns after a payment": {_PAID: "start_others"},
     "second recovery starts first": {_RECOVERY: "recover_rival", _START: "pay_elsewhere"},
     "second recovery starts last": {_RECOVERY: "recover_rival", _PAID: "start_others"},
+    "old site is ready only briefly": {_START: "elect_elsewhere", _STARTED: "fail_after_alarm"},
+    "old site expires an overdue hold": {_START: "expire_and_fail", _PAID: "start_others"},
+    "old site pays into a slow copy": {_START: "pay_into_slow_copy", _STARTED: "end_slowness"},
 }
 """Each mistake's methods of `Mistake`, by the pattern of the step that they precede."""
 _HALTS = ("ROLLEDBACK", "SUPERSEDED")
@@ -44,7 +48,7 @@ class Mistake:
         self.events = dict(MISTAKES[run.scenario.mistake])
         self.others = run.voters[:-1] if self.source == "snapshot" else run.voters
         """The voters of the old site, or the node of the second recovery."""
-        self.held = set()
+        self.held, self.is_other_ready = set(), False
         self.outage, self.is_unreadable = ExitStack(), False
 
     def strike(self, disaster):
@@ -123,6 +127,33 @@ class Mistake:
         other = self.others[0]
         wait(lambda: other.request("/readyz").is_success, "the old site")
         wait(lambda: other.metric("backup_index") >= other.metric("applied_index"), "its backup")
+        self.is_other_ready = True
+
+    def fail_after_alarm(self):
+        self._require_halt(self.run.voters[0])
+        self._fail_others()
+
+    def expire_and_fail(self):
+        self.start_others()
+        other = self.others[0]
+        wait(lambda: self.ledger.has_hold_expired(other), "the expiry")
+        self.ledger.last_index = other.metric("applied_index")
+        self.run.back_up(other)
+        self._fail_others()
+
+    def pay_into_slow_copy(self):
+        """Let only PostgreSQL receive a payment, and delay its responses to the recovered node."""
+        for machine in self.others:
+            machine.configure(backup_repository=str(self.site.base / "elsewhere"))
+        self.pay_and_fail()
+        for machine in self.others:
+            machine.configure(**self.site.copies)
+        dsn, self.responding = self.site.resources.enter_context(slow_database(self.site.dsn))
+        self.site.machine(RECOVERED).configure(postgres_dsn=dsn)
+
+    def end_slowness(self):
+        self.start_others()  # a starting node requests the evidence before it listens
+        self.responding.set()
 
     def pay_elsewhere(self):
         self.start_others()
@@ -132,6 +163,9 @@ class Mistake:
 
     def pay_and_fail(self):
         self.pay_elsewhere()
+        self._fail_others()
+
+    def _fail_others(self):
         for machine in self.others:
             machine.signal(signal.SIGKILL)
 
@@ -141,8 +175,8 @@ class Mistake:
         """Require the alarms that are due, follow their advice, and count the sites that pay."""
         before = set(self.ledger.acknowledged)
         self._reach("started")
-        if self._lacked_by(node):
-            self._require(node, lambda: node.alarm(_HALTS), "a recovery that lacks payments pays")
+        if self._lacked_by(node) or self.is_other_ready:
+            self._require_halt(node)
             self._follow_halt(node)
         else:
             self.ledger.must_pay(node)
@@ -158,6 +192,10 @@ class Mistake:
         self.held |= self.ledger.acknowledged - before
         if not self._continues_copies(kept):
             self.operator.replace_copies(self.run.voters)
+
+    def _require_halt(self, node):
+        cause = "sees the old site" if self.is_other_ready else "lacks payments"
+        self._require(node, lambda: node.alarm(_HALTS), f"a recovery that {cause} pays")
 
     def _require(self, node, condition, violation):
         limit = node.metric("backup_errors_total") + _COMPARISONS
@@ -180,9 +218,12 @@ class Mistake:
         node.stop()
         if other.is_running:
             wait(lambda: self._has_other_halted() or self.ledger.pay(other), "the other site")
-            if not self._has_other_halted():
-                return self._keep_others(node)
-            self._abandon(self.others)
+            if self._has_other_halted():
+                raise ViolationError(f"both sites have halted: {alarm}")
+            return self._keep_others(node)
+        if "delete alarms/ROLLEDBACK" in alarm:
+            (node.directory / "alarms/ROLLEDBACK").unlink()
+            return self.operator.start([node])
         if not (setting := re.search(r'add ignored_recoveries = \["(\w+)"\]', alarm)):
             raise ViolationError(f"no site pays, and the advice does not change that: {alarm}")
         node.configure(ignored_recoveries=[setting[1]])

@@ -42,13 +42,14 @@ def test_seed(tmp_path, postgres, seed):
 @pytest.mark.parametrize(
     "mistake",
     [
-        pytest.param(one, marks=() if one == "old site pays before the start" else THOROUGH)
+        pytest.param(one, marks=() if one == "old site is ready only briefly" else THOROUGH)
         for one in MISTAKES
     ],
 )
-def test_one_site_pays_after_a_mistake_in_a_restore(tmp_path, mistake):
+def test_one_site_pays_after_a_mistake_in_a_restore(tmp_path, postgres, mistake):
     voters = 3 if "second" in mistake else 1
-    run(Scenario("backup", voters=voters, history=(), mistake=mistake), tmp_path)
+    scenario = Scenario("backup", None, voters, "slow copy" in mistake, (), mistake=mistake)
+    run(scenario, tmp_path, server=postgres)
 
 
 @THOROUGH
@@ -61,7 +62,31 @@ def loses_payments(scenario):
     return "pay" in later and "back_up" in later[later.index("pay") :]
 
 
+def at_a_standby(mistake):
+    return lambda one: (one.mistake, one.disaster, one.voters) == (mistake, "standby", 1)
+
+
 FAULTS = {
+    "a recovered node ignores a ready old site": (
+        {"node/runtime/monitors/history_watch.py": ("def find_old_site(", "        return None\n")},
+        at_a_standby("old site elects before the start"),
+        "a recovery that sees the old site pays",
+    ),
+    "a pending node releases its evidence": (
+        {
+            "node/runtime/monitors/history_watch.py": (
+                "is_withheld = ",
+                "        is_withheld = False\n",
+            )
+        },
+        at_a_standby("old site pays into a slow copy"),
+        "both sites have halted",
+    ),
+    "an expiry halts a takeover": (
+        {"node/recovery/repository/divergence.py": ("def _is_expiry(", "    return False\n")},
+        at_a_standby("old site expires an overdue hold"),
+        "halted without a loss",
+    ),
     "an empty block hides the repository's payments": (
         {
             "cluster/cli/recover_copies.py": (
@@ -93,7 +118,7 @@ FAULTS = {
         },
         lambda one: (
             (one.mistake, one.disaster, one.voters)
-            == ("old site pays before the start", "backup", 1)
+            == ("old site pays and is lost again", "backup", 1)
         ),
         "a recovery that lacks payments pays",
     ),

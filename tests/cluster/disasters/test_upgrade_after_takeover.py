@@ -1,14 +1,15 @@
-"""A cluster that release 0.6.0 has recovered from a standby is upgraded under load."""
+"""A standby that an earlier release has recovered is upgraded, before or after it pays."""
 
 from contextlib import closing
 
 import pytest
 
 from bitnexus.node import VERSION
+from bitnexus.node.system.files.recovery_marker import MARKER_FILE
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import Site, wait
 from tests.cluster.disasters.procedures import Operator
-from tests.cluster.old_release import RELEASE_0_6, unpack_old_release
+from tests.cluster.old_release import RELEASE_0_6, RELEASE_0_7, unpack_old_release
 from tests.postgres_fixture import postgres
 from tests.programs import require_program
 
@@ -55,3 +56,52 @@ def test_the_upgraded_cluster_keeps_paying(tmp_path, tmp_path_factory, postgres)
             assert 1 == voter.metric("forced_recoveries")
             assert voter.alarm(("BACKUP", "ROLLEDBACK", "SPLITBRAIN", "SUPERSEDED")) is None
         operator.check_books(standby)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("case", ["active", "pending", "pending and outdated"])
+def test_an_unused_recovery_survives_an_upgrade_a_downgrade_and_an_upgrade(
+    tmp_path, tmp_path_factory, case
+):
+    unpack_old_release(old := tmp_path_factory.mktemp("release"), RELEASE_0_7)
+    with closing(Site(tmp_path, python_path=old / "tools/src")) as site:
+        operator = Operator(site, ledger := Ledger())
+        (lost,) = operator.create(1)
+        ledger.open_accounts(lost)
+        standby, volume = operator.add_standby(), tmp_path / "volume"
+        standby.stop()
+        lost.stop()
+        site.shell(f"bitnexus node recover --unsafe --yes --data-dir {standby.directory}")
+        if case != "pending":
+            operator.start([lost])
+            ledger.must_pay(lost)
+            wait(lambda: lost.metric("backup_index") >= ledger.last_index, "the backup")
+            lost.stop()
+
+        def restart(python_path):
+            standby.stop()
+            site.env["PYTHONPATH"] = str(python_path)
+            operator.start([standby])
+            wait(lambda: standby.request("/readyz").is_success, "the recovered node")
+
+        if case == "active":  # it takes over before it finds the old site's payment
+            settings = (file := standby.directory / "node.toml").read_text()
+            file.write_text(settings.replace("backup_repository", "# backup_repository"))
+            restart("")
+            file.write_text(settings)
+        else:
+            volume.rename(tmp_path / "unmounted")
+            restart("")
+        for python_path in (old / "tools/src", ""):
+            restart(python_path)
+            if case == "active":
+                wait(lambda: standby.alarm("SPLITBRAIN"), "SPLITBRAIN")
+        assert (case == "active") == ("active" in (standby.directory / MARKER_FILE).read_text())
+        if case != "active":
+            (tmp_path / "unmounted").rename(volume)
+        if case == "pending and outdated":
+            wait(lambda: standby.alarm("ROLLEDBACK"), "ROLLEDBACK")
+            return
+        if case == "pending":
+            wait(lambda: any(site.repository.glob("recoveries/*.json")), "the evidence")
+        ledger.must_pay(standby)
