@@ -59,6 +59,9 @@ class _Status(msgspec.Struct):
     write_nodes: tuple[str, ...] = ()
     alarms: tuple[str, ...] = ()
 
+    def is_slow(self) -> bool:
+        return any(alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in self.alarms)
+
 
 class LeaderFinder:
     """Makes the leader, or a follower that it lists, the current node of a `NodePicker`."""
@@ -135,7 +138,23 @@ class LeaderFinder:
         if is_idle and monotonic() >= self._alarm_check_due:
             self._alarm_check_due = monotonic() + _ALARM_CHECK_S
             self._alarm_check = asyncio.ensure_future(self._status(node))
+        return self.has_reported_slowness(node)
+
+    def has_reported_slowness(self, node: int) -> bool:
+        """Return True if a follower has just reported SLOWDISK or SLOWCPU. Send no request."""
         return monotonic() < self._slow_until.get(node, 0)
+
+    async def leave_for_healthy(self, node: int) -> None:
+        """Move from `node` to the first other node that reports a leader and no slowness."""
+
+        async def check(other: int) -> None:
+            status = await self._status(other)
+            if status and status.leader and not status.is_slow() and self._nodes.current == node:
+                self._nodes.current = other
+
+        async with asyncio.TaskGroup() as checks:
+            for other in self._nodes.order(node)[1:]:
+                checks.create_task(check(other))
 
     async def close(self) -> None:
         """End the background requests."""
@@ -201,8 +220,6 @@ class LeaderFinder:
         except (RequestError, ClusterMismatchError, *DECODE_ERRORS):
             return None
         self._names[node] = status.node
-        is_slow = status.node != status.leader and any(
-            alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in status.alarms
-        )
+        is_slow = status.node != status.leader and status.is_slow()
         self._slow_until[node] = monotonic() + CHECK_INTERVAL_S if is_slow else 0
         return status

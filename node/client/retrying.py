@@ -160,7 +160,7 @@ class OutOfTimeError(UnavailableError):
 
 
 class AttemptFailedError(Exception):
-    """An attempt of a shared request failed. The retry needs a new request."""
+    """An attempt was abandoned, or a shared request failed and its retry needs a new request."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.detail)
@@ -295,12 +295,13 @@ class HttpNodes(NodePicker):
         size_bytes = len(request.body or b"")
         progress = Progress(traffic, size_bytes, clock=attempts.now, left_s=attempts.left_s())
         request = msgspec.structs.replace(request, calls=attempts.calls, progress=progress)
+        ask = partial(self._ask, request, attempts, is_final)
         try:
             with progress:
                 response = await attempts.first_answer(
-                    partial(self._ask, request, attempts, is_final),
+                    partial(attempts.overlap, ask, progress) if self.count == 1 else ask,
                     size_bytes=size_bytes,
-                    is_working=partial(self._is_working, progress),
+                    is_working=partial(self._is_working, attempts, progress),
                 )
         finally:
             if slots is not None:
@@ -332,25 +333,35 @@ class HttpNodes(NodePicker):
                 self._leader.judge(window)
         return response if is_final(response) else failure_of(problem_of(response))
 
-    def _is_working(self, progress: Progress, node: int) -> bool:
+    def _is_working(self, attempts: Attempts, progress: Progress, node: int) -> bool:
         """Return True if a late request must not be hedged yet.
 
         Hedging would multiply a backlog, so one small request first checks whether the node works.
+        Raises AttemptFailedError, once per call, to abandon a slow follower instead.
         """
         if progress.silent_s() < _STALLED_RESPONSE_S:
             return True
         if node in self._silent or not progress.may_be_in_backlog():
             return False
+        has_left = node != self.current and self._leader.has_reported_slowness(node)
+        if has_left and not attempts.has_abandoned:
+            attempts.has_abandoned = True
+            detail = f"{self.urls[node]}: the node reports that it is slow"
+            raise AttemptFailedError(Failure(detail, may_be_recorded=True))
         if node not in self._liveness_checks or self._liveness_checks[node].done():
             self._liveness_checks[node] = asyncio.create_task(self._check_liveness(node))
         return True
 
     async def _check_liveness(self, node: int) -> None:
-        """Mark a node as silent if only another node responds and reports a leader."""
+        """Leave a slow follower. Mark a node as silent if only another node reports a leader."""
         clock = asyncio.get_running_loop().time
         own = asyncio.create_task(self._leader.has_leader(node))
         try:
-            await asyncio.sleep(self.silence_s)
+            due = clock() + self.silence_s
+            await asyncio.wait([own], timeout=self.silence_s)
+            if self._leader.has_reported_slowness(node):
+                await self._leader.leave_for_healthy(node)
+            await asyncio.sleep(due - clock())
             for other in self.order(node)[1:]:
                 began = clock()
                 if not (own.done() and own.result()) and await self._leader.has_leader(other):
@@ -548,6 +559,8 @@ class Attempts:
         self._queued_s = 0.0
         self.backoffs: Mapping[int, int] = {}
         """For each node, a factor for its timeouts. A timeout doubles it, as in RFC 6298 §5.5."""
+        self.has_abandoned = False
+        """True once the call has cancelled an attempt at a slow follower."""
         self._moves = 0
         self._pause_s = _FIRST_PAUSE_S
         self.may_be_recorded = False
@@ -624,6 +637,8 @@ class Attempts:
             node = self.begin()
             try:
                 outcome = await self._ask_from(node, ask, size_bytes, is_working)
+            except AttemptFailedError as error:
+                outcome = error.failure
             except LedgerClientError:
                 raise
             except BaseException:
@@ -724,6 +739,44 @@ class Attempts:
                 return 0.0
             step_s = self._nodes.silence_s / 2
         return left_s
+
+    async def overlap(
+        self,
+        ask: Callable[[int], Coroutine[Any, Any, Answer | Failure]],
+        progress: Progress,
+        node: int,
+    ) -> Answer | Failure:
+        """Try the only address. While an attempt with a doubled timeout is silent, add attempts.
+
+        Silence can mean a slow call, which needs one long attempt, or a frozen node behind a load
+        balancer, which needs a new connection. A failure is returned once no attempt is in flight.
+        """
+        if not self.backoffs or self._deadline > self.now() + _ENDLESS_S:
+            return await ask(node)
+        asked = {asyncio.create_task(ask(node))}
+        wait_s = progress.overlap_s(self.attempt_s())
+        try:
+            while True:
+                done, _ = await asyncio.wait(
+                    asked,
+                    timeout=wait_s if wait_s + _SHORTEST_RETRY_S < self.left_s() else None,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                if not done and progress.silent_s() >= wait_s:
+                    asked.add(asyncio.create_task(ask(node)))
+                wait_s = progress.overlap_s(self.attempt_s())
+                for call in done:
+                    asked.remove(call)
+                    if not isinstance(outcome := call.result(), Failure) or not asked:
+                        return outcome
+                    self.may_be_recorded |= outcome.may_be_recorded
+                    self._update_reason(outcome)
+                    wait_s = max(_LONGEST_PAUSE_S, outcome.retry_after_s or 0)
+        finally:
+            self.may_be_recorded |= bool(asked)
+            for call in asked:
+                call.cancel()
+            await asyncio.gather(*asked, return_exceptions=True)
 
     def attempt_s(self) -> float:
         """Return the timeout for an attempt that starts now."""

@@ -68,6 +68,12 @@ class Progress:
         self._backlog_s = max(self._backlog_s, self._traffic.backlog_s())
         return self._clock() - self._began < self._backlog_s
 
+    def overlap_s(self, attempt_s: float) -> float:
+        """Return the time after which a silent attempt is overlapped by another attempt."""
+        left_s = self._deadline - self._clock()
+        silence_s = min(left_s, max(attempt_s, left_s / 2))
+        return silence_s + min(self._traffic.backlog_s(), (left_s - silence_s) / 2)
+
     def extensions_s(self, attempt_s: float) -> Iterator[float]:
         """Yield the additional time for an attempt, each time that its timeout expires.
 

@@ -29,6 +29,7 @@ from tests.cluster.client_faults.progress import burst, hanging_node, slow_follo
 from tests.cluster.old_release import RELEASE_0_6
 from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
+from tests.node.client.failover_scenarios import SCENARIOS
 from tests.programs import require_commit, require_npm_packages, require_program
 from tools.packages import cluster
 
@@ -121,6 +122,19 @@ async def test_client_with_scripted_servers(built):
 @pytest.mark.asyncio
 async def test_client_with_slow_nodes_in_virtual_time(built):
     await run("node", "test/dist/slowness.test.js", cwd=built)
+
+
+@pytest.fixture(scope="module")
+def scenario_results(built):
+    table = {name: [one.addresses, one.steps] for name, one in SCENARIOS.items()}
+    (built / "scenarios.json").write_text(json.dumps(table))
+    asyncio.run(run("node", "test/dist/scenarios.js", "scenarios.json", "results.json", cwd=built))
+    return json.loads((built / "results.json").read_text())
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_failover_scenario(scenario_results, name):
+    SCENARIOS[name].check(scenario_results[name])
 
 
 @pytest.mark.cluster

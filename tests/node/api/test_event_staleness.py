@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import selectors
 from itertools import pairwise
 
 import pytest
@@ -11,31 +10,9 @@ from bitnexus.node.api.events import HEARTBEAT_S, LEADER_TIMEOUT_S, EventFeed
 from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError
 from tests.node.event_consumer import Consumer, seal
 from tests.node.fake_ledger import FakeNode
+from tests.node.virtual_loop import VirtualLoop
 
 DETECTION_S = HEARTBEAT_S + LEADER_TIMEOUT_S + 1
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """Advances its clock instead of waiting, and runs the work of threads inline."""
-
-    def __init__(self):
-        self.now = 0.0
-        selector = selectors.SelectSelector()
-        selector.select = self._skip
-        super().__init__(selector)
-
-    def _skip(self, timeout):
-        assert timeout is not None, "deadlock"
-        self.now += timeout
-        return []
-
-    def time(self):
-        return self.now
-
-    def run_in_executor(self, executor, func, *args):
-        done = self.create_future()
-        done.set_result(func(*args))
-        return done
 
 
 class Follower(FakeNode):

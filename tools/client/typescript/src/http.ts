@@ -45,6 +45,14 @@ export class Exchange {
   wasSent = false;
   receivedBytes = 0;
   socket?: Socket;
+  isCancelled = false;
+  onCancel?: () => void;
+
+  /** Fails the attempt and closes its connection, because another attempt has ended the call. */
+  cancel(): void {
+    this.isCancelled = true;
+    this.onCancel?.();
+  }
 }
 
 export class Endpoint {
@@ -82,7 +90,7 @@ export class Endpoint {
         if (!(exchange.socket as TLSSocket | undefined)?.authorizationError || exchange.wasSent) reject(new UnavailableError(detail, { cause }));
         else reject(new CertificateError(`${detail}. Pass the cluster's CA as \`ca\`, and use a host name that the certificate lists`, { cause }));
       };
-      const abort = () => fail(new Error("the call was aborted"));
+      const abort = (exchange.onCancel = () => fail(new Error("the call was aborted")));
       const timer = this.#startTimer(request, exchange, limits, (detail) => fail(new Error(detail)));
       if (signal) setMaxListeners(0, signal); // any number of calls can share a signal
       signal?.addEventListener("abort", abort);
@@ -120,6 +128,11 @@ export class Endpoint {
     for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
   }
 
+  /** Returns the additional time for large uploads. Half of the call's remaining time is kept for a retry. */
+  uploadMs(leftMs: number): number | undefined {
+    return this.#uploadBytes >= LARGE_UPLOAD_BYTES ? Math.min(this.#uploadBytes / SLOWEST_BYTES_PER_MS, leftMs / 2) : undefined;
+  }
+
   /** Calls `expire` once a request exceeds its limits. */
   #startTimer({ body = "", isProbe }: HttpRequest, exchange: Exchange, limits: Limits, expire: (detail: string) => void) {
     const [began, bodyBytes] = [performance.now(), Buffer.byteLength(body)];
@@ -135,9 +148,7 @@ export class Endpoint {
       const leftMs = limits.deadline - performance.now();
       silentMs += stepMs;
       if (exchange.receivedBytes >= countedBytes + PROGRESS_BYTES) [silentMs, countedBytes] = [0, exchange.receivedBytes];
-      if (silentMs >= limits.silenceMs && exchange.wasSent && this.#uploadBytes >= LARGE_UPLOAD_BYTES) {
-        uploadMs ??= Math.min(this.#uploadBytes / SLOWEST_BYTES_PER_MS, leftMs / 2); // the other half remains for a retry
-      }
+      if (silentMs >= limits.silenceMs && exchange.wasSent) uploadMs ??= this.uploadMs(leftMs);
       if (leftMs <= 0 || silentMs >= limits.silenceMs + (uploadMs ?? 0)) return expire(`no response within ${Math.round(performance.now() - began)} ms`);
       if (silentMs >= SUSPICIOUS_MS) void limits.isFrozen?.().then((isFrozen) => isFrozen && timer && expire("the node is frozen or reports that it is slow"));
       schedule();

@@ -5,6 +5,7 @@ import { checked, queryString } from "./arguments.js";
 import { CertificateError, LedgerClientError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
 import type { Problem } from "./generated.js";
 import { Endpoint, Exchange } from "./http.js";
+import { overlap } from "./overlap.js";
 import { NodePicker, SLOW_MS, type Status } from "./picker.js";
 import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
 import { MAX_IN_FLIGHT, RequestQueue } from "./queue.js";
@@ -45,6 +46,7 @@ export interface Request<T> {
 
 const CLUSTER_PATH = "/api/v1/cluster";
 const REQUEST_ID_PREFIX = "bitnexus-ts-";
+const ATTEMPT_MS = 5000;
 const FIRST_PAUSE_MS = 50;
 const LONGEST_PAUSE_MS = 1000;
 const SHORTEST_RETRY_MS = 50;
@@ -117,18 +119,16 @@ export class Nodes {
   async send<T>(request: Request<T>, call: Call): Promise<T> {
     for (let isRetry = false; ; isRetry = true) {
       const queuedMs = await this.#awaitTurn(call, isRetry);
-      const [endpoint, exchange, began] = [this.#endpoints[call.node], new Exchange(), performance.now()];
+      const began = performance.now();
       const needsPin = this.#incarnation === undefined && request.path !== CLUSTER_PATH;
       try {
         call.signal?.throwIfAborted();
-        if (!needsPin) return await this.#attempt(endpoint, exchange, request, call);
-        await this.#attempt(endpoint, exchange, this.#pinRequest(), call);
+        if (!needsPin) return await this.#tryNode(request, call);
+        await this.#tryNode(this.#pinRequest(), call);
       } catch (error) {
         if (!(error instanceof Failure)) throw call.identify(error);
-        if (!error.isFromNode) endpoint.discard(exchange);
-        call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && !needsPin && request.uuids !== undefined;
         // A signal is often a deadline. The node has wasted the call, unless the queue took most of its time.
-        if (call.signal?.aborted && performance.now() - began >= Math.max(SLOW_MS, queuedMs)) this.#picker.leave(call.node);
+        if (call.signal?.aborted && performance.now() - began >= Math.max(SLOW_MS, queuedMs)) this.#picker.leaveForHealthy(call.node);
         call.signal?.throwIfAborted();
         this.noteFailure(call, error);
       } finally {
@@ -145,7 +145,11 @@ export class Nodes {
     for (const other of failure.isOverload ? call.states : [state]) other.readyAt = Math.max(other.readyAt, readyAt);
     if (failure.isPermanent && state.failures.at(-1)?.isPermanent) state.readyAt = Infinity;
     state.failures.push(failure);
-    if (!failure.isOverload) this.#picker.leave(call.node);
+    if (!failure.isOverload) {
+      // Without time for a retry, this call would not find out that the next node is worse than a node that responds.
+      if (failure.isFromNode && performance.now() + SHORTEST_RETRY_MS >= call.deadline) this.#picker.leaveForHealthy(call.node);
+      else this.#picker.leave(call.node);
+    }
     failure.error.message = `${this.#endpoints[call.node].url}: ${failure.message}`;
     if (call.states.every((one) => one.readyAt === Infinity)) throw call.identify(failure.error);
   }
@@ -168,6 +172,7 @@ export class Nodes {
     if (errors.length === 0 || readyAt + SHORTEST_RETRY_MS < call.deadline) {
       if (readyAt > now) await sleep(Math.min(Math.ceil(readyAt - now), MAX_TIMER_MS), null, { signal }).catch(() => signal?.throwIfAborted());
       if (await this.#queue.acquire(Math.min(call.queueDeadline - readyAt, MAX_TIMER_MS), isRetry, signal)) {
+        if (this.#picker.moving) await this.#picker.moving;
         const admittedAt = Math.max(readyAt, performance.now());
         call.node = this.#picker.order().find((node) => states[node].readyAt <= admittedAt) ?? 0;
         return admittedAt - readyAt;
@@ -179,11 +184,32 @@ export class Nodes {
     throw call.identify(new Unavailable(errors.map((error) => error.message).join("; "), { cause: errors[0] }));
   }
 
+  /** Makes one attempt. With only one address, further attempts overlap a silent attempt whose timeout was doubled. */
+  #tryNode<T>(request: Request<T>, call: Call): Promise<T> {
+    const endpoint = this.#endpoints[call.node];
+    const attempt = (exchange: Exchange) =>
+      this.#attempt(endpoint, exchange, request, call).catch((error) => {
+        if (error instanceof Failure) {
+          if (!error.isFromNode) endpoint.discard(exchange);
+          call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && request.uuids !== undefined;
+        }
+        throw error;
+      });
+    if (this.#endpoints.length > 1 || call.states[0].backoff === 1 || call.deadline - performance.now() > MAX_TIMER_MS) return attempt(new Exchange());
+    const delayMs = (failure?: Failure) => {
+      const leftMs = call.deadline - performance.now();
+      const silenceMs = Math.max(this.#options.attempt_timeout_ms ?? ATTEMPT_MS, leftMs / 2);
+      const ms = failure ? Math.max(LONGEST_PAUSE_MS, failure.retryAfterMs) : silenceMs + (endpoint.uploadMs(leftMs - silenceMs) ?? 0);
+      return ms + SHORTEST_RETRY_MS < leftMs ? ms : Infinity;
+    };
+    return overlap({ attempt, delayMs });
+  }
+
   async #attempt<T>(endpoint: Endpoint, exchange: Exchange, request: Request<T>, call: Call): Promise<T> {
     const { method = "GET", body, uuids, isStream } = request;
     const { node, deadline, signal } = call;
     const [state, began] = [call.states[node], performance.now()];
-    const timeoutMs = Math.max(1, Math.min(deadline - began, state.backoff * (this.#options.attempt_timeout_ms ?? 5000), MAX_ATTEMPT_MS));
+    const timeoutMs = Math.max(1, Math.min(deadline - began, state.backoff * (this.#options.attempt_timeout_ms ?? ATTEMPT_MS), MAX_ATTEMPT_MS));
     // The node's timeout ends earlier, so that its response can still arrive.
     const timeout_ms = isStream || request.path === CLUSTER_PATH ? undefined : Math.ceil(timeoutMs - Math.min(500, timeoutMs / 10));
     const path = `${request.path}?${queryString({ ...request.query, timeout_ms })}`.replace(/\?$/, "");
@@ -198,7 +224,7 @@ export class Nodes {
     const [response, text] = await endpoint.send({ method, path, headers, body, isStream }, exchange, limits).catch((error) => {
       // As in RFC 6298 §5.5. Otherwise, work that needs more than one timeout would restart forever.
       if (performance.now() - began > 0.9 * timeoutMs) state.backoff = Math.min(2 * state.backoff, MAX_BACKOFF);
-      if (exchange.wasSent) call.requestId = requestId;
+      if (exchange.wasSent && !exchange.isCancelled) call.requestId = requestId;
       throw error instanceof UnavailableError ? new Failure(error, { isPermanent: error instanceof CertificateError }) : error;
     });
     const status = response.statusCode ?? 0;

@@ -13,6 +13,7 @@ const TRIAL_PAUSE_MS = 10_000;
 const RETURN_PAUSE_MS = 60_000;
 const LIVENESS_MS = 250;
 const LIVENESS_PAUSE_MS = 500;
+const MOVE_WAIT_MS = 50;
 
 export interface Status {
   node: string;
@@ -27,6 +28,10 @@ export interface Probes {
   ping(node: number): () => boolean;
 }
 
+function isSlow({ alarms = [] }: Status): boolean {
+  return alarms.some((alarm) => /^SLOW(DISK|CPU)/.test(alarm));
+}
+
 /** The latencies of consecutive responses of one node. */
 class Window {
   readonly began = performance.now();
@@ -37,6 +42,9 @@ class Window {
 }
 
 export class NodePicker {
+  /** Is set briefly while the client searches for a healthy node. New attempts wait, so that the old node wastes no further call. */
+  moving?: Promise<unknown>;
+  #isSearching = false;
   readonly #nodes: number[];
   readonly #probes: Probes;
   #current = 0;
@@ -67,6 +75,16 @@ export class NodePicker {
     this.#current = next;
     this.#window = new Window();
     this.#trial = undefined;
+  }
+
+  /** Moves to the first other node that reports a leader and no slowness, if there is such a node. */
+  leaveForHealthy(node: number): void {
+    if (this.#current !== node || this.#isSearching) return;
+    this.#isSearching = true;
+    const search = this.#findOther(node, (status) => !isSlow(status))
+      .then((other) => this.leave(node, other), () => {})
+      .finally(() => (this.#isSearching = false));
+    this.moving = Promise.race([search, sleep(MOVE_WAIT_MS)]).finally(() => (this.moving = undefined));
   }
 
   /** Records a response's latency. After a window of slow calls, the next window tries the leader. */
@@ -123,7 +141,7 @@ export class NodePicker {
     await sleep(LIVENESS_MS, null, { ref: false });
     if (isUsable()) return false;
     const began = performance.now();
-    const other = await this.#findOther(node, () => true).catch(() => undefined);
+    const other = await this.#findOther(node, (status) => !(hasResponded() && isSlow(status))).catch(() => undefined);
     await sleep(performance.now() - began, null, { ref: false }); // a congested link delays both probes
     if (other === undefined || isUsable()) return false;
     this.leave(node, other);
@@ -131,8 +149,8 @@ export class NodePicker {
   }
 
   async #checkAlarms(node: number): Promise<void> {
-    const { node: name, leader, alarms = [] } = await this.#probes.status(node);
-    this.#isSlowFollower[node] = name !== leader && alarms.some((alarm) => /^SLOW(DISK|CPU)/.test(alarm));
+    const status = await this.#probes.status(node);
+    this.#isSlowFollower[node] = status.node !== status.leader && isSlow(status);
   }
 
   /** Resolves with the first other node that responds with a matching status. */

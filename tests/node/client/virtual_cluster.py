@@ -1,0 +1,140 @@
+"""Plays the steps of `failover_scenarios.py` with the Python client's HTTP transport."""
+
+import asyncio
+import json
+from contextlib import contextmanager
+from itertools import count
+from random import Random
+
+import pytest
+
+from bitnexus import RejectedError
+from bitnexus.node.client import http, leader, retrying, tracing
+from bitnexus.node.client.http_calls import is_final_for_one
+from bitnexus.node.client.retrying import SILENCE_S, Attempts, HttpNodes, OutOfTimeError, Request
+from tests.node.client.failover_scenarios import FOREVER_S, LEADER
+from tests.node.virtual_loop import VirtualLoop
+
+PACKET_BYTES = 1500
+
+
+@contextmanager
+def virtual_cluster(addresses=3):
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner, pytest.MonkeyPatch.context() as patch:
+        runner.get_loop().set_debug(False)
+        patch.setattr(retrying, "random", Random(0))
+        for module in (http, leader, retrying, tracing):
+            patch.setattr(module, "monotonic", runner.get_loop().time)
+        cluster = Cluster(runner, addresses)
+        yield cluster
+        runner.run(cluster.client.close())
+        assert set() == asyncio.all_tasks(cluster.loop)
+
+
+class Cluster:
+    """Nodes behind one link, and a client that starts at the follower 0."""
+
+    def __init__(self, runner, addresses):
+        self.run, self.loop = runner.run, runner.get_loop()
+        self.nodes = [{} for _ in range(addresses)]
+        self.counters = [count() for _ in self.nodes]
+        self.leader, self.write_nodes, self.received, self.open = LEADER, [], [], set()
+        self.link, self.bytes_per_s, self.handshake_s = asyncio.Lock(), None, 0
+        urls = [f"http://{node}" for node in range(addresses)]
+        self.client = HttpNodes(urls, attempt_timeout_s=5)
+        self.client.silence_s = SILENCE_S
+        self.client._http._connect = self._connect
+
+    def play(self, *, nodes=None, leader=None, bytes_per_s=None, **load):
+        for node, state in (nodes or {}).items():
+            self.nodes[node] = state
+        self.leader = self.leader if leader is None else leader
+        self.bytes_per_s, self.received = bytes_per_s, []
+        return self.run(self._load(**load))
+
+    async def call(self, sent_bytes=0, attempts=None):
+        request = Request("POST" if sent_bytes else "GET", "/call", bytes(sent_bytes) or None)
+        attempts = attempts or Attempts(self.client, 30)
+        return await self.client.exchange(request, attempts, is_final_for_one)
+
+    async def carry(self, size_bytes):
+        for start in range(0, size_bytes if self.bytes_per_s else 0, PACKET_BYTES):
+            async with self.link:
+                await asyncio.sleep(min(PACKET_BYTES, size_bytes - start) / self.bytes_per_s)
+
+    async def _load(self, calls=1, for_s=0, pause_s=0, sent_bytes=0, timeout_s=30, abort_s=None):
+        began, result = self.loop.time(), {"served": 0, "errors": [], "received": self.received}
+
+        async def caller():
+            while True:
+                attempts = Attempts(self.client, timeout_s)
+                try:
+                    async with asyncio.timeout(abort_s):
+                        await self.call(sent_bytes, attempts)
+                    result["served"] += 1
+                except TimeoutError:
+                    result["errors"].append("aborted")
+                except (OutOfTimeError, RejectedError) as error:
+                    kind = "rejected" if isinstance(error, RejectedError) else "unavailable"
+                    is_unknown = sent_bytes and attempts.may_be_recorded
+                    result["errors"].append("unknown" if is_unknown else kind)
+                    result["message"] = str(error)
+                await asyncio.sleep(pause_s)
+                if self.loop.time() >= began + for_s:
+                    return
+
+        await asyncio.gather(*(caller() for _ in range(calls)))
+        return result | {"took_s": self.loop.time() - began, "open": len(self.open)}
+
+    async def _connect(self, url, origin, connect_s):
+        await asyncio.sleep(min(self.handshake_s, connect_s))
+        state = self.state_of(int(origin.host))
+        if state.get("is_cut_off"):
+            await asyncio.sleep(connect_s)
+        if self.handshake_s > connect_s or state.get("is_down") or state.get("is_cut_off"):
+            raise http.ConnectError(url, "no connection")
+        return http._Connection(url, Stream(self, int(origin.host)))
+
+    def state_of(self, node):
+        state = self.nodes[node]
+        while self.loop.time() >= state.get("until_s", FOREVER_S):
+            state = state.get("then", {})
+        return state
+
+
+class Stream:
+    def __init__(self, cluster, node):
+        self.cluster, self.node, self.request, self.unread = cluster, node, b"", b""
+
+    def write(self, data):
+        self.request = data
+
+    async def read(self, _block_until):
+        self.unread = self.unread or await self._respond()
+        part, self.unread = self.unread[:PACKET_BYTES], self.unread[PACKET_BYTES:]
+        await self.cluster.carry(len(part))
+        return part
+
+    async def _respond(self):
+        cluster, node, state = self.cluster, self.node, self.cluster.state_of(self.node)
+        body = {"node": str(node), "write_nodes": cluster.write_nodes}
+        body["leader"] = None if state.get("is_leaderless") else str(cluster.leader)
+        body["alarms"], took_s = state.get("alarms", []), 0.001
+        if b" /call " in self.request:
+            cluster.received.append(node)
+            cluster.open.add(self)
+            latencies_s = state.get("latencies_s", [0.005])
+            took_s = latencies_s[next(cluster.counters[node]) % len(latencies_s)]
+            body = state.get("problem", {"memo": " " * state.get("response_bytes", 0)})
+        await cluster.carry(len(self.request))
+        await asyncio.sleep(FOREVER_S if state.get("is_frozen") else took_s)
+        cluster.open.discard(self)
+        content, status = json.dumps(body).encode(), body.get("status", 200)
+        head = b"HTTP/1.1 %d X\r\nx-request-id: node\r\nX-Request-Id: proxy" % status
+        return b"%b\r\ncontent-length: %d\r\n\r\n%b" % (head, len(content), content)
+
+    def is_quiet(self):
+        return self.cluster.state_of(self.node).keys().isdisjoint({"is_down", "is_cut_off"})
+
+    def close(self):
+        self.cluster.open.discard(self)
