@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable
     from contextlib import AbstractAsyncContextManager
 
+    from bitnexus.node.client.trust import TrustStore
+
     Wait = AbstractAsyncContextManager[None]
 
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
@@ -34,8 +36,6 @@ _BROKEN: Final = (OSError, EOFError, ValueError)
 _NO_BODY: Final = frozenset({204, 304})
 _FIRST_FINAL_STATUS: Final = 200
 """The lowest status code of a final response. Lower codes are interim responses."""
-_NEXT_ADDRESS_S: Final = 0.25
-"""The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 _SAFE_IN_PATH: Final = "/%:@!$&'()*+,;="
 _TLS_ALERT: Final = b"\x15\x03"
 """The first bytes that a TLS server sends in response to a plain HTTP request."""
@@ -275,7 +275,7 @@ class HttpClient:
     thread gets each connection.
     """
 
-    def __init__(self, *, token: str | None, tls: ssl.SSLContext | None, keep_s: float) -> None:
+    def __init__(self, *, token: str | None, tls: TrustStore | None, keep_s: float) -> None:
         """Create the pool. `token` is a bearer token, and `keep_s` is the idle timeout."""
         self._rights = {} if token is None else {"authorization": f"Bearer {token}"}
         self._tls = tls
@@ -427,26 +427,31 @@ class HttpClient:
         except TimeoutError as error:
             raise ConnectError(url, f"no connection within {connect_s:g} s") from error
         except (OSError, ValueError) as error:
+            if self._tls is not None and isinstance(error, ssl.SSLCertVerificationError):
+                self._tls.reload()
             raise ConnectError(url, _describe(error)) from error
 
     async def _open(self, origin: Origin) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        tls = self._tls if origin.scheme == "https" else None
-        return await asyncio.open_connection(origin.host, origin.port, ssl=tls, **_options(origin))
+        tls = self._context(origin)
+        name = origin.host if tls else None
+        return await asyncio.open_connection(ssl=tls, server_hostname=name, **await _peer(origin))
 
     async def _open_socket(self, origin: Origin) -> Stream:
         from bitnexus.node.client.socket_stream import open_stream
 
-        tls = self._tls if origin.scheme == "https" else None
-        return await open_stream(origin.host, origin.port, tls, _options(origin))
+        return await open_stream(origin.host, self._context(origin), await _peer(origin))
+
+    def _context(self, origin: Origin) -> ssl.SSLContext | None:
+        return self._tls.context if self._tls and origin.scheme == "https" else None
 
 
-def _options(origin: Origin) -> dict[str, Any]:
-    """Return the options with which the running loop connects to a host."""
-    # uvloop has no Happy Eyeballs. Skip it for an IP address too, because a cancelled race can
-    # leak a socket.
-    is_address = ":" in origin.host or origin.host.replace(".", "").isdigit()
-    has_race = isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop) and not is_address
-    return {"happy_eyeballs_delay": _NEXT_ADDRESS_S} if has_race else {}
+async def _peer(origin: Origin) -> dict[str, Any]:
+    """Return the arguments of asyncio's `create_connection`: an address or a connected socket."""
+    if ":" in origin.host or origin.host.replace(".", "").isdigit():
+        return {"host": origin.host, "port": origin.port}
+    from bitnexus.node.client.resolver import connect_by_name
+
+    return {"sock": await connect_by_name(origin.host, origin.port)}
 
 
 def _describe(error: Exception) -> str:

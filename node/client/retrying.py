@@ -32,11 +32,12 @@ from bitnexus.node.client.http import (
     hide_passwords,
 )
 from bitnexus.node.client.latency import SLOW_S
-from bitnexus.node.client.lazy_imports import asyncio, random, ssl
+from bitnexus.node.client.lazy_imports import asyncio, random
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.subjects import is_foreign_id, new_request_id, subject_of
 from bitnexus.node.client.tracing import Call, begin_attempt, context_headers, current_calls
 from bitnexus.node.client.traffic import MAX_IN_FLIGHT, Progress, Traffic
+from bitnexus.node.client.trust import TrustStore
 from bitnexus.node.client.waits import Waits
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.problem_kinds import (
@@ -62,8 +63,6 @@ Answer = TypeVar("Answer")
 
 RETRIED: Final = frozenset({408, 429, *range(500, 1000)})
 """The status codes after which another attempt may succeed. Proxies use many 5xx codes."""
-TRUST_VARIABLE: Final = "SSL_CERT_FILE"
-"""The environment variable that names a CA file to trust instead of the system's CAs."""
 
 _KEEP_ALIVE_S: Final = 60.0
 """The idle timeout. It is shorter than the server's, so that no request races with a close."""
@@ -262,7 +261,8 @@ class HttpNodes(NodePicker):
         self.urls = tuple(hide_passwords(url.rstrip("/")) for url in urls)
         """The URLs without their passwords, so that any message can include them."""
         self._with_password = dict(zip(self.urls, (url.rstrip("/") for url in urls), strict=True))
-        self._http = HttpClient(token=token, tls=_tls_context(urls, ca_file), keep_s=_KEEP_ALIVE_S)
+        tls = TrustStore(ca_file) if any(url.startswith("https:") for url in urls) else None
+        self._http = HttpClient(token=token, tls=tls, keep_s=_KEEP_ALIVE_S)
         self._leader = LeaderFinder(self, self._read_status)
         self._traffic = Traffic()
         self._liveness_checks: dict[int, asyncio.Task[None]] = {}
@@ -858,21 +858,6 @@ def check_token(token: str, *, source: str = "token") -> None:
     """Raise ValueError unless the token is one word of printable ASCII (RFC 6750)."""
     if not (token.isascii() and token.isprintable() and token.split() == [token]):
         raise ValueError(f"{source}: a token must be one word of ASCII characters")
-
-
-def _tls_context(urls: Sequence[str], ca_file: str | None) -> ssl.SSLContext | None:
-    """Return the TLS context, or None if there is no https URL.
-
-    Raises ValueError if the CA file is unusable, because OpenSSL would silently trust nothing.
-    """
-    if not any(url.startswith("https:") for url in urls):
-        return None
-    trusted = ca_file or os.environ.get(TRUST_VARIABLE) or None
-    try:
-        return ssl.create_default_context(cafile=trusted)
-    except OSError as error:
-        named_by = "ca_file" if ca_file else TRUST_VARIABLE
-        raise ValueError(f"{named_by}: {trusted}: {error.strerror}") from error
 
 
 def _check_response(url: str, request: Request, request_id: str, response: Response) -> bool:

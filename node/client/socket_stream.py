@@ -159,11 +159,11 @@ class _TlsStream:
 
 
 async def open_stream(
-    host: str, port: int, tls: ssl.SSLContext | None, options: Mapping[str, Any]
+    host: str, tls: ssl.SSLContext | None, options: Mapping[str, Any]
 ) -> _SocketStream | _TlsStream:
     """Connect with the `options` of asyncio's `create_connection`. Raises OSError or ValueError."""
     loop = asyncio.get_running_loop()
-    transport, _ = await loop.create_connection(asyncio.Protocol, host, port, **options)
+    transport, _ = await loop.create_connection(asyncio.Protocol, **options)
     try:
         socket = _socket.socket(fileno=_socket.dup(transport.get_extra_info("socket").fileno()))
     finally:

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from bitnexus.node.client.lazy_imports import asyncio, select
 
@@ -29,6 +29,60 @@ class Wakeup(NamedTuple):
     wait: Callable[[], object]
 
 
+class ThreadCall(Generic[Value]):
+    """Runs a function in a new daemon thread. Tasks of any event loop can wait for its result.
+
+    An executor would refuse work after the main thread has returned, and its threads delay the
+    exit. This class takes no lock, so it is safe under gevent and during a fork.
+    """
+
+    def __init__(self, function: Callable[[], Value]) -> None:
+        """Start the thread. Raises RuntimeError if no thread can be started."""
+        self._outcome: tuple[Value] | BaseException | None = None
+        self._waiters: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
+        if _is_gevent_active():
+            unpatched("_thread", "start_new_thread")(self._run, (function,))
+        else:
+            threading.Thread(None, self._run, "bitnexus-call", (function,), daemon=True).start()
+
+    def is_done(self) -> bool:
+        """Return True if the function has returned or raised an exception."""
+        return self._outcome is not None
+
+    async def result(self) -> Value:
+        """Return the function's result, or raise its exception."""
+        done = asyncio.Event()
+        self._waiters[done] = asyncio.get_running_loop()
+        try:
+            while self._outcome is None:
+                await done.wait()
+        finally:
+            del self._waiters[done]
+        if isinstance(self._outcome, BaseException):
+            raise self._outcome
+        return self._outcome[0]
+
+    def _run(self, function: Callable[[], Value]) -> None:
+        with ExitStack() as stack:
+            stack.push(self._finish)
+            self._outcome = (function(),)
+
+    def _finish(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
+        """Wake the waiting tasks. An exception is raised in those tasks instead of this thread."""
+        self._outcome = self._outcome or error
+        for done, loop in self._waiters.copy().items():
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(done.set)
+        return True
+
+
+def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute
+    """Return an attribute of a standard module, as it is without gevent's patches."""
+    if _is_gevent_active():
+        return import_module("gevent.monkey").get_original(module, name)
+    return getattr(import_module(module), name)
+
+
 def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> Value:
     """Create an object, pass it to `run` in a new daemon thread, and return it.
 
@@ -39,8 +93,7 @@ def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> V
         threading.Thread(target=run, args=(value,), name="bitnexus-ledger", daemon=True).start()
         return value
     # gevent's sockets and selectors work only in the thread that created them.
-    original = import_module("gevent.monkey").get_original
-    created: SimpleQueue[Value | OSError] = original("queue", "SimpleQueue")()
+    created: SimpleQueue[Value | OSError] = unpatched("queue", "SimpleQueue")()
 
     def main() -> None:
         try:
@@ -51,7 +104,7 @@ def start_thread(create: Callable[[], Value], run: Callable[[Value], None]) -> V
             created.put(own)
             run(own)
 
-    original("_thread", "start_new_thread")(main, ())
+    unpatched("_thread", "start_new_thread")(main, ())
     if isinstance(outcome := created.get(), OSError):
         raise outcome
     return outcome
@@ -79,17 +132,10 @@ def new_loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
             return self.create_task(run())
 
-        async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401 - as in socket
-            resolve = import_module("gevent.socket").getaddrinfo
-            return await self.run_in_executor(None, lambda: resolve(*args, **kwargs))
-
     return GeventLoop
 
 
 def _threaded_loop_type() -> Callable[[], asyncio.AbstractEventLoop]:
-    import socket
-    from concurrent.futures import Future, ThreadPoolExecutor
-
     # The default loop on Windows cannot watch sockets, and uvloop's clock stops while it idles.
     class ThreadedLoop(asyncio.SelectorEventLoop):
         """Runs each blocking call, such as a signer, in a thread that ends with the call.
@@ -99,25 +145,7 @@ def _threaded_loop_type() -> Callable[[], asyncio.AbstractEventLoop]:
         """
 
         def run_in_executor(self, executor: object, func: Any, *args: Any) -> Any:  # type: ignore[override] # noqa: ANN401, ARG002 - as in asyncio
-            own = ThreadPoolExecutor(1)
-            try:
-                return super().run_in_executor(own, func, *args)
-            finally:
-                own.shutdown(wait=False)
-
-        async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:  # noqa: ANN401 - as in socket
-            """Use no executor, because a background lookup can be in flight during a fork."""
-            found: Future[object] = Future()
-            found.set_running_or_notify_cancel()
-
-            def resolve() -> None:
-                try:
-                    found.set_result(socket.getaddrinfo(host, port, **options))
-                except (OSError, ValueError) as error:
-                    found.set_exception(error)
-
-            threading.Thread(target=resolve, name="bitnexus-lookup", daemon=True).start()
-            return await asyncio.wrap_future(found, loop=self)
+            return self.create_task(ThreadCall(lambda: func(*args)).result())
 
     return ThreadedLoop
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, urlsplit
@@ -20,6 +19,7 @@ from zmq.utils import z85
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.http import quote_invalid_url
+from bitnexus.node.client.resolver import resolve
 from bitnexus.node.client.waits import Waits
 from bitnexus.node.config import join_address
 from bitnexus.node.keys.identity import IdentityError, curve_public_z85
@@ -181,13 +181,13 @@ class PortLink:
 
     async def _connect(self, timeout_s: float) -> None:
         """Resolve the host name without blocking the event loop, and open the socket."""
-        loop, address = asyncio.get_running_loop(), self.address
+        address = self.address
         try:
             # The timeout includes waiting for another caller's DNS lookup.
             async with self._waits.within(timeout_s), self._connecting:
                 if self._connection is not None:
                     return
-                found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+                found = await resolve(address.host, address.port)
                 if self._waits.is_closed:
                     raise LinkError(f"{address} was closed by this client", may_be_recorded=False)
                 self._hosts = list(dict.fromkeys(str(place[4][0]) for place in found))

@@ -67,7 +67,8 @@ class FakeResolver:
 
     def __init__(self, monkeypatch):
         self.asked, self.told = asyncio.Event(), asyncio.Event()
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", self._look_up)
+        for module in ("zmq_link", "resolver"):
+            monkeypatch.setattr(f"bitnexus.node.client.{module}.resolve", self._look_up)
 
     async def _look_up(self, _host, port, **_):
         self.asked.set()

@@ -1,12 +1,12 @@
 """The client's HTTP layer against nodes, proxies and broken connections."""
 
 import asyncio
-import ssl
 from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
 from bitnexus.node.client.http import ConnectError, HttpClient, ReadError, origin_of
+from bitnexus.node.client.trust import TrustStore
 from tests.node.nowhere import NOWHERE
 from tests.stream_server import stream_server
 
@@ -73,7 +73,7 @@ async def test_a_url_with_the_wrong_scheme_is_reported():
     ):
         with pytest.raises(ReadError, match="uses TLS: use an https:// URL"):
             await get(client, url)
-    client = HttpClient(token=None, tls=ssl.create_default_context(), keep_s=60)
+    client = HttpClient(token=None, tls=TrustStore(), keep_s=60)
     async with stream_server(say_no) as server:
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(ConnectError, match="may not use TLS: try an http:// URL"):

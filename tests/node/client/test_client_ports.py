@@ -373,7 +373,7 @@ async def test_a_name_that_is_never_found_costs_all_callers_the_same_time(monkey
     async def never(*_, **__):
         await loop.create_future()
 
-    monkeypatch.setattr(loop, "getaddrinfo", never)
+    monkeypatch.setattr("bitnexus.node.client.zmq_link.resolve", never)
     link, began_at = new_link(f"tcp://named:1?key={KEY}"), loop.time()
     calls = [link.ask(look_up, 0.3) for _ in range(10)]
     outcomes = await asyncio.gather(*calls, return_exceptions=True)

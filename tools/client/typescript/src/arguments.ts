@@ -3,6 +3,7 @@
 import { isUint8Array } from "node:util/types";
 import { InvalidContentError } from "./errors.js";
 import { RULES } from "./generated.js";
+import { isSignal } from "./signals.js";
 
 const CALL_OPTIONS = { "signal?": "signal", "timeout_ms?": "duration" };
 const TRUST = { "cluster_id?": "hash", "policy?": "Policy" };
@@ -12,7 +13,7 @@ const SHAPES: Record<string, Record<string, string>> = {
   CallOptions: CALL_OPTIONS,
   ListOptions: { ...CALL_OPTIONS, "dry_run?": "boolean" },
   LedgerOptions: {
-    urls: "string[]", "token?": "string", "ca?": "string", "cluster_id?": "hash", "incarnation?": "hash",
+    urls: "string[]", "token?": "string", "ca?": "string", "ca_file?": "string", "cluster_id?": "hash", "incarnation?": "hash",
     "timeout_ms?": "duration", "attempt_timeout_ms?": "duration",
   },
   Policy: {
@@ -33,7 +34,7 @@ const SCALARS: Record<string, [expected: string, test: (value: unknown) => boole
   hash: ["64 lower-case hex digits", (value) => typeof value === "string" && /^[0-9a-f]{64}$/.test(value)],
   duration: ["a number above 0", (value) => typeof value === "number" && value > 0],
   document: ["a proof's JSON text, as a string or as bytes", (value) => typeof value === "string" || isUint8Array(value)],
-  signal: ["an AbortSignal", (value) => value instanceof AbortSignal],
+  signal: ["an AbortSignal", isSignal],
 };
 /** The fields whose absence changes neither what a write moves nor whose data a read returns. */
 const MAY_BE_UNDEFINED = /^(?!AccountsQuery\.(metadata|\w+_balance)$)(\w+Options\.(?!dry_run)|\w+Query\.(?!account$|under$|match$|\w*prefix$)|\w+\.(memo|reference|metadata|hold)$)/;

@@ -1,11 +1,13 @@
 // The connections to one node. They use node:http, because `fetch` cannot discard a connection, and does not report
 // whether a request was sent.
-import { setMaxListeners } from "node:events";
 import * as http from "node:http";
 import * as https from "node:https";
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import { CertificateError, UnavailableError, UsageError } from "./errors.js";
+import { sharedLookup } from "./lookup.js";
+import { onAbort } from "./signals.js";
+import type { TrustStore } from "./trust.js";
 
 /** Shorter than a node's idle timeout, so that no request races with a close. */
 const KEEP_ALIVE_MS = 60_000;
@@ -63,16 +65,16 @@ export class Endpoint {
   #uploadBytes = 0;
   readonly #protocol: typeof http | typeof https;
   readonly #agent: http.Agent;
-  readonly #ca?: string;
+  readonly #trust: TrustStore;
 
-  constructor(url: string, ca?: string) {
+  constructor(url: string, trust: TrustStore) {
     if (!URL.canParse(url) || !/^https?:\/\/[^@?#,]+$/.test(url)) {
       throw new UsageError("urls: each URL must be like https://node1.example:8001, without a password or a query");
     }
     this.url = url.replace(/\/+$/, "");
     this.#protocol = url.startsWith("https:") ? https : http;
-    this.#ca = ca;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: KEEP_ALIVE_MS, ca });
+    this.#trust = trust;
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: KEEP_ALIVE_MS });
   }
 
   /** Sends a request once, and returns the response and its body. Throws UnavailableError. */
@@ -80,20 +82,20 @@ export class Endpoint {
     const { method, headers, body, isStream, isProbe } = request;
     const { signal } = limits;
     const path = new URL(this.url).pathname.replace(/\/$/, "") + request.path;
-    const outgoing = this.#protocol.request(this.url, { method, path, headers, ca: this.#ca, agent: isStream ? false : this.#agent });
+    const outgoing = this.#protocol.request(this.url, { method, path, headers, ca: this.#trust.ca, lookup: sharedLookup, agent: isStream ? false : this.#agent });
     return new Promise((resolve, reject) => {
       const fail = (cause: NodeJS.ErrnoException) => {
         timer.stop();
         signal?.removeEventListener("abort", abort);
         outgoing.destroy();
         const detail = cause.message || cause.code;
-        if (!(exchange.socket as TLSSocket | undefined)?.authorizationError || exchange.wasSent) reject(new UnavailableError(detail, { cause }));
-        else reject(new CertificateError(`${detail}. Pass the cluster's CA as \`ca\`, and use a host name that the certificate lists`, { cause }));
+        if (!(exchange.socket as TLSSocket | undefined)?.authorizationError || exchange.wasSent) return reject(new UnavailableError(detail, { cause }));
+        this.#trust.reload();
+        reject(new CertificateError(`${detail}. Pass the cluster's CA as \`ca_file\` or \`ca\`, and use a host name that the certificate lists`, { cause }));
       };
       const abort = (exchange.onCancel = () => fail(new Error("the call was aborted")));
       const timer = this.#startTimer(request, exchange, limits, (detail) => fail(new Error(detail)));
-      if (signal) setMaxListeners(0, signal); // any number of calls can share a signal
-      signal?.addEventListener("abort", abort);
+      onAbort(signal, abort);
       outgoing.on("close", () => signal?.removeEventListener("abort", abort));
       outgoing.on("error", fail);
       outgoing.on("socket", (socket) => {
@@ -142,7 +144,7 @@ export class Endpoint {
     const schedule = () => {
       const stepMs = Math.max(1, Math.ceil(Math.min(TICK_MS, limits.silenceMs + (uploadMs ?? 0) - silentMs, limits.deadline - performance.now())));
       timer = setTimeout(tick, stepMs, stepMs);
-      if (isProbe) timer.unref();
+      if (isProbe) timer.unref?.(); // jsdom's timers are numbers
     };
     const tick = (stepMs: number) => {
       const leftMs = limits.deadline - performance.now();

@@ -9,6 +9,7 @@ import { overlap } from "./overlap.js";
 import { NodePicker, SLOW_MS, type Status } from "./picker.js";
 import { errorOf, expectMatch, Failure, foreignFailure, kindOf, parseJson, retryAfterMs } from "./problems.js";
 import { MAX_IN_FLIGHT, RequestQueue } from "./queue.js";
+import { TrustStore } from "./trust.js";
 
 export interface LedgerOptions {
   /** The URLs of the cluster's nodes. */
@@ -16,6 +17,8 @@ export interface LedgerOptions {
   token?: string | undefined;
   /** The certificate of the cluster's CA, as PEM text. It replaces the default CAs. */
   ca?: string | undefined;
+  /** The path of a PEM file to use instead of `ca`. The client reads the file again after a certificate error. */
+  ca_file?: string | undefined;
   /** The only cluster to accept. The default is the cluster of the first node that responds. */
   cluster_id?: string | undefined;
   /** The only incarnation to accept. By default, the client follows the cluster's recoveries. */
@@ -93,11 +96,11 @@ export class Nodes {
   readonly #queue = new RequestQueue();
 
   constructor(options: LedgerOptions) {
-    const { urls, token, ca, cluster_id, incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
+    const { urls, token, ca, ca_file, cluster_id, incarnation } = (this.#options = checked(options, "LedgerOptions", "options"));
     if (urls.length === 0) throw new UsageError("urls: list at least one node");
     if (token !== undefined && !/^[!-~]+$/.test(token)) throw new UsageError("token: must be one word of ASCII characters");
-    if (ca?.includes("-----BEGIN ") === false) throw new UsageError('ca: must be PEM text, as from readFileSync(path, "utf8")');
-    this.#endpoints = urls.map((url) => new Endpoint(url.trim(), ca));
+    const trust = new TrustStore(ca, ca_file);
+    this.#endpoints = urls.map((url) => new Endpoint(url.trim(), trust));
     this.#picker = new NodePicker(urls.length, { status: (node) => this.#status(node), ping: (node) => this.#ping(node) });
     this.#clusterId = cluster_id;
     this.#incarnation = incarnation ?? cluster_id; // a cluster's id is also its first incarnation

@@ -112,7 +112,7 @@ export class NodePicker {
 
   /** Leaves a node that ignores a liveness request or is a slow follower, if another node responds. Resolves with true in that case. */
   leaveIfFrozen(node: number): Promise<boolean> {
-    const forget = () => setTimeout(() => this.#livenessChecks.delete(node), LIVENESS_PAUSE_MS).unref();
+    const forget = () => setTimeout(() => this.#livenessChecks.delete(node), LIVENESS_PAUSE_MS).unref?.(); // jsdom's timers are numbers
     const check = this.#livenessChecks.get(node) ?? this.#checkLiveness(node).finally(forget);
     this.#livenessChecks.set(node, check);
     return check;

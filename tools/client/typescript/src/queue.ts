@@ -1,5 +1,5 @@
 // Limits a client's requests in flight. A call chooses its node and starts its attempt's timer only after it leaves the queue.
-import { setMaxListeners } from "node:events";
+import { onAbort } from "./signals.js";
 
 export const MAX_IN_FLIGHT = 64;
 
@@ -35,8 +35,7 @@ export class RequestQueue {
       };
       const [grant, expire] = [() => end(true), () => end(false)];
       const timer = setTimeout(expire, Math.max(1, timeoutMs));
-      if (signal) setMaxListeners(0, signal);
-      signal?.addEventListener("abort", expire);
+      onAbort(signal, expire);
       waiters.add(grant);
     });
   }

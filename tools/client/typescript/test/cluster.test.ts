@@ -3,9 +3,11 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { getEventListeners, on, once } from "node:events";
+import { rmSync, writeFileSync } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
+import { rootCertificates } from "node:tls";
 import * as client from "bitnexus-ledger-client";
 
 const setup: { url: string; tls_url: string; ca: string; tokens: Record<string, string>; bitnexus: string } = JSON.parse(process.env.SETUP ?? "");
@@ -188,6 +190,21 @@ test("an untrusted certificate ends the call without waiting for its timeout", a
   const trusting = new client.Ledger({ ...options, ca: setup.ca });
   assert.equal((await trusting.openAccount(opening)).account, "secure");
   for await (const event of trusting.events({ from: 0, user_prefix: "secure" })) if (event.accounts.length > 0) break;
+});
+
+test("a certificate error reloads the CA file", async () => {
+  const options = { urls: [setup.tls_url], token: setup.tokens.admin, ca_file: "rotated.crt" };
+  const opening = { account: "rotated", currency };
+  writeFileSync(options.ca_file, rootCertificates[0]);
+  assert.throws(() => new client.Ledger({ ...options, ca: setup.ca }), /either ca or ca_file/);
+  const rotating = new client.Ledger(options);
+  for (const damage of [() => rmSync(options.ca_file), () => writeFileSync(options.ca_file, setup.ca.slice(0, 99))]) {
+    damage();
+    assert.throws(() => new client.Ledger(options), { name: "UsageError", message: /^ca_file: .*rotated\.crt/ });
+    await assert.rejects(rotating.openAccount(opening), client.CertificateError);
+  }
+  writeFileSync(options.ca_file, setup.ca);
+  assert.equal((await rotating.openAccount(opening)).account, "rotated");
 });
 
 test("the relay's webhooks are verified, in full and truncated", async (t) => {

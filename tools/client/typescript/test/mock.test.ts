@@ -1,6 +1,7 @@
 // The client against scripted servers: invalid arguments, failover, pinning and the event stream.
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import dns from "node:dns";
+import { EventEmitter, once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test, type TestContext } from "node:test";
@@ -93,6 +94,48 @@ test("a getter's amount is sent, and an undefined memo is left out", async (t) =
   }
   await ledgerOf([server]).reverse(new Refund());
   assert.deepEqual(JSON.parse(server.requests[0].body), { id: "refund-1", metadata: { at: "1970-01-01T00:00:00.000Z" }, amount: "2.00" });
+});
+
+/** Like the signal of jsdom, this class does not inherit from the EventTarget of Node.js. */
+class ForeignSignal {
+  aborted = false;
+  readonly reason = new Error("stop");
+  readonly #events = new EventEmitter().setMaxListeners(0);
+  addEventListener = this.#events.on.bind(this.#events);
+  removeEventListener = this.#events.off.bind(this.#events);
+
+  throwIfAborted() {
+    if (this.aborted) throw this.reason;
+  }
+
+  abort() {
+    this.aborted = true;
+    this.#events.emit("abort");
+  }
+}
+
+test("the signals and timers of jsdom work in requests, pauses and the queue", async (t) => {
+  const { setTimeout } = globalThis;
+  t.mock.method(globalThis, "setTimeout", (...parameters: Parameters<typeof setTimeout>) => Number(setTimeout(...parameters)));
+  const signal = new ForeignSignal();
+  const options = { signal: signal as unknown as AbortSignal };
+  const ledger = ledgerOf([await node(t, problem(503, "unavailable"), posted)]);
+  await Promise.all(Array.from({ length: 70 }, () => ledger.transfer(PAYMENT, options)));
+  const failing = ledgerOf([await node(t, silent), await node(t, () => signal.abort())], { attempt_timeout_ms: 900 });
+  await assert.rejects(failing.transfer(ORDER, options), { name: "UnknownOutcomeError", cause: signal.reason });
+});
+
+test("all clients share one lookup of a hanging name, and resolve the name again afterwards", async (t) => {
+  const [{ lookup }, { url }] = [dns, await node(t, posted)];
+  const [dead, alive] = ["dead.test", "alive.test"].map((name) => ({ url: url.replace("127.0.0.1", name) }));
+  const hanging: ((error: Error) => void)[] = [];
+  let deadName = "dead.test";
+  t.mock.method(dns, "lookup", (host: string, options: object, done: () => void) => (host === deadName ? hanging.push(done) : lookup("127.0.0.1", options, done)));
+  await Promise.all(Array.from({ length: 8 }, () => ledgerOf([dead, alive], { attempt_timeout_ms: 200 }).transfer(PAYMENT)));
+  assert.equal(hanging.length, 1);
+  deadName = "";
+  hanging[0](new Error("EAI_AGAIN"));
+  await ledgerOf([dead]).transfer(PAYMENT);
 });
 
 test("invalid options are refused, and secrets are never shown", () => {

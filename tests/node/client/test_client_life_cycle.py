@@ -1,0 +1,156 @@
+"""The client in a long-lived application: host names, late threads and a rotated CA."""
+
+import asyncio
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
+
+import pytest
+import uvloop
+
+from bitnexus import LedgerClient
+from bitnexus.cluster.new.authority import Authority
+from bitnexus.node.client import resolver, retrying
+from bitnexus.node.client.http import ConnectError, HttpClient
+from bitnexus.node.client.trust import TrustStore
+from tests.node.cli_stage import serving
+from tests.node.fake_ledger import FakeNode
+from tests.stream_server import stream_server
+
+DEADLINE_S = 60
+LOOPS = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+
+
+class Names:
+    """Replaces the system's resolver. The lookups of `dead` hang until the test ends."""
+
+    def __init__(self):
+        self.dead, self.hosts, self.now = "dead.test", ["127.0.0.1"], 0
+        self.hanging, self.ended = [], threading.Event()
+
+    def getaddrinfo(self, host, port, *_, **__):
+        if host == self.dead:
+            self.hanging.append(threading.current_thread())
+            self.ended.wait(DEADLINE_S)
+            raise socket.gaierror
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (one, port)) for one in self.hosts]
+
+
+@pytest.fixture
+def names(monkeypatch):
+    names = Names()
+    monkeypatch.setattr(socket, "getaddrinfo", names.getaddrinfo)
+    monkeypatch.setattr(resolver, "monotonic", lambda: names.now)
+    yield names
+    names.ended.set()
+    for thread in names.hanging:
+        thread.join()
+
+
+@LOOPS
+@pytest.mark.parametrize("by_ports", [False, True], ids=["http", "ports"])
+def test_a_hanging_name_blocks_neither_calls_nor_the_application(names, monkeypatch, run, by_ports):
+    async def record(urls):
+        async with LedgerClient(urls) as client:
+            await client.record_transaction(user_id="ada", kind="payment", payload=1)
+
+    async def application(url):
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        urls = [url.replace("127.0.0.1", name) for name in ("dead.test", "localhost")]
+        await asyncio.gather(*(record(urls) for _ in range(8)))
+        assert await asyncio.to_thread(socket.getaddrinfo, "database.test", 1)
+
+    monkeypatch.setattr(retrying, "SILENCE_S", 0.01)
+    with serving(FakeNode(), by_ports=by_ports) as (url,):
+        run(application(url))
+    assert [True] == [thread.is_alive() for thread in names.hanging]
+
+
+@pytest.mark.asyncio
+async def test_a_retry_does_not_wait_for_an_old_lookup(names):
+    first = asyncio.create_task(resolver.resolve("dead.test", 1))
+    while not names.hanging:  # noqa: ASYNC110 - another thread starts the lookup
+        await asyncio.sleep(0.001)
+    names.dead, names.now = None, 2
+    assert await resolver.resolve("dead.test", 1)
+    assert first.cancel()
+
+
+@LOOPS
+def test_a_refusing_and_a_silent_address_of_a_name_are_skipped(names, run):
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as refusing:
+        port = server.getsockname()[1]
+        refusing.bind(("127.0.0.2", port))
+        with socket.create_server(("127.0.0.3", port), backlog=0) as silent, socket.socket() as own:
+            own.connect(silent.getsockname())  # fills the accept queue
+            names.hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.1"]
+            with run(asyncio.wait_for(resolver.connect_by_name("a.test", port), DEADLINE_S)) as one:
+                assert server.getsockname() == one.getpeername()
+
+
+LATE_THREAD = """
+import socket, sys, threading, types
+
+def pay():
+    threading.main_thread().join()
+    from bitnexus import FileSigner, Ledger
+
+    key = FileSigner.create(sys.argv[2])
+    remote = types.SimpleNamespace(public_key=key.public_key, sign=key.sign)
+    with Ledger(sys.argv[1]) as ledger:
+        print(ledger.record_transaction(user_id="ada", kind="payment", payload=1).index)
+    with Ledger(sys.argv[1], signer=remote) as ledger:
+        print(len(ledger.prepare(ledger.transfer, "ada", "shop", 1, "EUR").signers))
+
+threading.Thread(target=pay).start()
+"""
+
+
+def test_a_thread_can_make_its_first_call_after_the_main_thread_has_returned(tmp_path):
+    with serving(FakeNode()) as (url,):
+        arguments = url.replace("127.0.0.1", "localhost"), tmp_path / "key.pem"
+        command = [sys.executable, "-c", LATE_THREAD, *arguments]
+        done = subprocess.run(command, capture_output=True, check=True, timeout=DEADLINE_S)
+    assert (b"", b"1\n1\n") == (done.stderr, done.stdout)
+
+
+async def respond(reader, writer):
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write(b"HTTP/1.1 204 X\r\nconnection: close\r\n\r\n")
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_direct", [False, True], ids=["LedgerClient", "Ledger"])
+async def test_a_certificate_error_reloads_the_ca_file(names, tmp_path, monkeypatch, is_direct):
+    old, new, ca_file = Authority.create("old"), Authority.create("new"), tmp_path / "ca.crt"
+    ca_file.write_text(old.certificate_pem)
+    monkeypatch.chdir(tmp_path)
+    client = HttpClient(token=None, tls=TrustStore("ca.crt"), keep_s=60)
+    client.direct_loop = asyncio.get_running_loop() if is_direct else None
+    monkeypatch.chdir("/")
+
+    async def trusts(authority, host="node.test"):
+        (tmp_path / "tls.pem").write_text(authority.certify("node1", host))
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tmp_path / "tls.pem")
+        async with stream_server(respond, ssl=context) as server:
+            url = f"https://node.test:{server.sockets[0].getsockname()[1]}"
+            try:
+                await client.request("GET", url, "/", parameters={}, connect_s=DEADLINE_S)
+            except ConnectError as error:
+                if "CERTIFICATE_VERIFY_FAILED" in str(error):
+                    return False
+                raise
+        return True
+
+    async with aclosing(client):
+        assert not await trusts(old, "other.test")
+        for damage in (ca_file.unlink, lambda: ca_file.write_text(new.certificate_pem[:99])):
+            damage()
+            assert [False, False, True] == [await trusts(one) for one in (new, new, old)]
+        ca_file.write_text(new.certificate_pem)
+        assert [False, True, False] == [await trusts(one) for one in (new, new, old)]
