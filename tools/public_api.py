@@ -91,9 +91,9 @@ def _python(module: ModuleType) -> Iterator[str]:
         value = getattr(module, short_name)
         name = f"{module.__name__}.{short_name}".removeprefix("bitnexus.")
         if not inspect.isclass(value):
-            yield f"python {name}{_signature(value) if callable(value) else ''}"
+            yield f"python {name}{signature(value) if callable(value) else ''}"
             continue
-        yield f"python {name}{_signature(value)}"
+        yield f"python {name}{signature(value)}"
         for base in value.__mro__[1:-1]:
             if base.__name__ in exported or base.__module__ == "builtins":
                 yield f"python {name} is {base.__name__}"
@@ -109,7 +109,7 @@ def _members(kind: type) -> Iterator[str]:
         for name in {*vars(base), *inspect.get_annotations(base), *assigned}:
             member = getattr(kind, name, None)
             if not name.startswith("_"):
-                yield f"{name}{_signature(member) if inspect.isroutine(member) else ''}"
+                yield f"{name}{signature(member) if inspect.isroutine(member) else ''}"
 
 
 def _source_of(function: Callable[..., object] | None) -> str:
@@ -117,7 +117,7 @@ def _source_of(function: Callable[..., object] | None) -> str:
     return inspect.getsource(function) if function is not None and is_written else ""
 
 
-def _signature(function: Callable[..., object]) -> str:
+def signature(function: Callable[..., object]) -> str:
     """Format the parameters without types. A default that is not a literal is shown as `...`."""
     try:
         parameters = inspect.signature(function).parameters.values()

@@ -1,5 +1,8 @@
 """The generated pages in docs/reference/ and the TypeScript types are up to date."""
 
+import re
+
+import bitnexus
 from tools import typescript_types
 from tools.reference import COMMAND, DIRECTORY, pages
 
@@ -16,3 +19,9 @@ def test_the_reference_is_up_to_date():
 def test_the_typescript_types_are_up_to_date():
     is_current = typescript_types.module(COMMAND) == typescript_types.PATH.read_text("utf-8")
     assert is_current, f"{typescript_types.PATH} is outdated. Run: {COMMAND}"
+
+
+def test_the_python_reference_has_every_public_name():
+    headings = set(re.findall(r"(?m)^#+ (\S+)$", (DIRECTORY / "python.md").read_text("utf-8")))
+    methods = {f"Ledger.{name}" for name in dir(bitnexus.Ledger) if not name.startswith("_")}
+    assert set() == {*bitnexus.__all__, *methods} - headings

@@ -1,0 +1,149 @@
+"""Describes the public Python API in Markdown, from its signatures and docstrings."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import sys
+import textwrap
+from contextlib import suppress
+from enum import Enum
+from functools import cache
+from itertools import pairwise
+from types import UnionType
+from typing import TYPE_CHECKING, Annotated, Any, Union, get_args, get_origin, get_type_hints
+
+import bitnexus.testing
+from tools.public_api import LIST, signature
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def paragraphs() -> Iterator[str]:
+    """Yield the paragraphs of `docs/reference/python.md`."""
+    yield "# Python"
+    yield (
+        "This page lists the names that `bitnexus` and `bitnexus.testing` export. "
+        "[The Python client](../python.md) explains how to use them. `LedgerClient` has the "
+        "methods of [`Ledger`](#ledger), as coroutines and asynchronous iterators."
+    )
+    sections: dict[str, list[str]] = {
+        name: [] for name in ("Clients", "Functions", "Types", "Errors", "Testing")
+    }
+    for module in (bitnexus, bitnexus.testing):
+        for name in sorted(module.__all__):
+            value = getattr(module, name)
+            section = _section(value) if module is bitnexus else "Testing"
+            sections[section] += [f"### {name}", *_describe(name, value)]
+    for section, parts in sections.items():
+        yield f"## {section}"
+        yield from parts
+
+
+def _section(value: object) -> str:
+    if value in (bitnexus.Ledger, bitnexus.LedgerClient, bitnexus.Node):
+        return "Clients"
+    if inspect.isclass(value) and issubclass(value, Exception):
+        return "Errors"
+    return "Functions" if inspect.isfunction(value) else "Types"
+
+
+def _describe(name: str, value: object) -> Iterator[str]:
+    if inspect.isclass(value):
+        yield from _class(value)
+    elif inspect.isfunction(value):
+        yield from (_call(name, value), _doc(value.__doc__))
+    elif choices := get_args(value):
+        yield f"One of {', '.join(f'`{one}`' for one in choices)}."
+    else:
+        yield f"A constant of type `{type(value).__name__}`."
+
+
+def _class(kind: type) -> Iterator[str]:
+    exported = [one for one in kind.__mro__[1:] if one.__name__ in dir(bitnexus)]
+    inherited = {base for one in exported for base in one.__mro__}
+    own = [one for one in kind.__mro__ if one not in inherited and "bitnexus" in one.__module__]
+    constructor = next((vars(one)["__init__"] for one in own if "__init__" in vars(one)), None)
+    if inspect.isfunction(constructor) and constructor.__module__.startswith("bitnexus"):
+        yield _code(kind.__name__ + signature(constructor))
+        yield from (_doc(kind.__doc__), _doc(constructor.__doc__))
+    else:
+        yield _doc(kind.__doc__)
+    if exported:
+        yield f"Extends [`{exported[0].__name__}`](#{exported[0].__name__.lower()})."
+    if issubclass(kind, Enum):
+        yield f"Members: {', '.join(f'`{one.name}`' for one in kind)}."
+    fields = dict(field for one in reversed(own) for field in _fields(one))
+    yield "\n".join(line for name, line in fields.items() if _is_listed(kind, name))
+    for name in sorted({name for one in own for name in vars(one) if _is_listed(kind, name)}):
+        member = getattr(kind, name)
+        if isinstance(member, property):
+            yield from (f"#### {kind.__name__}.{name}", _doc(member.__doc__))
+        elif inspect.isfunction(member) or inspect.ismethod(member):
+            call = _call(name, member)
+            yield f"#### {kind.__name__}.{name}"
+            yield (
+                re.sub("Async(?=Iterator|Generator)", "", call) if kind is bitnexus.Ledger else call
+            )
+            yield _doc(member.__doc__)
+
+
+def _is_listed(kind: type, name: str) -> bool:
+    if kind is bitnexus.Node:  # its other members serve the HTTP handlers
+        return bool(re.search(rf"(?m)^python Node\.{name}\b", LIST.read_text("utf-8")))
+    is_repeated = kind is bitnexus.LedgerClient and (
+        getattr(getattr(bitnexus.Ledger, name, None), "__wrapped__", None) is not None
+    )
+    return not name.startswith("_") and not is_repeated
+
+
+def _fields(kind: type) -> Iterator[tuple[str, str]]:
+    """Yield the name and the list item of each annotated attribute, with its docstring."""
+    names = vars(sys.modules[kind.__module__])
+    for one, following in pairwise([*_classes(kind.__module__)[kind.__name__].body, None]):
+        if isinstance(one, ast.AnnAssign):
+            name = ast.unparse(one.target)
+            text = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
+            shown, notes = ast.unparse(one.annotation), [_doc(text)]
+            with suppress(NameError):  # the module imports the type only for type checkers
+                holder = type("Holder", (), {"__annotations__": {name: shown}})
+                hints = get_type_hints(holder, names, include_extras=True)
+                shown = _type(hints[name], notes)
+            note = " ".join(max(notes, key=bool).split())
+            yield name, f"- `{name}: {shown}` {note}".rstrip()
+
+
+def _type(hint: Any, notes: list[str]) -> str:  # noqa: ANN401 - any annotation
+    """Format a type without its aliases and constraints, and add its descriptions to `notes`."""
+    origin, parts = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        notes += [getattr(one, "description", None) or "" for one in reversed(parts[1:])]
+        return _type(parts[0], notes)
+    if origin in {Union, UnionType}:
+        return " | ".join(_type(one, notes) for one in parts)
+    if parts:
+        return f"{hint.__name__}[{', '.join(_type(one, []) for one in parts)}]"
+    name: str = getattr(hint, "__name__", repr(hint))
+    return {"NoneType": "None", "Ellipsis": "..."}.get(name, name)
+
+
+@cache
+def _classes(module: str) -> dict[str, ast.ClassDef]:
+    tree = ast.parse(inspect.getsource(sys.modules[module]))
+    return {one.name: one for one in tree.body if isinstance(one, ast.ClassDef)}
+
+
+def _call(name: str, function: Any) -> str:  # noqa: ANN401 - a function or a method
+    prefix = "await " if inspect.iscoroutinefunction(function) else ""
+    returned = inspect.signature(function).return_annotation
+    return _code(f"{prefix}{name}{signature(function)} -> {returned}")
+
+
+def _code(text: str) -> str:
+    return f"```text\n{textwrap.fill(text, 88, subsequent_indent='    ')}\n```"
+
+
+def _doc(text: str | None) -> str:
+    return inspect.cleandoc(text or "")
