@@ -18,6 +18,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_group
 
+from bitnexus.cluster.cli.manual import manual_directory
 from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode, known_errors, print_error
 
 if TYPE_CHECKING:
@@ -215,6 +216,8 @@ class TableGroup(OneLineGroup):
             for target, summary in summaries.items()
         }
         TyperGroup.format_help(listing, ctx, formatter)
+        if ctx.parent is None and (manual := manual_directory()):
+            typer.echo(f"The manual, which messages cite as docs/, is in {manual}")
 
 
 class _LazyCommands(Mapping[str, Any]):
