@@ -9,6 +9,7 @@ from __future__ import annotations
 import fnmatch
 import importlib.metadata
 import re
+import subprocess
 import sys
 import tomllib
 from functools import cache
@@ -21,15 +22,16 @@ from packaging.utils import canonicalize_name
 from bitnexus.node import VERSION
 from tests import house_rules
 from tests.house_rules import ROOT, Source
+from tests.programs import require_commit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
 TOP_LEVEL = frozenset(
-    ".ci .git .gitattributes .gitignore ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md LICENSE "
-    "README.md SECURITY.md cluster consensus docs node pyproject.toml requirements.lock storage "
-    "tests tools".split()
+    ".ci .git .gitattributes .github .gitignore ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md "
+    "LICENSE README.md SECURITY.md cluster consensus docs node pyproject.toml requirements.lock "
+    "storage tests tools".split()
 )
 """The allowed entries of the root. Add a new entry here or to .gitignore."""
 
@@ -114,6 +116,23 @@ def requirements(group: str) -> tuple[Requirement, ...]:
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
 def test_every_file_keeps_the_rule(rule: Callable[[Source], list[str]]) -> None:
     expect_none([breach for source in sources() for breach in rule(source)])
+
+
+def test_new_tests_import_no_other_test_file():
+    """The files of release 0.7.0 are older than this rule."""
+    require_commit("24aa870")
+    listing = ("git", "ls-tree", "-r", "--name-only", "24aa870")
+    exempt = set(subprocess.check_output(listing, cwd=ROOT, text=True).splitlines())
+    planted = Source("tests/a.py", "from tests.node import test_a\nfrom tests.test_b import c")
+    breaches = [
+        source.at(each.line, "move what it imports from a test file to a support module")
+        for source in (planted, *sources())
+        if source.path not in exempt
+        for each in house_rules.imports_of(source, source.nodes)
+        if re.match(r"tests\b.*\.test_", f"{each.module}.{each.name}")
+    ]
+    assert 2 == sum(one.startswith(planted.path) for one in breaches)
+    expect_none(breaches[2:])
 
 
 def test_no_circle_of_imports() -> None:

@@ -78,6 +78,7 @@ usage: ./tools/dev COMMAND [ARGS...]
   check          run the static checks, then all tests; `check static` skips the tests;
                  `check packages` tests installation in fresh environments;
                  `check release` runs or resumes all checks of a release
+  dist           build the files of a release in dist/
   run CMD...     run any command in the environment
   lock           regenerate the lock files (needs `uv`); `--upgrade` selects newer versions
 
@@ -366,6 +367,10 @@ def launch(environment: Environment, command: str, arguments: list[str]) -> NoRe
             os.chdir(environment.root)
             mode = ["tests"] if command == "test" else []
             become([python, "-m", "tools.check", *mode, *arguments], environment)
+        case "dist":
+            environment.prepare(TO_TEST)
+            os.chdir(environment.root)
+            become([python, "-m", "tools.dist", *arguments], environment)
         case "lock":
             os.chdir(environment.root)
             become([sys.executable, "-m", "tools.lock", *arguments], environment)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import platform
 import re
 import shutil
 import signal
@@ -22,6 +23,9 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from tools.c_library import EQUIVALENCE_TESTS
+from tools.dist import build_python_packages
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -33,7 +37,7 @@ NEWEST_MINOR: Final = 15
 """The newest release of Python 3 that is known. The check `newest` also uses any later release."""
 OLD_COMMIT: Final = "37b5c3b"
 """Release 0.2.0, in which the ledger required the client and they had no file in common."""
-UPGRADED: Final = {"0.2.0": OLD_COMMIT, "0.5.0": "dbab959", "0.6.0": "a37ac81"}
+UPGRADED: Final = {"0.2.0": OLD_COMMIT, "0.5.0": "dbab959", "0.7.0": "ba3ca1f"}
 """The releases from which upgrades are checked. Many files have moved since 0.5.0."""
 
 OWN_FILES: Final = {
@@ -104,6 +108,19 @@ for line in recorded.read_text("RECORD").splitlines():
         digest = hashlib.sha256(recorded.locate_file(name).read_bytes()).digest()
         assert expected == "sha256=" + base64.urlsafe_b64encode(digest).decode().rstrip("="), name
 """
+PAYMENT_IN_C: Final = """\
+import pathlib, sys
+from bitnexus import Ledger
+
+with Ledger(sys.argv[1], timeout_s=60) as ledger:
+    ledger.open_account("bank", currency="EUR", floor=None)
+    ledger.open_account("shop", currency="EUR")
+    assert ledger.transfer("bank", "shop", "19.99", "EUR", id="order-17").status == "posted"
+from bitnexus.consensus.compiled import LIBRARY
+assert LIBRARY._name.startswith(sys.prefix), "the library is the wheel's"
+assert LIBRARY._name in pathlib.Path(f"/proc/{sys.argv[2]}/maps").read_text(), "the node uses it"
+print("posted with the C library on Python", sys.version.split()[0])
+"""
 TOX_INI: Final = """\
 [tox]
 env_list = sdist, wheel
@@ -134,18 +151,9 @@ class Sources:
 
     @cached_property
     def tools(self) -> Path:
-        """The directory with the programs pipx, uv, tox and pyproject-build."""
+        """The directory with the programs pipx, uv and tox."""
         programs = environment(self.directory / "tools")
-        run(
-            programs / "pip",
-            "install",
-            "-q",
-            "build",
-            "pipx",
-            "tox",
-            "uv",
-            directory=self.directory,
-        )
+        run(programs / "pip", "install", "-q", "pipx", "tox", "uv", directory=self.directory)
         return programs
 
     @cached_property
@@ -156,14 +164,7 @@ class Sources:
     def built(self) -> Path:
         """The directory with both sdists, and the wheels built from them."""
         output = self.directory / "built"
-        for project in (self.repository / CLIENT, self.repository):
-            run(
-                self.tools / "pyproject-build",
-                "--outdir",
-                output,
-                project,
-                directory=self.directory,
-            )
+        build_python_packages(self.repository, output)
         return output
 
     def old_wheels(self, version: str) -> list[Path]:
@@ -187,7 +188,8 @@ class Sources:
             run("git", "archive", "--prefix=ledger/", "--output", archive, "HEAD", directory=ROOT)
             return f"{archive.as_uri()}{subdirectory}"
         name = "bitnexus_ledger_client" if client else "bitnexus_ledger"
-        (found,) = self.built.glob(f"{name}-*.{'whl' if form == 'wheel' else 'tar.gz'}")
+        wheel = "any.whl" if client else f"{platform.machine()}.whl"
+        (found,) = self.built.glob(f"{name}-*{wheel if form == 'wheel' else '.tar.gz'}")
         return str(found)
 
 
@@ -299,6 +301,45 @@ def check_newest_python(sources: Sources, directory: Path) -> None:
     with cluster(programs, directory, "--data-dir", "with-postgres") as ready:
         assert ready["postgres_dsn"], "the embedded PostgreSQL runs"
     smoke_test(programs, directory)
+
+
+def pay_with_c_library(programs: Path, directory: Path) -> str:
+    """Start a node that loads the installed C library, pay, and return a line that reports this."""
+    with cluster(programs, directory, "--nodes", "1", "--postgres", "none") as ready:
+        (node,) = ready["nodes"]
+        program = (programs / "python", "-c", PAYMENT_IN_C)
+        return run(*program, node["http"], str(node["pid"]), directory=directory)
+
+
+def conda_python(prefix: Path, version: str, *options: str) -> Path:
+    create = ("micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge", *options)
+    run(*create, "--prefix", prefix, f"python={version}", directory=ROOT)
+    return prefix / "bin" / "python"
+
+
+def check_portable(sources: Sources, directory: Path) -> None:
+    """One wheel provides the C library to two versions of Python, without a compiler."""
+    for version in ("3.11", "3.14"):
+        python = conda_python(directory / version, version)
+        pip = ("env", "PATH=", python, "-m", "pip", "install", "-q", "--only-binary=:all:")
+        run(*pip, sources.locate("wheel"), directory=directory)
+        print(pay_with_c_library(python.parent, directory / version), end="")
+
+
+def check_aarch64(sources: Sources, directory: Path) -> None:
+    """The C library of the wheel for aarch64 passes its tests under qemu-user."""
+    python = conda_python(directory / "python", "3.13", "--platform", "linux-aarch64", "--no-pyc")
+    (wheel,) = sources.built.glob("*_aarch64.whl")
+    target = ("--target", directory / "python/lib/python3.13/site-packages")
+    foreign = ("--python-version", "3.13", "--python-platform", "aarch64-manylinux_2_34")
+    locks = ("-r", "requirements.lock", "-r", "tools/requirements-test.lock")
+    uv = (sources.tools / "uv", "pip", "install", "--python", sys.executable, *target, *foreign)
+    run(*uv, "--no-deps", *locks, wheel, directory=sources.repository)
+    qemu = ("qemu-aarch64", "-L", "/usr/aarch64-linux-gnu", python)
+    is_loaded = "from bitnexus.consensus.compiled import LIBRARY; assert LIBRARY"
+    run(*qemu, "-c", is_loaded, directory=sources.repository)
+    tests = ("-m", "pytest", "-q", "--timeout=3600", *EQUIVALENCE_TESTS)
+    print(run(*qemu, *tests, directory=sources.repository), end="")
 
 
 def check_application(sources: Sources, directory: Path) -> None:
@@ -447,6 +488,8 @@ CHECKS: Final[dict[str, Callable[[Sources, Path], None]]] = {
     "tox": check_tox,
     "strangers": check_name_collisions,
     "newest": check_newest_python,
+    "portable": check_portable,
+    "aarch64": check_aarch64,
 }
 
 

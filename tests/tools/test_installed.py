@@ -4,17 +4,14 @@ The environment links to the libraries of this one, so nothing is downloaded.
 `./tools/dev check packages` tests the other installers and forms.
 """
 
-import importlib.metadata
 import sys
-import sysconfig
 import tomllib
-import venv
-from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
 
 from tests.house_rules import ROOT
+from tests.tools.environments import new_environment, pip
 from tools.packages import CLIENT, LAYERS, run, smoke_test
 
 UNRELATED_SUITE = """
@@ -41,25 +38,6 @@ except ImportError as error:
     print(error)
 """
 PYTEST_AFTER_IMPORT = "import bitnexus, pytest; raise SystemExit(pytest.main(['-W', 'error']))"
-
-
-def link_libraries(site_packages):
-    """Link all libraries except ours. Another pytest plugin would hide the assertion warning."""
-    plugins = {each.dist.name for each in importlib.metadata.entry_points(group="pytest11")}
-    hidden = tuple(f"{name.replace('-', '_')}-" for name in plugins)
-    for entry in Path(sysconfig.get_path("purelib")).iterdir():
-        if not entry.name.startswith((*hidden, "__")) and "bitnexus" not in entry.name:
-            (site_packages / entry.name).symlink_to(entry)
-
-
-def new_environment(directory):
-    venv.create(directory / "environment", symlinks=True)
-    link_libraries(*directory.glob("environment/lib/python*/site-packages"))
-    return directory / "environment" / "bin"
-
-
-def pip(programs, *arguments):
-    run(programs / "python", "-m", "pip", "--quiet", *arguments, directory=programs)
 
 
 def build_and_install(programs, project, output):
