@@ -1,8 +1,9 @@
 """Runs the checks of a release: `./tools/dev check release [STEP...]`.
 
 A step's log and result are stored in `build/release/` under a digest of the files that the step
-depends on. A later run skips a step only if it has passed with the same digest. The exit status is
-0 only if every step has passed for the current commit.
+depends on. A later run skips a step only if it has passed with the same digest. The digest ignores
+the version number, so the long steps can run before the version changes. The exit status is 0 only
+if every step has passed for the current commit.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.consensus import compiled
 from bitnexus.node import VERSION
 from tools import packages, public_api
-from tools.c_library import asan_runtime
+from tools.c_library import EQUIVALENCE_TESTS, FALLBACK_TESTS, asan_runtime
 from tools.check import ROOT
 
 if TYPE_CHECKING:
@@ -36,15 +37,24 @@ SEEDS: Final = {"chaos": 1_000, "stalls": 300}
 DISASTER_SEEDS: Final = 60
 CLIENT_SEEDS: Final = 20
 PRODUCT: Final = (
-    *(".", ":!tests", ":!docs", ":!.ci", ":!*.md", ":!tools/bench/results"),
-    *(f":!tools/{name}" for name in ("bench", "c_library.py", "check.py", "packages.py")),
-    ":!tools/lowest_versions.py",
+    *packages.LAYERS,
+    *(f":!{layer}/*.md" for layer in packages.LAYERS),
+    *("tools/src", "pyproject.toml", "requirements.lock", "tools/requirements-postgres.lock"),
 )
-"""Git pathspecs for the steps that use no test, document or tool of another step."""
+"""The Git pathspecs of the files that every step uses."""
+EVERYTHING: Final = (".",)
+"""The inputs of the short steps. Only these steps also depend on the version number."""
+_VERSION_NUMBER: Final = re.compile(rb'(?mi)^( *"?(?:app)?version\b[^\d\n]*)\d+\.\d+\.\d+')
+_MODULE: Final = r'(?:from |import |")((?:tests|tools)[.\w]*)(?: import (\([^)]*|.*))?'
+_ONLY_NAME_PAGES: Final = ("tools/release.py", "tools/reference.py", "tests/tools/test_release.py")
+MANUAL_TESTS: Final = ("tests/docs", "tests/test_house.py", "tests/browser/test_manual_site.py")
+C_TESTS: Final = (*EQUIVALENCE_TESTS, "tests/vectors")
+NO_C_TESTS: Final = (*(one for one in FALLBACK_TESTS if not one.startswith("-")), "tests/vectors")
 PROGRAMS: Final = (
     "cc chromium-headless-shell curl docker-compose eslint etcd fish hadolint haproxy hledger ip "
     "jq kubernetes-validate nft nginx node npm pgbouncer promtool strace systemd-analyze weed wrk "
-    "uwsgi_python3 zsh pdftotext soffice go javac openapi-generator-cli"
+    "uwsgi_python3 zsh pdftotext soffice go javac openapi-generator-cli micromamba qemu-aarch64 "
+    "aarch64-linux-gnu-gcc actionlint"
 )
 NODE_MODULES: Final = (
     "@eslint/js @msgpack/msgpack @opentelemetry/instrumentation-http @opentelemetry/sdk-trace-node "
@@ -53,6 +63,9 @@ NODE_MODULES: Final = (
 VERSION_LINES: Final = {
     "pyproject.toml": '^version = "%s"',
     "tools/client/pyproject.toml": '^version = "%s"',
+    "tools/client/typescript/package.json": '^  "version": "%s"',
+    "docs/deploy/chart/Chart.yaml": '^version: "?%s',
+    "node/__init__.py": '^VERSION.*"%s"',
     "CHANGELOG.md": r"^## \[%s\] - \d{4}-\d\d-\d\d$",
     "docs/compatibility.md": r"^\| Format .* %s ",
 }
@@ -65,7 +78,7 @@ class Step:
 
     name: str
     command: str
-    inputs: tuple[str, ...] = (".",)
+    inputs: tuple[str, ...] = EVERYTHING
 
 
 def plan() -> list[list[Step]]:
@@ -76,25 +89,71 @@ def plan() -> list[list[Step]]:
         f"bitnexus simulate --profile {name} --seeds {seed}:{seed + count} --minutes 0.15 --nodes 3"
         for name, count in SEEDS.items()
     )
-    clients = "python -m tests.cluster.client_faults"
-    disasters = "python -m tests.cluster.disasters.generator"
+    clients = f"python -m tests.cluster.client_faults --seeds {seed}:{seed + CLIENT_SEEDS}"
+    disasters = (
+        f"python -m tests.cluster.disasters.generator --seeds {seed}:{seed + DISASTER_SEEDS}"
+    )
+    manual = f"python -m pytest --thorough {' '.join(MANUAL_TESTS)}"
+    tests = ("tests", *(f":!{path}" for path in MANUAL_TESTS))
+    tools = ("tools", ":!tools/bench/results", ":!tools/*.md")
+    deployed = ("docs/deploy", "docs/examples", "docs/alerts.yml")
     return [
-        [Step("static", "python -m tools.check static")],
+        [Step("static", "python -m tools.check static"), Step("manual", manual)],
         [
-            Step("packages", "python -m tools.packages"),
-            Step("lowest", "python -m tools.lowest_versions"),
-            Step("without-c", "python -m tools.c_library absent"),
-            Step("client-faults", f"{clients} --seeds {seed}:{seed + CLIENT_SEEDS}"),
-            Step("disasters", f"{disasters} --seeds {seed}:{seed + DISASTER_SEEDS}"),
+            Step(
+                "packages",
+                "python -m tools.packages",
+                uses("tools/packages.py", *C_TESTS, "tools/client"),
+            ),
+            Step("lowest", "python -m tools.lowest_versions", uses("tools/lowest_versions.py")),
+            Step(
+                "without-c",
+                "python -m tools.c_library absent",
+                uses("tools/c_library.py", *NO_C_TESTS),
+            ),
+            Step("client-faults", clients, uses("tests/cluster/client_faults", "tools/client")),
+            Step("disasters", disasters, uses("tests/cluster/disasters")),
         ],
-        [Step("tests", "python -m tools.check tests --thorough")],
+        [Step("tests", "python -m tools.check tests --thorough", uses(*tests, *tools, *deployed))],
         [
             Step("chaos", f"bitnexus chaos run --nodes 5 --seconds 1200 --seed {seed}", PRODUCT),
             Step("seeds", f"nice -n 19 sh -c {shlex.quote(simulate)}", PRODUCT),
         ],
         # The soak runs alone, because it compares latencies over time.
-        [Step("soak", "python -m tools.bench.soak", PRODUCT)],
+        [Step("soak", "python -m tools.bench.soak", uses("tools/bench/soak.py"))],
     ]
+
+
+def uses(*pathspecs: str) -> tuple[str, ...]:
+    """Return the product, these files, the modules that they import, and the pages that they run.
+
+    A module runs a page of `docs/` if one of its strings ends with the page's file name.
+    """
+    tracked = set(git("ls-files").splitlines())
+    pages = [name for name in tracked if re.fullmatch(r"docs/.*\.md", name)]
+    pending, found = git("ls-files", "--", *pathspecs).splitlines(), set()
+    while pending:
+        name = pending.pop()
+        if name in found or name not in tracked:
+            continue
+        found.add(name)
+        if name.endswith(".py"):
+            text = (ROOT / name).read_text("utf-8")
+            pending += _imported_files(name, text)
+            if name not in _ONLY_NAME_PAGES:
+                named = set(re.findall(r'["/]([a-z][\w-]*\.md)"', text))
+                pending += [page for page in pages if Path(page).name in named]
+    return (*PRODUCT, "tools/requirements-test.lock", *sorted(found))
+
+
+def _imported_files(name: str, text: str) -> Iterator[str]:
+    """Yield the possible paths of the tests and tools that a module loads."""
+    for module, names in re.findall(_MODULE, text):
+        path = module.replace(".", "/")
+        yield from (f"{path}.py", f"{path}/__init__.py")
+        yield from (f"{path}/{one}.py" for one in re.findall(r"\w+", names))
+    if Path(name).name.startswith("test_"):
+        yield from (f"{parent}/conftest.py" for parent in Path(name).parents)
 
 
 def missing_prerequisites() -> Iterator[str]:
@@ -118,12 +177,14 @@ def missing_prerequisites() -> Iterator[str]:
 
 
 def missing_edits() -> Iterator[str]:
-    """Yield the checklist's edits that are not done, because they would invalidate the results."""
+    """Yield the checklist's edits that are not done."""
     for name, pattern in VERSION_LINES.items():
         if not re.search(
             pattern % re.escape(VERSION), (ROOT / name).read_text("utf-8"), re.MULTILINE
         ):
             yield f"release {VERSION} in {name}"
+    if "## [Unreleased]" in (ROOT / "CHANGELOG.md").read_text("utf-8"):
+        yield "a new version for the unreleased changes in CHANGELOG.md"
     if public_api.updated_list() != public_api.LIST.read_text("utf-8"):
         yield "new entries in the API list: run `python -m tools.public_api`"
 
@@ -137,8 +198,14 @@ def digest(inputs: Sequence[str]) -> str:
     """Hash Python's version and the committed inputs. Exit if an input is not committed."""
     if changes := git("status", "--porcelain", "--untracked-files=normal", "--", *inputs):
         sys.exit(f"tools/release: commit or remove these changes first:\n{changes}")
-    files = git("ls-files", "--stage", "--", *inputs)
-    return hashlib.sha256(f"{sys.version}\n{files}".encode()).hexdigest()[:16]
+    hashed = hashlib.sha256(sys.version.encode())
+    for entry in git("ls-files", "--stage", "--", *inputs).splitlines():
+        name = entry.partition("\t")[2]
+        if name in VERSION_LINES and inputs != EVERYTHING:
+            hashed.update(_VERSION_NUMBER.sub(rb"\1", (ROOT / name).read_bytes()))
+        else:
+            hashed.update(entry.encode())
+    return hashed.hexdigest()[:16]
 
 
 def modification_times(step: Step) -> list[int]:
@@ -199,8 +266,8 @@ def release(stages: Sequence[Sequence[Step]], wanted: Sequence[str]) -> bool:
     steps = {step.name: step for stage in stages for step in stage}
     if unknown := set(wanted) - steps.keys():
         sys.exit(f"tools/release: unknown step {min(unknown)}. Choose from {', '.join(steps)}.")
-    digest(["."])  # refuses a dirty checkout
-    if missing := [*missing_prerequisites(), *missing_edits()]:
+    digest(EVERYTHING)  # refuses a dirty checkout
+    if missing := list(missing_prerequisites()):
         sys.exit("\n  ".join(["tools/release: missing (see CONTRIBUTING.md):", *missing]))
     for stage in stages:
         due = [one for one in stage if one.name in (wanted or steps) and not has_passed(one)]
@@ -210,7 +277,10 @@ def release(stages: Sequence[Sequence[Step]], wanted: Sequence[str]) -> bool:
             break
     for step in steps.values():
         print_result(step)
-    is_ready = all(map(has_passed, steps.values()))
+    edits = list(missing_edits())
+    for edit in edits:
+        print(f"{'missing':10} {edit}")
+    is_ready = not edits and all(map(has_passed, steps.values()))
     print(f"Commit {git('rev-parse', 'HEAD')} is {'ready' if is_ready else 'NOT ready'}.")
     return is_ready
 

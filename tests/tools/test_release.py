@@ -19,11 +19,12 @@ def checkout(tmp_path, monkeypatch):
     git("config", "user.name", "test")
     git("config", "user.email", "test@example.org")
     commit(".gitignore", "/build/\n/ran\n/fixed\n")
-    commit("code.py", "1")
+    commit("node/code.py", "1")
     return tmp_path
 
 
 def commit(name, text):
+    (release.ROOT / name).parent.mkdir(parents=True, exist_ok=True)
     (release.ROOT / name).write_text(text)
     git("add", name)
     git("commit", "-qm", name)
@@ -64,26 +65,63 @@ def test_the_summary_lists_skipped_tests(capsys):
     assert "\n  skipped 2: cannot mount\n" in capsys.readouterr().out
 
 
-def test_unfinished_edits_are_listed_before_any_step(checkout, monkeypatch):
+def test_steps_run_before_the_edits_but_the_commit_is_not_ready(monkeypatch, capsys):
     monkeypatch.setattr(release, "missing_edits", missing_edits)
     monkeypatch.setattr(release, "VERSION", "9.0.1")
     monkeypatch.setattr(release.public_api, "updated_list", lambda: "setting new")
-    for directory in ("docs", "tools/client"):
-        (checkout / directory).mkdir(parents=True)
+    commit("tools/client/typescript/package.json", '  "version": "9.0.1"')
+    commit("docs/deploy/chart/Chart.yaml", "version: 9.0.1")
+    commit("node/__init__.py", 'VERSION: Final = "9.0.1"')
     commit("pyproject.toml", 'version = "9.0.1"')
     commit("tools/client/pyproject.toml", 'version = "9.0.0"')
-    commit("CHANGELOG.md", "## [9.0.1]")
+    commit("CHANGELOG.md", "## [Unreleased]\n## [9.0.1]")
     commit("docs/compatibility.md", "| Format | 9.0.0 | 9.0.1 |")
-    with pytest.raises(SystemExit, match="API list") as refusal:
-        run([[step("a")]])
-    named = re.findall(r"release 9.0.1 in (\S+)", str(refusal.value))
+    assert (False, "a") == run([[step("a")]])
+    output = capsys.readouterr().out
+    assert re.search("unreleased changes.*\n.*API list", output)
+    named = re.findall(r"release 9.0.1 in (\S+)", output)
     assert ["tools/client/pyproject.toml", "CHANGELOG.md"] == named
+
+
+def test_a_new_version_repeats_only_the_short_steps():
+    def set_version(number, library):
+        commit("pyproject.toml", f'version = "{number}"\ndependencies = ["lmdb>={library}"]')
+
+    stages = [[step("a")], [step("b", inputs=PRODUCT)]]
+    set_version("1.0.0", "1.0.0")
+    commit("node/__init__.py", 'VERSION: Final = "1.0.0"')
+    assert (True, "ab") == run(stages)
+    set_version("1.1.0", "1.0.0")
+    commit("node/__init__.py", 'VERSION: Final = "1.1.0"')
+    assert (True, "a") == run(stages)
+    set_version("1.1.0", "1.1.0")
+    assert (True, "ab") == run(stages)
+
+
+def test_a_file_affects_only_the_steps_that_use_it(monkeypatch):
+    monkeypatch.setattr(release, "ROOT", check.ROOT)
+    monkeypatch.setattr(release, "digest", lambda _: "0" * 16)
+    steps = [one for stage in release.plan()[1:] for one in stage]
+    files = {one.name: git("ls-files", "--", *one.inputs).split() for one in steps}
+    expected = {
+        "CHANGELOG.md": set(),
+        "docs/benchmarks.md": set(),
+        "docs/compatibility.md": set(),
+        "docs/public-api.txt": set(),
+        "node/api/README.md": set(),
+        "docs/site-loss.md": {"disasters", "tests"},
+        "tools/bench/soak.py": {"soak", "tests"},
+        "tools/bench/soak_verdict.py": {"soak", "tests"},
+        "tools/client/typescript/src/ledger.ts": {"client-faults", "packages", "tests"},
+        "consensus/raft.py": set(files),
+    }
+    assert expected == {path: {name for name in files if path in files[name]} for path in expected}
 
 
 def test_results_of_different_code_never_add_up():
     stages = [[step("a")], [step("b", inputs=PRODUCT)]]
     assert (False, "b") == run(stages, "b")
-    commit("code.py", "2")
+    commit("node/code.py", "2")
     assert (False, "a") == run(stages, "a")
     assert (True, "b") == run(stages)
     commit("README.md", "text")
@@ -91,7 +129,12 @@ def test_results_of_different_code_never_add_up():
 
 
 @pytest.mark.parametrize(
-    "script", ["echo 2 > code.py", "echo 2 > code.py; git commit -qam 2", "touch -t 01010000 *.py"]
+    "script",
+    [
+        "echo 2 > node/code.py",
+        "echo 2 > node/code.py; git commit -qam 2",
+        "touch -t 01010000 node/*.py",
+    ],
 )
 def test_a_change_during_a_step_discards_its_result(checkout, script):
     with pytest.raises(SystemExit, match="change"):
@@ -99,7 +142,7 @@ def test_a_change_during_a_step_discards_its_result(checkout, script):
     assert [] == list(checkout.glob("build/release/*.passed"))
 
 
-@pytest.mark.parametrize("name", ["code.py", "new.md"])
+@pytest.mark.parametrize("name", ["node/code.py", "new.md"])
 def test_a_dirty_checkout_is_refused(checkout, name):
     (checkout / name).write_text("2")
     with pytest.raises(SystemExit, match=name):
@@ -124,5 +167,5 @@ def test_seeds_change_only_with_the_code():
     first = release.plan()
     commit("README.md", "text")
     assert first == release.plan()
-    commit("code.py", "2")
+    commit("node/code.py", "2")
     assert first != release.plan()
