@@ -34,6 +34,7 @@ from bitnexus.cluster.cli.restore import (
     restore_errors,
     restoring_chain,
 )
+from bitnexus.cluster.new.tokens import update_restored_access
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_store
 from bitnexus.cluster.offline.chain_builder import roster_of
 from bitnexus.cluster.offline.force_recovery import (
@@ -215,6 +216,8 @@ def run_recovery(
             block = None
             if is_confirmed:
                 _refuse_if_answering(alive, request, config)
+                if source is not None:
+                    update_restored_access(config)
                 if source is None and request.defers_audit:
                     _defer_audit(config.data_dir, chain, tail, bootstrap.identity)
                 save_marker(config.data_dir, request.marker(tail.last_index + 1))

@@ -72,3 +72,19 @@ def test_node_from_an_older_directory_gets_no_revoked_token(tokens):
         Path("ada/administrator.token").unlink()
         assert "" == command(f"{add} ada", token=personal).stderr
         assert "lists no revoked token" in command(f"{add} bob", token=reader).stderr
+
+
+def test_restore_with_a_members_key_uses_the_current_tokens(tokens):
+    shared, personal = tokens
+    with running("machine"):
+        command(f"token remove administrator {COPY}")
+    command("backup --data-dir machine --repository repository")
+    recover = "node recover --unsafe --from-backup repository --data-dir"
+    shutil.copytree("ada/node1", "elsewhere")
+    assert "lists no revoked token" in command(f"{recover} elsewhere --yes").stderr
+    command(f"{recover} ada/node1")
+    assert ["administrator"] == names("ada/node1")
+    assert "removed administrator; added ops" in command(f"{recover} ada/node1 --yes").stderr
+    with running("ada/node1"):
+        command("member list", token=personal)
+        command("member list", ExitCode.NOT_ALLOWED, token=shared)

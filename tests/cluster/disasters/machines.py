@@ -228,8 +228,8 @@ class Site:
                 f"--node 127.0.0.1 --peer-port {machine.peer_port} --http-port {machine.http_port}"
             )
 
-        if found := re.fullmatch(rf"scp (\S+) root@({_ADDRESS}):(\S+)", line):
-            line, on = f"cp {found[1]} {found[3]}", self.machine(found[2])
+        if found := re.fullmatch(rf"(.* --copy-to) root@({_ADDRESS}):(\S+)", line):
+            line, on = f"{found[1]} {found[3]}", self.machine(found[2])
         if on is not None:
             line = re.sub(r"/var/lib/bitnexus/node|\bnode1\b", str(on.directory), line)
         if not self.dsn and line.startswith("bitnexus cluster restore"):
