@@ -47,11 +47,11 @@ class SigningOptions(ClientOptions):
 
     @cached_property
     def client_arguments(self) -> dict[str, Any]:
-        """The signers and the cluster id. Each key file is read once, because it may be a pipe."""
+        """The writing client's arguments. Each key file is read once, because it may be a pipe."""
         signers = list(map(read_signer, self.key_files or ()))
         is_default = self.cluster_id is None and self.is_for_signing
         cluster_id = pinned_cluster_id() if is_default else self.cluster_id
-        return {"signer": signers, "cluster_id": cluster_id}
+        return {"signer": signers, "cluster_id": cluster_id, "audit": True}
 
 
 @dataclass(frozen=True, kw_only=True)

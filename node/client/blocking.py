@@ -266,7 +266,7 @@ class Ledger:
     _calls: set[object] | None = None
     """The calls in flight that could be direct, or None if the transport always needs the loop."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the options are keyword-only
         self,
         urls: str | Sequence[str] | None = None,
         *,
@@ -278,6 +278,7 @@ class Ledger:
         cluster_id: HashLike | None = None,
         incarnation: HashLike | None = None,
         signer: SignerLike = None,
+        audit: bool = False,
     ) -> None:
         """Accept a list of node URLs or a comma-separated string. Raises UsageError."""
         self._make: Callable[[], LedgerClient] = functools.partial(
@@ -290,6 +291,7 @@ class Ledger:
             ca_file=ca_file,
             cluster_id=cluster_id,
             incarnation=incarnation,
+            audit=audit,
             signer=list(signer)
             if isinstance(signer, Iterator)
             else signer,  # a fork reads it again

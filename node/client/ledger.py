@@ -189,9 +189,10 @@ class LedgerClient(ApprovalCalls, ProofCalls):
             it, the client follows each recovery that it sees, and never returns to an older one.
         signer: One or several signers, such as `FileSigner`, that sign every write. Signed writes
             use HTTP. Also set `cluster_id`, or a node chooses the cluster for which they sign.
+        audit: Request an audit line for every account operation, as for entries that people make.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the options are keyword-only
         self,
         urls: str | Sequence[str] | None = None,
         *,
@@ -203,6 +204,7 @@ class LedgerClient(ApprovalCalls, ProofCalls):
         cluster_id: HashLike | None = None,
         incarnation: HashLike | None = None,
         signer: SignerLike = None,
+        audit: bool = False,
     ) -> None:
         if urls is None:
             urls = environment_urls()
@@ -229,6 +231,8 @@ class LedgerClient(ApprovalCalls, ProofCalls):
             self._create_transports(urls, attempt_timeout_s, client_key, token, ca_file)
         except (ValueError, TypeError) as error:
             raise UsageError(str(error)) from error
+        if self._http is not None:
+            self._http.requests_audit = audit
 
     def _create_transports(
         self,

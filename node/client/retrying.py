@@ -41,6 +41,7 @@ from bitnexus.node.client.trust import TrustStore
 from bitnexus.node.client.waits import Waits
 from bitnexus.node.protocol.json_types import Hash
 from bitnexus.node.protocol.problem_kinds import (
+    AUDIT_HEADER,
     CLUSTER_ID_HEADER,
     INCARNATION_HEADER,
     INCARNATIONS_HEADER,
@@ -258,6 +259,8 @@ class HttpNodes(NodePicker):
     ) -> None:
         super().__init__(len(urls), attempt_timeout_s=attempt_timeout_s)
         self._pin = pin or ClusterPin()
+        self.requests_audit = False
+        """True if each request has the header that adds its writes to the audit log."""
         self.urls = tuple(hide_passwords(url.rstrip("/")) for url in urls)
         """The URLs without their passwords, so that any message can include them."""
         self._with_password = dict(zip(self.urls, (url.rstrip("/") for url in urls), strict=True))
@@ -474,6 +477,8 @@ class HttpNodes(NodePicker):
         request_id = new_request_id()
         headers = self._pin_header() | context_headers(request.calls)
         headers["x-request-id"] = request_id
+        if self.requests_audit:
+            headers[AUDIT_HEADER] = "true"
         progress = request.progress
         sending = self._http.request(
             request.method,

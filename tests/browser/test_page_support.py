@@ -51,7 +51,8 @@ def test_refund_is_previewed_shared_among_payees_and_marked(page, books):
     expect(effect.get_by_role("row", name=ada)).to_contain_text("+5.00 EURNew balance 85.01")
     expect(effect).to_contain_text("14.99 EUR can still be refunded")
     assert ["80.01"] == balances(books, ada)
-    confirm(page, "Refund 5.00 EUR")
+    with page.expect_request(lambda one: one.headers.get("bitnexus-audit") == "true"):
+        confirm(page, "Refund 5.00 EUR")
     assert ["85.01", "14.56", "-99.57"] == balances(books, ada, shop, bank)
     expect(page.get_by_role("region", name="History")).to_contain_text(MARKUP)
     assert 0 == page.locator("main :is(img, i)").count()

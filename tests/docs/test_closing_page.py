@@ -8,15 +8,16 @@ import pytest
 
 from bitnexus.node.process.errors import ExitCode
 from tests.house_rules import ROOT
-from tests.node.books_thread import command, served
+from tests.node.books_thread import command, node_log, served
 from tests.programs import require_program
 
-__all__ = ["command", "served"]
+__all__ = ["command", "node_log", "served"]
 
 PAGE = (ROOT / "docs/closing.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.cluster
+@pytest.mark.usefixtures("node_log")
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
     def run(line):
         program, _, arguments = line.partition(" ")

@@ -76,6 +76,14 @@ def _serve(tmp_path_factory):
 
 
 @pytest.fixture
+def node_log(tmp_path, monkeypatch):
+    """The file node1.log, which receives each audit line without a delay."""
+    with (tmp_path / "node1.log").open("w", encoding="utf-8", buffering=1) as stream:
+        monkeypatch.setattr("bitnexus.node.runtime.audit_log.current_queue", lambda: stream)
+        yield tmp_path / "node1.log"
+
+
+@pytest.fixture
 def command(served):
     """Run a command line, and check its exit code."""
 
