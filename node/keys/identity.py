@@ -19,6 +19,7 @@ import nacl.exceptions
 from nacl.signing import SigningKey, VerifyKey
 from zmq.utils import z85
 
+from bitnexus.node.protocol.input.signing import seed_in
 from bitnexus.node.system.files.directory_sync import sync_directory
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 _OWNER_ONLY: Final = 0o600
 _CONTENT: Final = re.compile(rb"([0-9a-f]{64})\n")
-_CONTENT_BYTES: Final = 65
+_MAX_FILE_BYTES: Final = 4096
 _INDEX_PURPOSE: Final = b"bitnexus index"
 
 
@@ -110,7 +111,7 @@ def mark_used(path: Path) -> None:
 
 
 def load_identity(path: Path) -> Identity:
-    """Load the key at `path`.
+    """Load the key at `path`. A recovery key may also be a PEM file of `bitnexus key new`.
 
     Raises IdentityError if the file is missing, malformed or accessible to other users. Group
     access is allowed in a setgid directory, because Kubernetes sets both for `fsGroup`.
@@ -125,11 +126,12 @@ def load_identity(path: Path) -> Identity:
     except OSError as error:
         raise IdentityError(f"{path}: cannot read the identity: {error.strerror}") from error
     match = _CONTENT.fullmatch(content)
-    if match is None:
+    if (seed := bytes.fromhex(match[1].decode()) if match else seed_in(content)) is None:
         raise IdentityError(
-            f"{path}: not an identity: expected 64 lower-case hex digits and a newline"
+            f"{path}: not an identity: expected 64 lower-case hex digits and a newline, "
+            "or an Ed25519 private key in PKCS#8 PEM"
         )
-    return Identity.of(SigningKey(bytes.fromhex(match[1].decode())))
+    return Identity.of(SigningKey(seed))
 
 
 def curve_public_z85(public_key: bytes) -> bytes:
@@ -197,6 +199,6 @@ def _load_private(path: Path) -> bytes:
                 f"{path}: mode {stat.S_IMODE(mode):04o} exposes the key to other users; "
                 "run chmod 600 on it"
             )
-        return os.read(descriptor, _CONTENT_BYTES + 1)
+        return os.read(descriptor, _MAX_FILE_BYTES)
     finally:
         os.close(descriptor)

@@ -50,20 +50,17 @@ class FileSigner:
     def __init__(self, file: str | os.PathLike[str]) -> None:
         """Read a key file. Raises OSError, or ValueError if it is invalid or world-accessible."""
         with open(file, "rb") as stream:  # noqa: PTH123 - pathlib is slow to import
-            found = _PEM.search(content := stream.read(_MAX_FILE_BYTES))
+            seed = seed_in(content := stream.read(_MAX_FILE_BYTES))
             mode = os.fstat(stream.fileno()).st_mode
-        der = b""
-        with suppress(ValueError):
-            der = a2b_base64(found[1]) if found else b""
-        if found is None and _PUBLIC_KEY.search(content):
+        if seed is None and _PUBLIC_KEY.search(content):
             raise ValueError(f"{file} contains a public key. Pass the file with the private key")
-        if der[:-_SEED_BYTES] != _PKCS8_START:
+        if seed is None:
             raise ValueError(f"{file} is not an unencrypted Ed25519 private key in PKCS#8 PEM")
         if os.name == "posix" and mode & stat.S_IRWXO:
             raise ValueError(f"{file} is accessible to all users: run chmod 600 on it")
         from nacl.signing import SigningKey
 
-        self._key = SigningKey(der[-_SEED_BYTES:])
+        self._key = SigningKey(seed)
         self.public_key = bytes(self._key.verify_key).hex()
 
     @classmethod
@@ -83,6 +80,14 @@ class FileSigner:
 def new_key_file() -> bytes:
     """Generate a key, and return the content of its file."""
     return _PEM_FORM % b2a_base64(_PKCS8_START + os.urandom(_SEED_BYTES))
+
+
+def seed_in(content: bytes) -> bytes | None:
+    """Return the seed of an unencrypted Ed25519 key in PKCS#8 PEM, or None for other content."""
+    found, der = _PEM.search(content), b""
+    with suppress(ValueError):
+        der = a2b_base64(found[1]) if found else b""
+    return der[-_SEED_BYTES:] if der[:-_SEED_BYTES] == _PKCS8_START else None
 
 
 def keyed_signers(given: SignerLike) -> KeyedSigners:

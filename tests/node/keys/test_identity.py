@@ -18,6 +18,7 @@ from bitnexus.node.keys.identity import (
     mark_used,
     unused_file,
 )
+from bitnexus.node.protocol.input.signing import FileSigner
 
 SEED = bytes(range(32))
 PUBLIC_KEY = "03a107bff3ce10be1d70dd18e74bc09967e4d6309ba50d5f1ddc8664125531b8"
@@ -27,6 +28,10 @@ CURVE_PUBLIC = b"m/*$&H^-y+t0OZ/ISr/LFYZlVkyTnmN9xTcTAhI+"
 @pytest.fixture
 def path(tmp_path):
     return tmp_path / "identity.key"
+
+
+def test_file_of_key_new_can_be_a_recovery_key(path):
+    assert FileSigner.create(path).public_key == load_identity(path).public_key.hex()
 
 
 def write(path, content, mode=384):
