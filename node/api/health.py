@@ -21,6 +21,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from bitnexus.node import VERSION
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.problems import ProblemKind, problem_reply, retryable_problem
+from bitnexus.node.api.query import ChoiceParam
 from bitnexus.node.api.reply import Reply, json_reply
 from bitnexus.node.protocol.shapes import Health
 from bitnexus.node.runtime.histogram import BOUNDS_S
@@ -45,6 +46,9 @@ ALARM_CODES: Final = (
 )
 """The labels of `alarm_active`. The list is fixed, because some alarms quote other programs."""
 _NO_CODE: Final = "OTHER"
+READY_PARAMETERS: Final = (
+    ChoiceParam("voter", ("false", "true"), "`true` also requires that the node is a voter"),
+)
 
 
 class _ValueCollector(Collector):
@@ -106,13 +110,17 @@ def read_live(api: ApiContext, _request: ApiRequest) -> Reply:
     return _not_healthy(f"the node stopped after a fatal error: {api.node.failed}")
 
 
-def read_ready(api: ApiContext, _request: ApiRequest) -> Reply:
+def read_ready(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with 200 if the node has a leader, is up to date and has no stalled dependency."""
     node = api.node
     if node.failed is not None:
         return _not_healthy(f"the node stopped after a fatal error: {node.failed}")
     if (reason := node.unready_reason) is not None:
         return _not_healthy(reason)
+    if request.query.choice("voter") == "true":
+        status = node.status()
+        if all(one.member.name != status.node or one.role == "learner" for one in status.members):
+            return _not_healthy("the node is not a voter")
     return json_reply(_OK, Health(status="ready"))
 
 

@@ -24,7 +24,7 @@ from bitnexus.node.api.changes import (
 from bitnexus.node.api.event_position import LAST_EVENT_ID
 from bitnexus.node.api.events import EVENT_PARAMETERS, EVENT_STREAM, follow_blocks
 from bitnexus.node.api.explorer import HTML, read_checker, read_file, read_page
-from bitnexus.node.api.health import read_live, read_metrics, read_ready
+from bitnexus.node.api.health import READY_PARAMETERS, read_live, read_metrics, read_ready
 from bitnexus.node.api.reads import (
     BLOCKS_PARAMETERS,
     CLUSTER_HISTORY_PARAMETERS,
@@ -845,6 +845,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "Check that the node has a leader, is up to date and has no stalled dependency",
         read_ready,
         (ResponseSpec(200, "The node is ready", (shapes.Health,)), _BAD_REQUEST, _NOT_NOW),
+        parameters=READY_PARAMETERS,
     ),
     Route(
         "/metrics",

@@ -2,6 +2,7 @@
 
 import json
 import uuid
+from dataclasses import replace
 from urllib.parse import quote
 
 import pytest
@@ -300,6 +301,17 @@ async def test_the_cluster_is_shown(stage):
         "chain_format": 1,
         "recovery_key": None,
     } == (await stage.get("/api/v1/cluster")).json()
+
+
+@pytest.mark.asyncio
+async def test_learner_is_ready_unless_the_probe_requires_a_voter(stage):
+    assert 200 == (await stage.get("/readyz", voter="true")).status_code
+    status = stage.node.status()
+    learners = tuple(replace(one, role="learner") for one in status.members)
+    stage.node.status = lambda: replace(status, members=learners)
+    assert 200 == (await stage.get("/readyz")).status_code
+    refusal = problem_of(await stage.get("/readyz", voter="true"), 503, "unavailable")
+    assert "the node is not a voter" == refusal["detail"]
 
 
 @pytest.mark.asyncio
