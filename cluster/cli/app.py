@@ -16,6 +16,7 @@ COMMANDS: Final[CommandTable] = {
         ),
         "cluster.cli.app:cluster_app": "Set up, upgrade and restore a secured cluster.",
         "cluster.cli.app:node_app": "Set up and run one node of a cluster.",
+        "cluster.cli.kubernetes:kubernetes_app": "Operate a ledger that the Helm chart installed.",
         "cluster.cli.completion:completion_command": (
             "Print a shell completion script, to be loaded from the shell's startup file."
         ),

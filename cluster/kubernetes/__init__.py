@@ -1,0 +1,1 @@
+"""Operates a release of the Helm chart in docs/deploy/chart. See README.md."""

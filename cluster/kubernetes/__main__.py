@@ -1,0 +1,65 @@
+"""The program of the chart's init container.
+
+`gate` waits until the node may start. `request` executes the request on stdin, which keeps a token
+out of the process list and out of the API server's audit log.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from typing import assert_never
+
+import msgspec
+
+from bitnexus.cluster.cli.output import write_json
+from bitnexus.cluster.kubernetes.founding import describe, make_genesis
+from bitnexus.cluster.kubernetes.gate import run_gate, trust
+from bitnexus.cluster.kubernetes.joining import join
+from bitnexus.cluster.kubernetes.messages import (
+    Describe,
+    Join,
+    MakeGenesis,
+    Request,
+    Response,
+    Trust,
+)
+from bitnexus.cluster.kubernetes.pod import Pod
+from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mode", choices=("gate", "request"))
+    os.umask(0o077)
+    # Process 1 of a container ignores a signal that has no handler.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(ExitCode.TERMINATED))
+    if parser.parse_args().mode == "gate":
+        run_gate()
+        return
+    request: Request = msgspec.json.Decoder(Request).decode(sys.stdin.buffer.read())
+    try:
+        with known_errors(includes_os_errors=True), Pod.load().locked():
+            write_json(_execute(Pod.load(), request))
+    except CommandError as error:
+        write_json(Response(exit_code=int(error.exit_code), error=str(error)))
+
+
+def _execute(pod: Pod, request: Request) -> Response:
+    match request:
+        case Describe():
+            return describe(pod)
+        case MakeGenesis():
+            return Response(genesis=make_genesis(pod, request))
+        case Join():
+            return Response(changed=join(pod, request), is_held=pod.is_held)
+        case Trust():
+            return Response(changed=trust(pod, request.claim))
+        case _:
+            assert_never(request)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,55 @@
+"""The steps of `bitnexus kubernetes init` that run in a pod."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from bitnexus.cluster.cli.member import read_member
+from bitnexus.cluster.cli.repository import checked_location
+from bitnexus.cluster.kubernetes.gate import prepare_volume
+from bitnexus.cluster.kubernetes.messages import Response
+from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, genesis_of
+from bitnexus.node.config import GENESIS_FILE
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.recovery.bootstrap import MEMBER_FILE
+from bitnexus.node.recovery.repository.repository import open_repository
+
+if TYPE_CHECKING:
+    from bitnexus.cluster.kubernetes.messages import MakeGenesis
+    from bitnexus.cluster.kubernetes.pod import Pod
+
+
+def describe(pod: Pod) -> Response:
+    """Return the volume's genesis, or its member if the volume is new. Raises CommandError."""
+    claim = pod.current_claim()
+    reason = prepare_volume(pod, claim)
+    for directory in (pod.data_dir, pod.joining_dir(claim)):
+        if (file := directory / GENESIS_FILE).exists():
+            return Response(genesis=file.read_text(encoding="utf-8"))
+    if not pod.is_trusted(claim):
+        raise CommandError(str(reason), ExitCode.REFUSED)
+    return Response(member=read_member(pod.data_dir / MEMBER_FILE))
+
+
+def make_genesis(pod: Pod, request: MakeGenesis) -> str:
+    """Return the text of the genesis file, and change nothing. Raises CommandError."""
+    if request.backup is not None:
+        repository = open_repository(checked_location(request.backup, option="--from-backup"))
+        if repository.manifest() is None:
+            raise CommandError(f"{request.backup} contains no backup", ExitCode.NOT_FOUND)
+        return dump_genesis(genesis_of(repository.first_of(0)))
+    location = pod.release.settings.get("backup_repository")
+    if location is not None and (manifest := open_repository(location).manifest()) is not None:
+        raise CommandError(
+            f"{location} contains the ledger {manifest.cluster_id}, so no ledger was created. Set "
+            "another backup_repository, or restore that ledger as in docs/kubernetes.md",
+            ExitCode.OTHER_CLUSTER,
+        )
+    members = tuple(
+        Member(one.name, bytes.fromhex(one.public_key), one.peer, one.http)
+        for one in request.members
+    )
+    genesis = Genesis(name=pod.release.name, created_us=time.time_ns() // 1000, members=members)
+    genesis.validate()
+    return dump_genesis(genesis)

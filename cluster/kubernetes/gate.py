@@ -1,0 +1,98 @@
+"""The init container `gate`, which exits only when the pod's node may start."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from bitnexus.cluster.cli.output import print_line
+from bitnexus.cluster.kubernetes.pod import Pod
+from bitnexus.node.config import (
+    CHAIN_DIRECTORY,
+    GENESIS_FILE,
+    IDENTITY_FILE,
+    LOCK_FILE,
+    load_config,
+)
+from bitnexus.node.keys.identity import is_unused
+from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
+from bitnexus.node.recovery.bootstrap import load_bootstrap
+from bitnexus.node.system.files.folder_lock import DirectoryLock
+from bitnexus.node.system.files.staged import write_atomically
+from bitnexus.storage.lmdb.environment import has_environment
+
+POLL_S: Final = 1.0
+_EXIT_DELAY_S: Final = 2.0
+"""The container's exit kills the command that has released the pod, so it gets time to finish."""
+
+
+def run_gate() -> None:
+    """Return when the node may start. Until then, log each new reason for the wait."""
+    logged = None
+    while (reason := check()) is not None or logged is not None:
+        if reason not in {None, logged}:
+            print_line(f"waiting: {reason}")
+        logged = reason
+        time.sleep(_EXIT_DELAY_S if reason is None else POLL_S)
+    print_line("starting the node")
+
+
+def check() -> str | None:
+    """Prepare the volume. Return why the node must not start, or None."""
+    try:
+        with known_errors(includes_os_errors=True), Pod.load().locked():
+            pod = Pod.load()  # the values may have changed during the wait for the lock
+            reason = prepare_volume(pod, pod.current_claim())
+            if pod.is_held:
+                return f"the chart's `hold` lists {pod.name}"
+            if reason is None:
+                with DirectoryLock(pod.data_dir / LOCK_FILE):  # fails during `node recover`
+                    return None
+            return reason
+    except CommandError as error:
+        return str(error)
+
+
+def prepare_volume(pod: Pod, claim: str) -> str | None:
+    """Create or configure the data directory. Return why its key must not run, or None."""
+    join = f"bitnexus kubernetes join {pod.name}"
+    if pod.joining_dir(claim).exists():
+        return f"a join has not finished. Repeat `{join}` with its options"
+    if not pod.data_dir.exists():
+        pod.record_claim(claim)
+        pod.create_node(pod.data_dir)
+    pod.configure(pod.data_dir)
+    if not pod.is_trusted(claim):
+        return (
+            "the volume was restored or cloned from another claim, so its key must not run. Run "
+            f"`{join} --replace --adopt`. For a volume that was only moved, see docs/kubernetes.md"
+        )
+    pod.record_claim(claim)
+    if not (pod.data_dir / GENESIS_FILE).exists():
+        if not (genesis := pod.config_dir / GENESIS_FILE).exists():
+            return "no ledger exists yet. Run `bitnexus kubernetes init`, or wait for its ConfigMap"
+        write_atomically(pod.data_dir / GENESIS_FILE, genesis.read_text(encoding="utf-8"))
+    config = load_config(pod.data_dir)
+    bootstrap = load_bootstrap(config)
+    founders = {member.public_key for member in bootstrap.genesis.members}
+    is_listed = bootstrap.identity.public_key in founders or bootstrap.invitation is not None
+    if has_environment(config.chain_dir) or (is_listed and is_unused(config.identity_file)):
+        return None
+    return f"the volume is empty, but the ledger exists. Run `{join}`"
+
+
+def trust(pod: Pod, claim: str) -> bool:
+    """Let the volume's key run under `claim`, and cancel a join. Return whether that is new."""
+    joining = pod.joining_dir(claim if pod.release.claim_check else "")
+    has_key = (pod.data_dir / IDENTITY_FILE).exists()
+    if not (has_key and has_environment(pod.data_dir / CHAIN_DIRECTORY)):
+        raise CommandError(
+            "the volume has no node that has run, so nothing was changed. Run `bitnexus "
+            f"kubernetes join {pod.name}`",
+            ExitCode.REFUSED,
+        )
+    changed = joining.exists() or not pod.is_trusted(claim)
+    if joining.exists():
+        pod.discard(joining)
+    pod.record_claim(claim)
+    return changed

@@ -1,0 +1,175 @@
+"""The operations of `bitnexus kubernetes`, which run on the operator's machine.
+
+They keep no state of their own. Each step follows from the objects in Kubernetes and the files on
+the volumes, so an operation can be interrupted and repeated.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from bitnexus.cluster.cli.output import print_note
+from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
+from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, Describe, MakeGenesis, Trust
+from bitnexus.node.config import GENESIS_FILE
+from bitnexus.node.process.errors import CommandError, ExitCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from bitnexus.cluster.kubernetes.kubectl import Kubectl, PodState
+    from bitnexus.cluster.kubernetes.messages import Join
+
+POLL_S: Final = 2.0
+_VOLUME: Final = "/volume"
+_RECORD_CLAIM: Final = 'grep -qs "^$1" "$2" || { echo "$1" >"$2" && sync "$2" && echo changed; }'
+"""A shell script, because a pod of the plain manifest may run a version without this package."""
+
+
+class Waiter:
+    """Paces a polling loop, and reports each new reason for the wait on stderr."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._deadline_s = time.monotonic() + timeout_s
+        self._reason = ""
+
+    def pause(self, reason: str) -> None:
+        """Sleep until the next attempt. Raises CommandError after the timeout."""
+        if time.monotonic() >= self._deadline_s:
+            raise CommandError(
+                f"timed out after {self._timeout_s:g} s: {reason.rstrip('.')}. Repeat the command "
+                "to continue",
+                ExitCode.UNREACHABLE,
+            )
+        if reason != self._reason:
+            print_note(reason)
+        self._reason = reason
+        time.sleep(POLL_S)
+
+
+def init(kubectl: Kubectl, *, backup: str | None, timeout_s: float) -> tuple[str, bool]:
+    """Create the genesis ConfigMap. Return the genesis, and whether this call has recorded it."""
+    name = f"{kubectl.release}-genesis"
+    if not (found := kubectl.get("configmap", name)):
+        pods = _wait_for(kubectl, lambda pod: pod.container is not None, timeout_s=timeout_s)
+        try:
+            genesis = _find_genesis(kubectl, pods, backup)
+            kubectl.run("create", "configmap", name, f"--from-literal={GENESIS_FILE}={genesis}")
+        except KubectlError:
+            if not (found := kubectl.get("configmap", name)):  # a concurrent call may have won
+                raise
+        else:
+            return genesis, True
+    return found["data"][GENESIS_FILE], False
+
+
+def wait_ready(kubectl: Kubectl, name: str | None = None, *, timeout_s: float) -> None:
+    """Wait until the pod `name`, or every pod, is a ready voter."""
+    _wait_for(kubectl, lambda pod: pod.is_ready, name, timeout_s=timeout_s)
+
+
+def roll(kubectl: Kubectl, *, token: str, timeout_s: float) -> Iterator[str]:
+    """Evict each outdated pod and yield its name. End when all pods are current and ready."""
+    waiter = Waiter(timeout_s)
+    while (step := _next_eviction(kubectl, token)) is not None:
+        if isinstance(step, str):
+            waiter.pause(step)
+        elif kubectl.evict(step):
+            yield step.name
+            waiter = Waiter(timeout_s)
+        else:
+            waiter.pause(f"the disruption budget does not allow the eviction of {step.name}")
+
+
+def join(kubectl: Kubectl, name: str, request: Join, *, timeout_s: float) -> tuple[bool, bool]:
+    """Make a pod a member. Return whether it has a new key, and whether it is held."""
+    (pod,) = _wait_for(kubectl, lambda pod: pod.container is not None, name, timeout_s=timeout_s)
+    if pod.container == GATE:
+        response = kubectl.request(name, request)
+        return response.changed, response.is_held
+    if not pod.is_ready:
+        print_note(
+            f"{name} already runs a node, which keeps its key. If that member was removed or is "
+            "damaged, delete the pod's claim or hold the pod, as in docs/kubernetes.md"
+        )
+    return False, False
+
+
+def trust(kubectl: Kubectl, name: str, *, timeout_s: float) -> bool:
+    """Record a pod's current claim on its volume. Return whether the volume has changed."""
+    (pod,) = _wait_for(kubectl, lambda pod: pod.container is not None, name, timeout_s=timeout_s)
+    claim = kubectl.run("get", f"pvc/volume-{name}", "--output=jsonpath={.metadata.uid}").stdout
+    if pod.container == GATE:
+        return kubectl.request(name, Trust(claim)).changed
+    script = ("sh", "-c", _RECORD_CLAIM, "sh", claim, f"{_VOLUME}/{CLAIM_FILE}")
+    return bool(kubectl.execute(name, NODE, *script).stdout)
+
+
+def _wait_for(
+    kubectl: Kubectl,
+    condition: Callable[[PodState], bool],
+    name: str | None = None,
+    *,
+    timeout_s: float,
+) -> list[PodState]:
+    """Return the pod `name`, or all pods, once they meet the condition."""
+    waiter = Waiter(timeout_s)
+    while True:
+        known = kubectl.state().pods
+        if not (pods := [pod for pod in known.values() if name in {None, pod.name}]):
+            detail = f"{kubectl.release} has {len(known)} replicas, and no pod {name or 'at all'}"
+            raise CommandError(detail, ExitCode.NOT_FOUND)
+        if (late := next((pod for pod in pods if not condition(pod)), None)) is None:
+            return pods
+        waiter.pause(kubectl.explain(late))
+
+
+def _find_genesis(kubectl: Kubectl, pods: Sequence[PodState], backup: str | None) -> str:
+    """Return the genesis that a volume already has. Only if all volumes are new, make one."""
+    members = []
+    for pod in pods:
+        if pod.container == NODE:
+            return kubectl.execute(pod.name, NODE, "cat", f"{_VOLUME}/node/{GENESIS_FILE}").stdout
+        volume = kubectl.request(pod.name, Describe())
+        if volume.genesis is not None:
+            return volume.genesis
+        assert volume.member is not None
+        members.append(volume.member)
+    genesis = kubectl.request(pods[0].name, MakeGenesis(members, backup)).genesis
+    assert genesis is not None
+    return genesis
+
+
+def _next_eviction(kubectl: Kubectl, token: str) -> PodState | str | None:
+    """Return the pod to evict, a reason to wait, or None if the rollout is complete."""
+    state = kubectl.state()
+    if state.revision is None:
+        return "the StatefulSet's controller has not processed the change yet"
+    pods = list(state.pods.values())
+    outdated = [pod for pod in pods if pod.uid and pod.revision != state.revision]
+    if unready := [pod for pod in pods if not pod.is_ready]:
+        # The new revision may be the fix that an unready pod needs.
+        return next((pod for pod in unready if pod in outdated), kubectl.explain(unready[0]))
+    leader = None
+    if (checker := next((pod for pod in pods if pod.has_gate), None)) is not None:
+        status = _strict_status(kubectl, checker, token)  # Kubernetes' readiness lags by seconds
+        if isinstance(status, str):
+            return status
+        leader = status["leader"]
+    return min(outdated, key=lambda pod: pod.name == leader, default=None)
+
+
+def _strict_status(kubectl: Kubectl, pod: PodState, token: str) -> dict[str, Any] | str:
+    """Return the result of `bitnexus status --strict` in a pod, or why that command has failed."""
+    command = ("sh", "/etc/ledger/client.sh", "status", "--strict", "--json")
+    try:
+        return dict(json.loads(kubectl.execute(pod.name, NODE, *command, stdin=token).stdout))
+    except KubectlError as error:
+        if error.returncode == ExitCode.NOT_ALLOWED:
+            raise CommandError(str(error), ExitCode.NOT_ALLOWED) from error
+        if error.has_reason("Forbidden"):
+            raise
+        return f"`bitnexus status --strict` fails in {pod.name}: {error}"

@@ -1,0 +1,208 @@
+"""The view from inside a pod: the chart's values, the volume and the volume's claim."""
+
+from __future__ import annotations
+
+import fcntl
+import http.client
+import json
+import os
+import shutil
+import ssl
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from http import HTTPStatus
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from bitnexus.cluster.cli.init import NewNode, init_node
+from bitnexus.cluster.kubernetes.messages import CLAIM_FILE
+from bitnexus.node.config import NODE_FILE, dump_toml, join_address, load_config, read_toml
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.system.files.directory_sync import sync_directory
+from bitnexus.node.system.files.staged import write_atomically
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from bitnexus.cluster.cli.init import Introduction
+
+PEER_PORT: Final = 7001
+HTTP_PORT: Final = 8001
+_API_TIMEOUT_S: Final = 10.0
+_HEADER: Final = "# Each new pod rewrites this file from the chart's `settings`.\n"
+
+
+class Release(msgspec.Struct, frozen=True, kw_only=True):
+    """The chart's `release.json`. A newer chart may add fields."""
+
+    name: str
+    namespace: str
+    replicas: int
+    hold: list[str]
+    claim_check: bool
+    settings: dict[str, Any]
+
+    def http_address(self, pod: str) -> str:
+        """Return the address at which clients in any namespace reach a pod."""
+        return f"{pod}.{self.name}.{self.namespace}.svc:{HTTP_PORT}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pod:
+    """The pod in which this process runs."""
+
+    name: str
+    uid: str
+    ip: str
+    volume: Path
+    config_dir: Path
+    api_dir: Path
+    release: Release
+
+    @classmethod
+    def load(cls) -> Pod:
+        """Read the variables of the container `gate`, and the chart's current values."""
+        config_dir = Path(os.environ["POD_CONFIG_DIR"])
+        return cls(
+            name=os.environ["POD_NAME"],
+            uid=os.environ["POD_UID"],
+            ip=os.environ["POD_IP"],
+            volume=Path(os.environ["POD_VOLUME_DIR"]),
+            config_dir=config_dir,
+            api_dir=Path(os.environ["POD_API_DIR"]),
+            release=msgspec.json.decode((config_dir / "release.json").read_bytes(), type=Release),
+        )
+
+    @property
+    def data_dir(self) -> Path:
+        """The directory that the container `node` runs."""
+        return self.volume / "node"
+
+    @property
+    def is_held(self) -> bool:
+        """True if the chart's `hold` lists this pod."""
+        return self.name in self.release.hold
+
+    def joining_dir(self, claim: str) -> Path:
+        """Return the directory of an unfinished join. A copy under another claim never resumes."""
+        return self.volume / f"joining-{claim}"
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Wait for exclusive access to the volume, which the gate shares with requests."""
+        descriptor = os.open(self.volume, os.O_RDONLY)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            yield
+        finally:
+            os.close(descriptor)
+
+    def current_claim(self) -> str:
+        """Return the claim's UID, or "" without the claim check. Raises CommandError.
+
+        A claim cannot change while a pod uses it, so a pod that restarts needs no API server.
+        """
+        if not self.release.claim_check:
+            return ""
+        recorded = self._recorded_uids()
+        return recorded[0] if recorded[1:] == [self.uid] else self._request_claim()
+
+    def is_trusted(self, claim: str) -> bool:
+        """Return whether the volume's key may run under this claim."""
+        return not claim or self._recorded_uids()[:1] == [claim]
+
+    def record_claim(self, claim: str) -> None:
+        """Durably record that the volume belongs to this claim."""
+        if claim and self._recorded_uids() != [claim, self.uid]:
+            write_atomically(self.volume / CLAIM_FILE, f"{claim} {self.uid}\n")
+
+    def create_node(self, target: Path, cluster: Introduction | None = None) -> None:
+        """Atomically create a data directory with a new key. `cluster` is a ledger to join."""
+        staged = self._scratch_dir()
+        new = NewNode(
+            data_dir=staged,
+            name=self.name,
+            # Without the namespace, a copy in another namespace cannot reach these nodes.
+            peer=f"{self.name}.{self.release.name}:{PEER_PORT}",
+            http=self.release.http_address(self.name),
+            access_file=self.config_dir / "access.toml",
+            tls_certificate=self.config_dir / "tls.crt",
+        )
+        init_node(new, cluster)
+        self.configure(staged)
+        move(staged, target)
+
+    def discard(self, directory: Path) -> None:
+        """Atomically delete a directory of the volume."""
+        move(directory, scratch := self._scratch_dir())
+        shutil.rmtree(scratch)
+
+    def configure(self, directory: Path) -> None:
+        """Write `node.toml` from the values. Raises ConfigError or CommandError."""
+        host = "::" if ":" in self.ip else "0.0.0.0"  # noqa: S104 - the pod's own addresses
+        settings = self.release.settings | {
+            "name": self.name,
+            "http_host": host,
+            "http_port": HTTP_PORT,
+            "peer_bind": join_address(host, PEER_PORT),
+            "access_file": str(self.config_dir / "access.toml"),
+            "tls_certificate": str(self.config_dir / "tls.crt"),
+            "tls_key": str(self.config_dir / "tls.key"),
+        }
+        file, text = directory / NODE_FILE, _HEADER + dump_toml(settings)
+        if (before := file.read_text(encoding="utf-8")) == text:
+            return
+        if not before.startswith(_HEADER) and (lost := read_toml(file).keys() - settings.keys()):
+            raise CommandError(
+                f"{file} sets {', '.join(sorted(lost))}, but the chart's `settings` do not. Add "
+                "each key to `settings`, or delete it from that file",
+                ExitCode.CONFIG,
+            )
+        staged = directory / "settings.toml"
+        write_atomically(staged, text)
+        load_config(staged)
+        move(staged, file)
+
+    def _scratch_dir(self) -> Path:
+        """Return an unused path, after deleting the files of an interrupted step."""
+        if (scratch := self.volume / "scratch").exists():
+            shutil.rmtree(scratch)
+        return scratch
+
+    def _recorded_uids(self) -> list[str]:
+        file = self.volume / CLAIM_FILE
+        return file.read_text(encoding="ascii", errors="replace").split() if file.exists() else []
+
+    def _request_claim(self) -> str:
+        claim = f"volume-{self.name}"
+        path = f"/api/v1/namespaces/{self.release.namespace}/persistentvolumeclaims/{claim}"
+        token = (self.api_dir / "token").read_text(encoding="ascii").strip()
+        # Python's default context is strict since 3.13, and rejects the CAs of older clusters.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self.api_dir / "ca.crt")
+        host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
+        server = http.client.HTTPSConnection(
+            host, int(port), timeout=_API_TIMEOUT_S, context=context
+        )
+        try:
+            with closing(server):
+                server.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+                response = server.getresponse()
+                if response.status == HTTPStatus.OK:
+                    return str(json.load(response)["metadata"]["uid"])
+                cause = f"{response.status} {response.reason}"
+        except (OSError, http.client.HTTPException) as error:
+            cause = str(error)
+        raise CommandError(
+            f"cannot read the claim {claim} from the API server: {cause}. Allow that request, or "
+            "see `claimCheck` in docs/kubernetes.md",
+            ExitCode.UNREACHABLE,
+        )
+
+
+def move(source: Path, target: Path) -> None:
+    """Durably rename a file or a directory within its parent."""
+    source.replace(target)
+    sync_directory(target.parent)
