@@ -18,7 +18,7 @@ import msgspec
 
 from bitnexus.cluster.cli.init import NewNode, init_node
 from bitnexus.cluster.kubernetes.messages import CLAIM_FILE
-from bitnexus.node.config import NODE_FILE, dump_toml, join_address, load_config, read_toml
+from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.staged import write_atomically
@@ -55,7 +55,6 @@ class Pod:
 
     name: str
     uid: str
-    ip: str
     volume: Path
     config_dir: Path
     api_dir: Path
@@ -68,7 +67,6 @@ class Pod:
         return cls(
             name=os.environ["POD_NAME"],
             uid=os.environ["POD_UID"],
-            ip=os.environ["POD_IP"],
             volume=Path(os.environ["POD_VOLUME_DIR"]),
             config_dir=config_dir,
             api_dir=Path(os.environ["POD_API_DIR"]),
@@ -141,12 +139,11 @@ class Pod:
 
     def configure(self, directory: Path) -> None:
         """Write `node.toml` from the values. Raises ConfigError or CommandError."""
-        host = "::" if ":" in self.ip else "0.0.0.0"  # noqa: S104 - the pod's own addresses
         settings = self.release.settings | {
             "name": self.name,
-            "http_host": host,
+            "http_host": "::",
             "http_port": HTTP_PORT,
-            "peer_bind": join_address(host, PEER_PORT),
+            "peer_bind": f"[::]:{PEER_PORT}",
             "access_file": str(self.config_dir / "access.toml"),
             "tls_certificate": str(self.config_dir / "tls.crt"),
             "tls_key": str(self.config_dir / "tls.key"),

@@ -51,7 +51,6 @@ spec:
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
-            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_VOLUME_DIR, value: /volume}
             - {name: POD_CONFIG_DIR, value: /etc/ledger}
             - {name: POD_API_DIR, value: /etc/api}
