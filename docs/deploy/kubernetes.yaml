@@ -1,4 +1,5 @@
 # Three nodes in one Kubernetes namespace. See docs/deploying.md, "Kubernetes", for the setup.
+# Prefer the Helm chart (docs/kubernetes.md). With this file, a restored volume starts its old key.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,6 +31,8 @@ spec:
   serviceName: ledger
   replicas: 3
   podManagementPolicy: Parallel # the first node is ready only once a second one runs
+  updateStrategy: # a rolling update ignores the disruption budget, so use `bitnexus kubernetes roll`
+    type: OnDelete
   selector:
     matchLabels: {app: ledger}
   template:
@@ -89,6 +92,7 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            initialDelaySeconds: 35 # the other pods' DNS caches must expire before the next eviction
             periodSeconds: 5
             timeoutSeconds: 3
           volumeMounts: *mounts
