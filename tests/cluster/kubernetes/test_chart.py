@@ -1,0 +1,74 @@
+"""Renders the chart with Helm, without a cluster."""
+
+import json
+import os
+import re
+import subprocess
+
+import pytest
+
+from bitnexus.node.config import NodeConfig
+from tests.cluster.kubernetes.stage import CHART
+from tests.cluster.kubernetes.team import page_blocks
+from tests.programs import require_program
+
+NOT_SETTINGS = {
+    *("data_dir", "name", "genesis_file", "identity_file", "http_host", "http_port", "peer_bind"),
+    *("access_file", "tls_certificate", "tls_key", "insecure_http", "read_replica"),
+    "initial_recovery_key",
+}
+"""The keys of node.toml that the chart sets, or that contradict it."""
+
+
+def render(*changes, values=""):
+    required = ("image=registry.example:5000/ledger:v1", f"recoveryPublicKey={'ab' * 32}")
+    command = [require_program("helm"), "template", "books", CHART, "--namespace=pay", "--values=-"]
+    command += [f"--set={one}" for one in (*required, *changes)]
+    env = {"KUBECONFIG": os.devnull}
+    return subprocess.run(
+        command, input=values, env=env, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        ("replica=5", "replica"),
+        ("replicas=4", "replicas"),
+        ("image=registry.example:5000/ledger", "image"),
+        ("image=ledger:latest", "latest"),
+        ("recoveryPublicKey=recovery.key", "recoveryPublicKey"),
+        ("memory=2GB", "memory"),
+        ("storage.class=fast", "class"),
+        ("settings.index_filter_byte=1", "index_filter_byte"),
+        ("settings.backup_repository=/volume/backups", "backup_repository"),
+        ("hold={ledger-1}", "such as books-0"),
+    ],
+)
+def test_mistyped_value_is_refused(change, named):
+    done = render(change)
+    assert (1, "") == (done.returncode, done.stdout)
+    assert named in done.stderr
+
+
+def test_schema_lists_the_keys_of_node_toml():
+    listed = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]
+    assert set(NodeConfig.__struct_fields__) - NOT_SETTINGS == set(listed["properties"])
+
+
+def test_optional_values_give_valid_objects(tmp_path):
+    changes = ("memory=3Gi", "secretMounts={db.ca}", "storage.className=fast", "replicas=5")
+    values = "settings: {index_filter_bytes: 1000000000}"
+    text = render(*changes, f"image=ledger@sha256:{'0' * 64}", values=values).stdout
+    assert ["3Gi"] * 4 == re.findall(r"memory: (\w+)", text)
+    assert '"index_filter_bytes":1000000000,' in text
+    assert "name: SSL_CERT_FILE" not in text
+    (file := tmp_path / "objects.yaml").write_text(text)
+    subprocess.run([require_program("kubernetes-validate"), "--strict", file], check=True)
+
+
+def test_certificate_covers_the_name_that_prometheus_verifies():
+    blocks = page_blocks("Certificates", "yaml") + page_blocks("Prometheus", "yaml")
+    text = render(values="".join(blocks)).stdout
+    assert 'dnsNames:\n    - "*.books.pay.svc"\n    - "localhost"\n' in text
+    assert "serverName: books-0.books.pay.svc " in text
