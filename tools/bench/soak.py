@@ -7,6 +7,7 @@ import asyncio
 import base64
 import math
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -15,7 +16,7 @@ from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from datetime import UTC, date, datetime
-from itertools import count
+from itertools import count, cycle
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -41,6 +42,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import NODE_FILE
 from bitnexus.node.proofs.policy import Policy
 from bitnexus.node.recovery import repository
+from tools.bench.careless import CarelessClient
 from tools.bench.soak_verdict import find_growth
 
 if TYPE_CHECKING:
@@ -91,16 +93,20 @@ class _Soak:
         self._latencies_s = defaultdict[str, list[float]](list)
         self._alarms: set[str] = set()
 
-    async def run(self, client: LedgerClient, minutes: float) -> list[str]:
+    async def run(
+        self, client: LedgerClient, careless: Sequence[CarelessClient], minutes: float
+    ) -> list[str]:
         """Print a row for each minute, wait for the consumers, and return the findings."""
         for wallet in range(_REPORTED_ENTRIES):
             await client.transfer(payments.NAME % wallet, _REPORTED, "1", "EUR", date=_REPORTED_DAY)
         payers = [payments.calls(payments.ClientPayments(client), one) for one in range(_PAYERS)]
         policy = Policy((await client.cluster()).cluster_id)
         reports = (_report(self._nodes[one % len(self._nodes)], policy) for one in count())
+        mistakes = (asyncio.to_thread(_make_mistakes, one) for one in cycle(careless))
         cycles, rows = math.ceil(60 * min(minutes, 1) / _CYCLE_S), []
         for minute in range(1, math.ceil(minutes) + 1):
-            rows.append(row := {"end min": minute} | await self._interval(payers, reports, cycles))
+            row = {"end min": minute} | await self._interval(payers, reports, mistakes, cycles)
+            rows.append(row)
             header = zip(*map(str.split, row), strict=True) if minute == 1 else ()
             for cells in (*header, map(round, row.values())):
                 _print("".join(f"{cell:>7}" for cell in cells))
@@ -122,6 +128,7 @@ class _Soak:
         self,
         payers: Sequence[Iterator[Awaitable[object]]],
         reports: Iterator[Awaitable[object]],
+        mistakes: Iterator[Awaitable[object]],
         cycles: int,
     ) -> dict[str, float]:
         """Run the load, and return its latencies and the highest value of each sampled figure."""
@@ -131,10 +138,12 @@ class _Soak:
             for payer in payers:
                 group.create_task(self._pace("pay", payer, started, cycles, payments.CYCLE))
             group.create_task(self._pace("report", reports, started, cycles, 1))
+            group.create_task(self._pace("refuse", mistakes, started, cycles, 1))
             while time.monotonic() < started + cycles * _CYCLE_S - 1 or not row:
                 backup_mib = await self._watch_backups(seconds=1)
                 sample = self._resources() | {"backup MiB": backup_mib} | await self._lags()
                 row = {name: max(value, row.get(name, 0)) for name, value in sample.items()}
+        del self._latencies_s["refuse"]
         for kind in ("pay", "report"):
             timings = Timings.of(self._latencies_s.pop(kind))
             row |= {f"{kind} p50": timings.p50_ms, f"{kind} p99": timings.p99_ms}
@@ -175,6 +184,8 @@ class _Soak:
         # Backup processes have their own column, because a chance overlap would set the peak.
         indexes = [pid for pid in kinds["child"] if runs_module(pid, index.__name__)]
         memory["child MiB"] = own_memory_mib(indexes)
+        lasting = [*(tree[0] for tree in trees.values()), *indexes]
+        memory["VmPTE KiB"] = sum(map(_page_tables_kib, lasting)) / len(trees)
         return memory | {
             f"{kind} fds": sum(map(_descriptors, pids)) for kind, pids in kinds.items()
         }
@@ -213,6 +224,19 @@ async def _report(node: LedgerClient, policy: Policy) -> None:
     )
     if (sizes := {len(page.rows), len(proved.entries)}) != {_REPORTED_ENTRIES}:
         raise BenchError(f"a statement and its proof have {sizes} of {_REPORTED_ENTRIES} entries")
+
+
+def _make_mistakes(client: CarelessClient) -> None:
+    client.send_forbidden_batch()
+    client.abandon_batch()
+    client.fail_handshake()
+
+
+def _page_tables_kib(pid: int) -> int:
+    with suppress(FileNotFoundError, ProcessLookupError):  # the process has exited
+        status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+        return sum(map(int, re.findall(r"VmPTE:\s+(\d+)", status)))
+    return 0
 
 
 def _descriptors(pid: int) -> int:
@@ -265,7 +289,8 @@ async def _run(directory: Path, minutes: float, findings: list[str]) -> None:
             for one in (urls, *urls.split(","))
         ]
         relay_pid = await enter(_relay(receiver, directory / "position", urls, token, ca_file))
-        findings += await _Soak(stage, nodes, receiver, relay_pid).run(client, minutes)
+        careless = [CarelessClient(url, token, ca_file) for url in urls.split(",")]
+        findings += await _Soak(stage, nodes, receiver, relay_pid).run(client, careless, minutes)
         first, *others = map(str, data_dirs)
         await output_of(*_BITNEXUS, "verify", "--backup-of", first)
         await output_of(*_BITNEXUS, "verify", "--data-dir", first, "--postgres", dsn)

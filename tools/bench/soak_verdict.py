@@ -16,11 +16,14 @@ class _Limit(NamedTuple):
     summary: Callable[[list[float]], float]
     factor: float
     margin: float
+    margin_per_minute: float = 0
 
 
 _LIMITS: Final = {
     # Memory is a sawtooth, because the transfer cache evicts a whole generation at once.
     "MiB": _Limit(max, 1.03, 3),
+    # The indexes keep their page tables up to 2 GiB. Those of the chain would add 65 KiB a minute.
+    "KiB": _Limit(median, 1, 0, 45),
     "fds": _Limit(median, 1, 2),
     # A cost that is proportional to the chain's length grows by a factor of 5/3.
     "p50": _Limit(median, 1.3, 2),
@@ -37,6 +40,6 @@ def find_growth(rows: Sequence[Mapping[str, float]]) -> list[str]:
             before, after = map(limit.summary, (values[-2 * third : -third], values[-third:]))
             if not after:
                 findings.append(f"{column} did not get a sample in the last third of the run")
-            elif after > before * limit.factor + limit.margin:
+            elif after > before * limit.factor + limit.margin + limit.margin_per_minute * third:
                 findings.append(f"{column} did not level off: {before:.1f}, then {after:.1f}")
     return findings

@@ -28,6 +28,8 @@ def cache_mib(minute, generation=13):
         ("backup MiB", lambda minute: 40 - minute % 3, False),
         ("backup MiB", lambda minute: 40 + minute * LEAKED_MIB, True),
         ("backup MiB", lambda _minute: 0, True),
+        ("VmPTE KiB", lambda minute: 1000 + 20 * minute + 900 * (minute == 50), False),
+        ("VmPTE KiB", lambda minute: 1000 + 65 * minute, True),
         ("node1 fds", lambda minute: 90 if minute == 50 else 60, False),
         ("node1 fds", lambda minute: 60 + minute // 6, True),
         ("pay p99", lambda minute: 900 if minute > 55 else 30, False),
