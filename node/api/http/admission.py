@@ -17,7 +17,7 @@ from bitnexus.node.system.log import get_logger
 SEARCH_INTERVAL_S: Final = 0.05
 """How long the result of a search for idle connections is used. A search can take milliseconds."""
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("http")
 
 
 class Replaceable(Evictable, Protocol):
