@@ -3,6 +3,8 @@
 import shutil
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from bitnexus.consensus.block import Sealer, tip_after
 from bitnexus.consensus.membership.changes import RecoveryKeyChange, change_transaction
@@ -34,9 +36,9 @@ def node(tmp_path, monkeypatch):
     return make_folder(tmp_path / "node", member_chain.blocks, committed=member_chain.tip.index)
 
 
-def restore(location, tmp_path, number, *options):
+def restore(location, tmp_path, number, *options, text=None):
     key = tmp_path / "recovery.key"
-    key.write_text(bytes(make_key(number)).hex() + "\n")
+    key.write_text(text or bytes(make_key(number)).hex() + "\n")
     key.chmod(0o600)
     peer, http = free_ports(2)
     place = ("--node", "127.0.0.1", "--peer-port", peer, "--http-port", http)
@@ -69,3 +71,13 @@ def test_a_repository_without_marks_is_checked_after_the_download(node, tmp_path
     assert 0 == restore(location, tmp_path, 9).code
     back_up(node, location)
     assert {0, 2, 23} == open_repository(str(location)).registrations()
+
+
+def test_a_key_in_the_format_of_key_new_restores(node, tmp_path):
+    back_up(node, location := tmp_path / "repository")
+    key = Ed25519PrivateKey.from_private_bytes(bytes(make_key(9)))
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    refused = restore(location, tmp_path, 9, text=pem.replace("PRIVATE", "PUBLIC"))
+    assert (ExitCode.CONFIG, True) == (refused.code, "private key in PKCS#8" in refused.error)
+    result = restore(location, tmp_path, 9, text=pem)
+    assert (0, True) == (result.code, "repeat the restore with --postgres" in result.stdout)
