@@ -99,7 +99,8 @@ _ACCENTS: Final = re.compile(r"[\u0300-\u036f]")
 """The Unicode block Combining Diacritical Marks."""
 _CONTAINS: Final = TextParam(
     "contains",
-    "Only accounts whose name contains this text, ignoring case and accents. A page can be empty"
+    "Only accounts whose name contains this text, ignoring case and accents. A space also matches"
+    " `-`, `_`, `.` and `:`. A page can be empty"
     " although `next` is set",
 )
 _BY: Final = ChoiceParam(
@@ -618,8 +619,15 @@ async def _matching_names(
 def _containing(names: Sequence[str], parts: Sequence[str]) -> list[str]:
     """Return the names that contain one of the folded `parts`."""
     folded = [_folded(name) for name in names]
+    if any(" " in part for part in parts):
+        folded, parts = list(map(_spaced, folded)), list(map(_spaced, parts))
     places = {place for part in parts for place, name in enumerate(folded) if part in name}
     return [names[place] for place in sorted(places)]
+
+
+def _spaced(text: str) -> str:
+    """Replace each separator of words with a space."""
+    return text.replace("-", " ").replace("_", " ").replace(".", " ").replace(":", " ")
 
 
 def _folded(text: str) -> str:

@@ -11,7 +11,7 @@ import { BalanceChart } from "./balance_chart.js";
 import { Day, ErrorNote, Freshness, Keys, Note, QueryResult, Timestamp, Title, useAction, useLiveQuery, useQuery } from "./components.js";
 import { Payload } from "./fields.js";
 import { accountPath, fetchFresh } from "./history.js";
-import { Money, isEqual, negate, signOf, sumOf } from "./money.js";
+import { Money, SignNote, isEqual, negate, signOf, sumOf } from "./money.js";
 import { BalanceProof } from "./page_proofs.js";
 import { partiesOf } from "./remainders.js";
 import { useScan } from "./scan.js";
@@ -29,6 +29,7 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
   if (!found.data) return html`${title}<${QueryResult} of=${found} />`;
   const account = found.data;
   const { currency, balance, held, available, floor, ceiling, frozen, metadata } = account;
+  const isDebit = signOf(balance) < 0;
   const headline = html`<div class="headline">${title}<${AccountTags} account=${account} /></div>`;
   const entries = html`<${Entries} account=${account} filters=${filters} />`;
   if (hasFilter(filters)) return html`<div class="heading">${headline}<p>Balance <b><${Money} amount=${balance} currency=${currency} /></b></p></div>${entries}`;
@@ -39,8 +40,9 @@ export function AccountView({ subject: name, filters, clusterState, access }) {
         ${mayPay(access) && !account.closed && !frozen && account.threshold === 0 && html`<a class="button main" href=${addressOf("new-transfer", null, { from: name, currency })}>New transfer</a>`}</div></div>
     <${Freshness} data=${account} />
     ${frozen && html`<${Note} tone="warn"><b>${FREEZES.get(frozen)[0]}.</b> ${FREEZES.get(frozen)[1]}<//>`}
+    ${isDebit && floor === null && html`<${SignNote} />`}
     <section class="card summary" aria-label="Balance">
-      <div class="figure"><h2>Balance</h2><b><${Money} amount=${balance} currency=${currency} /></b>
+      <div class="figure"><h2>${isDebit ? "Debit balance" : "Balance"}</h2><b><${Money} amount=${balance} currency=${currency} /></b>
         <dl><dt>On hold</dt><dd><${Money} amount=${held} /></dd><dt>Available</dt><dd><${Money} amount=${available} /></dd>
           <dt>Floor</dt><dd><${Limit} amount=${floor} /></dd><dt>Ceiling</dt><dd><${Limit} amount=${ceiling} /></dd></dl>
         <button type="button" aria-expanded=${isVerifying} onClick=${() => setVerifying(!isVerifying)}>Verify balance</button></div>

@@ -1,8 +1,9 @@
 // The forms that open an account and record a transfer.
 
-import { useEffect } from "./vendor/preact.js";
+import { useEffect, useState } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
+import { Confirmation } from "./actions.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { fetchJson, mayOmitFloor, mayPay } from "./api.js";
 import { ErrorNote, StatusIcon, Title, TransactionLink, useAction, useQuery } from "./components.js";
@@ -11,6 +12,7 @@ import { fetchFresh } from "./history.js";
 import { Money } from "./money.js";
 import { farDateText } from "./period.js";
 import { Decline } from "./declines.js";
+import { newTransfer } from "./transfer_actions.js";
 import { transferAddress } from "./transfers.js";
 import { count } from "./format.js";
 
@@ -59,20 +61,18 @@ export function NewTransferView({ filters, access }) {
   useEffect(() => {
     if (source) change({ currency: source.currency });
   }, [source?.account]);
-  const send = async () => {
-    const { id } = await post("transfers", {
-      id: draft.id, from: draft.from.trim(), to: draft.to.trim(), amount: readAmount(draft.amount, source?.decimals), currency: draft.currency.trim().toUpperCase(),
-      memo: optional(draft.memo), reference: optional(draft.reference), date: optional(draft.date), hold_s: optional(draft.hold) && Number(draft.hold),
-    });
-    return transferAddress(id);
-  };
+  const read = () => ({
+    from: draft.from.trim(), to: draft.to.trim(), amount: readAmount(draft.amount, source?.decimals), currency: draft.currency.trim().toUpperCase(),
+    memo: optional(draft.memo), reference: optional(draft.reference), date: optional(draft.date), hold_s: optional(draft.hold) && Number(draft.hold),
+  });
+  const send = async (request) => transferAddress((await post("transfers", { id: draft.id, ...request })).id);
   const refusal = source?.threshold > 0 && html`<bdi>${source.account}</bdi> requires ${count(source.threshold, "signature")} for a debit, and this form cannot sign.
     Use <code>bitnexus transfer --sign KEYFILE</code> on the command line.`;
   const farDate = farDateText(draft.date);
   const options = (id, accounts) => html`<datalist id=${id}>${accounts.map(({ account }) => html`<option value=${account} />`)}</datalist>`;
   return html`
-    <${Form} title="New transfer" action="Transfer" isAllowed=${mayPay(access)} form=${form} send=${send} refusal=${refusal}
-      lead="A transfer is recorded only once, even if you send this form twice.">
+    <${Form} title="New transfer" action="Review" isAllowed=${mayPay(access)} form=${form} send=${send} refusal=${refusal} review=${{ read, actionOf: newTransfer, access }}
+      lead="You review the effect before any money moves. A transfer is recorded only once, even if you send it twice.">
       <div>${field("from", "From", { required: true, list: "sources" })}
         <small class="hint">${refusal ? "Requires signatures" : source && html`<${Money} amount=${source.available} currency=${source.currency} /> available`}</small></div>
       ${field("to", "To", { required: true, list: "targets" })}
@@ -93,14 +93,28 @@ function useSuggestions(text) {
   return useQuery(`suggestions ${prefix}`, () => fetchFresh("api/v1/ledger/accounts", { prefix, limit: SUGGESTIONS })).data?.accounts ?? [];
 }
 
-/** A form whose `send` records the draft and returns the address of the result. A `refusal` explains why it cannot be sent. */
-function Form({ title, lead, action, isAllowed, form: { draft, change, discard }, send, refusal, children }) {
-  const [run, isBusy, failure] = useAction(async () => {
+/**
+ * A form whose `send` records the draft and returns the address of the result. A `refusal` explains why it cannot be sent.
+ *
+ * With `review`, the user first confirms a dry run of the request that `review.read` returns. A confirmed draft with an unknown
+ * outcome is sent again directly, because a dry run would apply it a second time.
+ */
+function Form({ title, lead, action, isAllowed, form: { draft, change, discard }, send, refusal, review, children }) {
+  const [reviewed, setReviewed] = useState(null);
+  const values = JSON.stringify({ ...draft, sent: undefined });
+  const isRetry = draft.sent === values;
+  const [run, isBusy, failure] = useAction(async (confirmed) => {
     try {
-      const address = await send();
+      const request = confirmed ?? review?.read();
+      const needsReview = review && !confirmed && !isRetry;
+      setReviewed(needsReview ? request : null);
+      if (needsReview) return;
+      change({ sent: values });
+      const address = await send(request);
       discard();
       go(address);
     } catch (problem) {
+      if (!isRetry && !isOutcomeUnknown(problem)) change({ sent: draft.sent });
       if (problem.body?.reason) change({ declinedId: draft.id });
       throw Object.assign(problem, { draftId: draft.id });
     }
@@ -125,8 +139,9 @@ function Form({ title, lead, action, isAllowed, form: { draft, change, discard }
       ${problem && html`<div class="wide"><${Failure} problem=${problem} isFinal=${isFinal} /></div>`}
       <p class="wide take-away">${isFinal
         ? html`<button key="renew" type="button" onClick=${renew}>Start a new attempt</button>`
-        : html`<button key="send" class="main" disabled=${isBusy || Boolean(refusal)}>${problem && !(problem instanceof InputError) && isOutcomeUnknown(problem) ? "Send again" : action}</button>`}</p>
-    </form>`;
+        : html`<button key="send" class="main" disabled=${isBusy || Boolean(refusal)}>${isRetry && !isBusy ? "Send again" : action}</button>`}</p>
+    </form>
+    ${reviewed && html`<${Confirmation} action=${review.actionOf(reviewed)} access=${review.access} onConfirm=${() => run(reviewed)} onClose=${() => setReviewed(null)} />`}`;
 }
 
 function Failure({ problem, isFinal }) {

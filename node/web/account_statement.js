@@ -6,7 +6,7 @@ import { addressOf, go } from "./router.js";
 import { Day, ErrorNote, QueryResult, Timestamp, Title, saveFile, useAction, useQuery } from "./components.js";
 import { statementCsv } from "./csv.js";
 import { accountPath, fetchFresh } from "./history.js";
-import { Money, negate, signOf, sumOf } from "./money.js";
+import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
 import { StatementProof } from "./page_proofs.js";
 import { BlockField, PeriodForm, PinNote, blockProblem, periodProblem, recentPeriods } from "./period.js";
 import { MAX_PRINTED_ROWS, Sheet, withHead } from "./statement.js";
@@ -87,11 +87,12 @@ function Body({ data, zone, unproved }) {
 function Summary({ data: { rows, next, currency, ...data } }) {
   const sum = (sign) => sumOf([data.opening_balance, negate(data.opening_balance), ...rows.map(({ amount }) => amount).filter((amount) => signOf(amount) === sign)]);
   const figures = [
-    ["Opening balance", data.opening_balance], !next && ["Money in", sum(1)], !next && ["Money out", sum(-1)],
+    ["Opening balance", data.opening_balance], !next && ["Debits", sum(-1)], !next && ["Credits", sum(1)],
     ["Closing balance", data.closing_balance], signOf(data.closing_held) > 0 && ["Of which on hold", data.closing_held],
   ];
   return html`<dl class="balances">${figures.filter(Boolean).map(([title, amount]) => html`
-    <div><dt>${title}</dt><dd><${Money} amount=${amount} currency=${currency} /></dd></div>`)}</dl>`;
+    <div><dt>${title}</dt><dd><${Money} amount=${amount} currency=${currency} /></dd></div>`)}</dl>
+    ${signOf(data.closing_balance) < 0 && html`<${SignNote} />`}`;
 }
 
 /** `unproved` lists for each row the fields that a verified proof does not bind. */

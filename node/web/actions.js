@@ -42,6 +42,11 @@ export function Actions({ actions, version, access, cluster, onRecorded }) {
       : html`<${ActionForm} action=${action} version=${version} access=${access} cluster=${cluster} sender=${sender} close=${close} />`)}<//>`}`;
 }
 
+/** The dialog of an action whose caller sends the operation. Cancel has the focus, so a repeated Enter confirms nothing. */
+export const Confirmation = ({ action, access, onConfirm, onClose }) => html`
+  <${Dialog} title=${action.label} onClose=${onClose}>${(close) => html`
+    <${ActionForm} action=${action} access=${access} sender=${{ confirm: onConfirm }} close=${close} />`}<//>`;
+
 /** Send confirmed operations. The `pending` operation is in the tab's storage under `key`. */
 function useSender(key, onRecorded) {
   const [last, setLast] = useState({});

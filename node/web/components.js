@@ -168,7 +168,7 @@ export const ErrorNote = ({ problem, retry }) => html`
 const repeatsFault = ({ message, faults }) => faults?.some(({ path, detail }) => message === `${path}: ${detail}`);
 
 function fieldName(path) {
-  return label(path.replace(/^(\$|path|query|header)\.?/, "").replace(/^payload\./, "")) || "Request";
+  return label(path.replace(/^(\$|path|query|header)\.?/, "").replace(/^(payload|operations\[0\]\.\w+)\./, "")) || "Request";
 }
 
 export const Loading = () => html`<p class="loading" role="status">Loading…</p>`;

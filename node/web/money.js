@@ -87,6 +87,10 @@ export function Money({ amount, currency, isChange = false }) {
   return html`<span class="money ${isCredit ? "credit" : ""} ${isLong ? "long" : ""}">${digits}${currency && html` <small>${currency}</small>`}</span>`;
 }
 
+/** Explains why a bank account with money has a negative balance. */
+export const SignNote = () => html`
+  <p class="soft sign-note screen-only">A debit lowers a balance. If deposits debit a bank account, its negative balance is money at the bank.</p>`;
+
 const roundedAmount = ({ amount }) => (typeof amount === "number" && DECIMAL.test(String(amount)) ? String(amount) : null);
 
 const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);

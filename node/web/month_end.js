@@ -11,7 +11,7 @@ import { PeriodLock } from "./period_lock.js";
 import { AccountTree, Progress, TREE_PATH, useTree } from "./tree.js";
 import { day, number } from "./format.js";
 
-const COLUMNS = [["opening", "Opening"], ["money_in", "Money in"], ["money_out", "Money out"], ["balance", "Closing"]];
+const COLUMNS = [["opening", "Opening"], ["money_out", "Debits"], ["money_in", "Credits"], ["balance", "Closing"]];
 const FIRST_DAY = "0001-01-01";
 const FILE_PAGE_ROWS = 1000;
 

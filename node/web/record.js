@@ -3,8 +3,9 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { fetchJson, readJson, writeJson } from "./api.js";
-import { BlockLink, Code, Facts, StatusIcon, Timestamp, Title, TransactionLink, ErrorNote, UserLink, useAction } from "./components.js";
+import { addressOf } from "./router.js";
+import { fetchJson, mayPay, readJson, writeJson } from "./api.js";
+import { BlockLink, Code, Facts, Note, Timestamp, Title, TransactionLink, ErrorNote, UserLink, useAction } from "./components.js";
 import { isOutcomeUnknown, newId, useDraft } from "./draft.js";
 import { number } from "./format.js";
 
@@ -31,11 +32,12 @@ export function RecordView({ access }) {
     send();
   };
   if (!access.may.includes("record")) return html`<${Title}>Record<//><p>Your token does not have the right to record transactions.</p>`;
-  if (receipt) return html`<${Receipt} receipt=${receipt} user=${draft.user.trim()} onNext=${begin} />`;
+  if (receipt) return html`<${Receipt} receipt=${receipt} user=${draft.user.trim()} access=${access} onNext=${begin} />`;
 
   return html`
     <${Title}>Record a transaction<//>
     <p class="lead">Recorded transactions cannot be changed or deleted. To correct a mistake, record another transaction.</p>
+    <${Note} tone="warn"><b>A record moves no money,</b> even if it has an amount. <${PaymentHint} access=${access} /><//>
     <div class="side-by-side"><form class="card record" onSubmit=${submit}>
       ${field("user", "User", { required: true, placeholder: "account-0282" })}
       ${field("kind", "Kind", { required: true, placeholder: "deposit", list: "kinds" })}
@@ -58,9 +60,12 @@ export function RecordView({ access }) {
     </section></div>`;
 }
 
-const Receipt = ({ receipt, user, onNext }) => html`
-  <section class="verdict good"><${StatusIcon} tone="good" /><div><${Title}>Recorded<//>
-    <p>The transaction is stored on a majority of the nodes.</p></div></section>
+const PaymentHint = ({ access }) => mayPay(access) && html`
+  To pay, use <a href=${addressOf("new-transfer")}>New transfer</a>. To refund, <a href=${addressOf("transfers")}>open the payment</a> and select Refund.`;
+
+const Receipt = ({ receipt, user, access, onNext }) => html`
+  <section class="verdict"><div><${Title}>Recorded. No money moved.<//>
+    <p>The record is stored on a majority of the nodes, and changes no account's balance. <${PaymentHint} access=${access} /></p></div></section>
   <section class="card"><h2>Receipt</h2><${Facts} rows=${[
     ["User", html`<${UserLink} user=${user} />`],
     ["Recorded", html`<${Timestamp} at=${receipt.timestamp} />`],

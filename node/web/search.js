@@ -9,24 +9,40 @@ const ID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const HASH = /^[0-9a-f]{64}$/i;
 export const INDEX = /^\d{1,18}$/;
 const MAX_NAMES = 8;
-const NO_MATCHES = { text: "", accounts: [], users: [], hasReference: false, id: null, isWhole: false };
+const NO_MATCHES = { text: "", accounts: [], users: [], references: [], id: null, isWhole: false };
+const SEPARATORS = ["-", "_", " ", ""];
 const PAUSE_MS = 150;
 
 export const isBlockNumber = (text, cluster) => INDEX.test(text) && Number(text) <= (cluster?.applied_index ?? Infinity);
 
+/** Return the results of `find(text)`, or else those of the other usual spellings. The node looks up references and ids only exactly. */
+export async function findSpellings(text, find) {
+  const exact = await find(text);
+  if (exact.length > 0) return exact;
+  const words = text.match(/[\p{L}\p{M}]+|\p{N}+/gu) ?? [];
+  // The separator of an amount is significant.
+  const joined = /\p{L}/u.test(text) ? SEPARATORS.map((separator) => words.join(separator)) : [];
+  const others = new Set([text, ...joined].flatMap((one) => [one.toUpperCase(), one.toLowerCase()]));
+  others.delete(text);
+  return (await Promise.all([...others].map(find))).flat();
+}
+
+/** Return the spellings of `text` that are references. A failed request finds nothing. */
+export const findReferences = (text) => findSpellings(text, (reference) => findTransfers({ reference, limit: 1 }).then((page) => page.transfers.map(() => reference), () => []));
+
 /** Return the search suggestions as `{kind, text, address}`, most likely first. */
-function suggestions(text, { accounts, users, hasReference, id, isWhole }, cluster) {
+function suggestions(text, { accounts, users, references, id, isWhole }, cluster) {
   const option = (kind, name, address = addressOf(kind.toLowerCase(), name)) => ({ kind, text: name, address });
-  const reference = option("Reference", text, addressOf("transfers", null, { reference: text }));
+  const referenced = references.map((reference) => option("Reference", reference, addressOf("transfers", null, { reference })));
   const names = [...accounts.map((name) => option("Account", name)), ...users.map((name) => option("User", name))];
-  const others = names.filter((name) => name.text !== text);
+  const others = [...referenced, ...names].filter((name) => name.text !== text);
   const isOnlyMatch = isWhole && others.length === 1 && !INDEX.test(text);
   const found = [
     ID.test(text) && option("Id", text, addressOf("transaction", text.toLowerCase())),
     HASH.test(text) && option("Block", text.toLowerCase()),
     ...names.filter((name) => name.text === text),
     id && option("Id", text, addressOf("transaction", id)),
-    hasReference && reference,
+    ...referenced.filter((one) => one.text === text),
     // Enter opens the only match. It must not guess among several, or after a search that has not seen all names.
     isOnlyMatch && others[0],
     option("Search", text),
@@ -105,17 +121,17 @@ export function Search({ cluster }) {
 }
 
 /**
- * Return the first accounts and users that match `text`, whether it is a reference, and its UUID if it is a text id.
+ * Return the first accounts, users and references that match `text`, and its UUID if it is a text id.
  *
  * A failed request finds nothing. One search for a part of a name covers only the first names, so a search by prefix complements it.
  */
 async function findMatches(text) {
   const list = (name, query) => fetchFresh(`api/v1/ledger/${name}`, { ...query, limit: MAX_NAMES }).catch(() => ({ [name]: [] }));
-  const [starting, containing, { users }, transfers, id] = await Promise.all([
+  const [starting, containing, { users }, references, id] = await Promise.all([
     list("accounts", { prefix: text }), list("accounts", { contains: text }), list("users", { prefix: text }),
-    findTransfers({ reference: text, limit: 1 }).then((page) => page.transfers, () => []),
+    findReferences(text),
     ID.test(text) ? null : fetchFresh(`api/v1/ledger/receipts/${encodeURIComponent(text)}`).then((found) => found.receipt?.id, (error) => error.body?.id),
   ]);
   const accounts = [...new Set([...starting.accounts, ...containing.accounts].map((one) => one.account))].slice(0, MAX_NAMES);
-  return { text, accounts, users: users.map((one) => one.user_id), hasReference: transfers.length > 0, id, isWhole: containing.next === null };
+  return { text, accounts, users: users.map((one) => one.user_id), references, id, isWhole: containing.next === null };
 }

@@ -8,7 +8,7 @@ import { AccountLink, ErrorNote, Title, useQuery } from "./components.js";
 import { fetchFresh, findTransfers, transferPath } from "./history.js";
 import { Money } from "./money.js";
 import { useScan } from "./scan.js";
-import { INDEX, isBlockNumber } from "./search.js";
+import { INDEX, findSpellings, isBlockNumber } from "./search.js";
 import { checkMetadata } from "./search_form.js";
 import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
 import { number } from "./format.js";
@@ -29,7 +29,7 @@ export const SearchView = ({ subject: text, clusterState: { cluster } }) => html
       ? html`<a href=${addressOf("block", Number(text))}>Block ${number(Number(text))}</a>`
       : html`<span class="soft">No block has this number. The newest block is ${number(cluster.applied_index)}.</span>`}</p></div></section>`}
   <section class="card" aria-label="What to try"><h2>What to try</h2>
-    <p>Enter the whole reference or id with its prefix, such as <code>order-${INDEX.test(text) ? text : 17}</code>. Letter case matters.</p>
+    <p>Enter the whole reference or id with its prefix, such as <code>order-${INDEX.test(text) ? text : 17}</code>. If it mixes upper and lower case, type it exactly.</p>
     <p>This page does not search dates or metadata. The search on the${" "}
       <a href=${addressOf("transfers", null, { memo: text })}>Transfers page</a> does.</p>
     <p><a href=${addressOf("user", text)}>Show the records of the user <bdi>${text}</bdi></a></p></section>`;
@@ -74,15 +74,19 @@ function Transfers({ text }) {
   const { data, problem, retry } = useQuery(`search ${text}`, async () => {
     // A text that is too long for a reference or an id gets 400.
     const orNothing = (error) => ([400, 404].includes(error.status) ? null : Promise.reject(error));
-    const [page, named] = await Promise.all([findTransfers({ reference: text, limit: PAGE_ROWS }).catch(orNothing), fetchFresh(transferPath(text)).catch(orNothing)]);
-    const rows = page?.transfers ?? [];
-    return { rows: named && !rows.some(({ id }) => id === named.id) ? [named, ...rows] : rows, next: page?.next };
+    let longReference = null;
+    const found = await findSpellings(text, async (reference) => {
+      const [page, named] = await Promise.all([findTransfers({ reference, limit: PAGE_ROWS }).catch(orNothing), fetchFresh(transferPath(reference)).catch(orNothing)]);
+      if (page?.next) longReference = reference;
+      return [named, ...(page?.transfers ?? [])].filter(Boolean);
+    });
+    return { rows: [...new Map(found.map((one) => [one.id, one])).values()], longReference };
   });
   if (problem) return html`<${ErrorNote} problem=${problem} retry=${retry} />`;
   return data && html`
     <section aria-label="References and ids"><div class="heading"><h2>References and ids</h2>
-      ${data.next && html`<a href=${addressOf("transfers", null, { reference: text })}>All transfers with this reference</a>`}</div>
+      ${data.longReference && html`<a href=${addressOf("transfers", null, { reference: data.longReference })}>All transfers with this reference</a>`}</div>
       <div class="panel">${data.rows.length > 0
         ? html`<${TransferTable} rows=${data.rows} />`
-        : html`<p class="rest soft no-match">No transfer has exactly this reference or id.</p>`}</div></section>`;
+        : html`<p class="rest soft no-match">No transfer has this reference or id.</p>`}</div></section>`;
 }

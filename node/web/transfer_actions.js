@@ -3,11 +3,11 @@
 import { html } from "./html.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { isInScope, mayPay } from "./api.js";
-import { AccountLink } from "./components.js";
+import { AccountLink, Facts } from "./components.js";
 import { Money, negate, showAmount, signOf, sumOf } from "./money.js";
 import { decimalsIn, negated, partOf, partiesOf, shareAmong, sideOf, totalsOf } from "./remainders.js";
 import { Totals } from "./transfers.js";
-import { zonedMoment } from "./format.js";
+import { day, zonedMoment } from "./format.js";
 
 const DEADLINES = [["3600", "In 1 hour"], ["86400", "In 1 day"], ["604800", "In 7 days"], ["2592000", "In 30 days"], ["31536000", "In 365 days"]];
 
@@ -29,6 +29,25 @@ export function transferActions(transfer, access, cluster) {
   if (transfer.status !== "held") return [];
   return [mayEnd && capture(transfer, isExact), covers(-1) && increase(transfer), mayEnd && release(transfer, isExact)].filter(Boolean);
 }
+
+/** The action that previews the request of the form for a new transfer. */
+export const newTransfer = (request) => ({
+  label: "Review the transfer",
+  fields: () => html`<${Facts} rows=${[
+    ["Booking date", request.date ? day(request.date) : "Today in UTC"],
+    ["Memo", request.memo && html`<bdi>${request.memo}</bdi>`],
+    ["Reference", request.reference && html`<bdi>${request.reference}</bdi>`],
+  ]} />`,
+  plan: () => ({
+    operation: { transfer: request },
+    summary: `${request.hold_s ? "Hold" : "Transfer"} ${showAmount(request.amount, request.currency)} ${request.currency}`,
+    signers: [],
+    effect: ({ postings }) => (request.hold_s
+      ? html`<${Changes} title="Available" postings=${sideOf(postings, -1).map((one) => ({ ...one, balance: null }))} />
+        <p>No balance changes. The money is on hold for <bdi>${request.to}</bdi> until ${zonedMoment(deadlineAfter(request.hold_s))}.</p>`
+      : html`<${Changes} postings=${postings} />`),
+  }),
+});
 
 const refund = (payment, isExact) => ({
   label: "Refund",

@@ -5,6 +5,7 @@ import { addressOf, go } from "./router.js";
 import { NewButtons } from "./new_buttons.js";
 import { Freshness, PageLink, QueryResult, Title, useQuery } from "./components.js";
 import { fetchFresh, findTransfers } from "./history.js";
+import { findReferences } from "./search.js";
 import { SearchForm, searchIn } from "./search_form.js";
 import { SearchResults, TRANSFER_SEARCH } from "./transfer_search.js";
 import { ACTIVITY_PATH, TransferTable } from "./transfers.js";
@@ -16,9 +17,11 @@ export function TransfersView({ filters, access }) {
   const { reference, outcome = "" } = filters;
   const search = reference ? {} : searchIn(filters, TRANSFER_SEARCH);
   const address = addressOf("transfers", null, { outcome, ...search });
-  const find = (event) => {
+  const find = async (event) => {
     event.preventDefault();
-    go(addressOf("transfers", null, { reference: new FormData(event.target).get("reference").trim() }));
+    const text = new FormData(event.target).get("reference").trim();
+    const found = text ? await findReferences(text) : [];
+    go(found.length > 1 ? addressOf("search", text) : addressOf("transfers", null, { reference: found[0] ?? text }));
   };
   return html`
     <div class="heading"><${Title} kind=${reference && "Transfers with the reference"}><bdi>${reference ?? "Transfers"}</bdi><//><${NewButtons} access=${access} /></div>

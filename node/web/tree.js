@@ -6,7 +6,7 @@ import { addressOf } from "./router.js";
 import { AccountTags } from "./account_actions.js";
 import { ErrorNote, Loading, useLiveQuery, useQuery } from "./components.js";
 import { fetchFresh } from "./history.js";
-import { Money, negate, signOf, sumOf } from "./money.js";
+import { Money, SignNote, negate, signOf, sumOf } from "./money.js";
 import { count, number } from "./format.js";
 
 export const TREE_PATH = "api/v1/ledger/account-tree";
@@ -82,6 +82,7 @@ export function AccountTree({ root, columns, isBrief = false, linkOf = (name) =>
       ${cells([row.own])}</tr>`;
   };
   return html`
+    ${found.data.lines.some(({ row }) => row?.sums.some(({ balance }) => signOf(balance) < 0)) && html`<${SignNote} />`}
     <table class="tree ${columns.length > BALANCE_COLUMNS.length ? "wide" : ""}">
       <thead><tr><th scope="col">Account</th>${columns.map(([field, title]) => html`<th scope="col" class="n ${field}">${title}</th>`)}</tr></thead>
       <tbody>${found.data.lines.map(line)}</tbody>

@@ -259,21 +259,65 @@ def test_signers_and_keys_are_shown_and_verified(page, books):
         expect(page.get_by_text("The proof is invalid")).to_be_visible()
     visit(page, books, "new-transfer?from=vault&currency=EUR")
     expect(page.get_by_text("vault requires 2 signatures for a debit")).to_be_visible()
-    expect(page.get_by_role("button", name="Transfer", exact=True)).to_be_disabled()
+    expect(page.get_by_role("button", name="Review")).to_be_disabled()
     page.get_by_label("From", exact=True).fill(ada)
-    expect(page.get_by_role("button", name="Transfer", exact=True)).to_be_enabled()
+    expect(page.get_by_role("button", name="Review")).to_be_enabled()
+
+
+def test_enter_only_previews_a_transfer(page, books):
+    bank, ada, _ = books.run(books.open())
+    visit(page, books, f"new-transfer?from={bank}&currency=EUR", token="pay")
+    page.get_by_label("Memo").fill(MARKUP)
+    type_in(page, "To", ada, "450000")
+    expect(page.get_by_role("button", name="Transfer 450,000.00 EUR")).to_be_enabled()
+    for text in ("New balance 450,100.00", MARKUP):
+        expect(page.get_by_role("dialog")).to_contain_text(text)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    page.get_by_label("Amount").fill("45")
+    page.get_by_label("Hold the money").select_option("For 1 day")
+    page.get_by_role("button", name="Review").click()
+    expect(page.get_by_role("dialog")).to_contain_text(f"on hold for {ada}")
+    page.get_by_role("button", name="Hold 45.00 EUR").click()
+    expect(page).to_have_url(re.compile("#transfer/"))
+    account = books.run(books.node.account(bank))
+    assert (-100, 45) == (account.balance, account.held)
+
+
+def test_a_bank_account_shows_debits_and_explains_its_sign(page, books):
+    bank, ada, _ = books.run(books.open())
+    for address, text in (
+        (f"account/{bank}", "Debit balance"),
+        (f"account-statement/{bank}", "Debits\u2212100.00 EURCredits0.00 EUR"),
+        ("month-end?to=2999-12-31", "DebitsCredits"),
+    ):
+        visit(page, books, address)
+        expect(page.get_by_role("main")).to_contain_text(text)
+        expect(page.get_by_text("money at the bank")).to_be_visible()
+    visit(page, books, f"account/{ada}")
+    expect(page.get_by_role("heading", name="Balance", exact=True)).to_be_visible()
+    expect(page.get_by_text("money at the bank")).to_be_hidden()
+
+
+def confirm_after_a_withdrawal(page, books, ada, shop):
+    """Confirm a transfer of all 100.00 after another client has spent 1.00."""
+    button = page.get_by_role("button", name="Transfer 100.00 EUR")
+    expect(button).to_be_enabled()
+    books.run(books.node.transfer(ada, shop, "1", "EUR"))
+    button.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("Declined: insufficient funds")
 
 
 def test_forms_record_once_and_work_with_the_keyboard(page, books):
-    _, ada, _ = books.run(books.open())
+    _, ada, shop = books.run(books.open())
     visit(page, books, "open-account")
     type_in(page, "Name", "typed", "eur")
     expect(page.get_by_role("heading", level=1)).to_have_text("Accounttyped")
     visit(page, books, f"new-transfer?from={ada}&currency=EUR")
     expect(page.get_by_text("100.00 EUR available")).to_be_visible()
-    type_in(page, "To", "typed", "500")
-    expect(page.get_by_role("alert")).to_contain_text("Declined: insufficient funds")
-    page.get_by_label("Amount").fill("10")
+    type_in(page, "To", "typed", "100")
+    confirm_after_a_withdrawal(page, books, ada, shop)
+    page.get_by_label("Amount").fill("99")  # A second dry run would decline this amount.
     page.get_by_role("button", name="Start a new attempt").press("Enter")
 
     def lose(route):
@@ -281,40 +325,48 @@ def test_forms_record_once_and_work_with_the_keyboard(page, books):
         route.abort()
 
     page.route("**/ledger/transfers", lose)
-    page.get_by_role("button", name="Transfer", exact=True).dblclick()
+    page.get_by_role("button", name="Review").click()
+    page.get_by_role("button", name="Transfer 99.00 EUR").dblclick()
     expect(page.get_by_text("It is safe to send it again")).to_be_visible()
     page.unroute_all(behavior="wait")
     page.reload()
-    page.get_by_role("button", name="Transfer", exact=True).dblclick()
+    page.get_by_role("button", name="Send again").dblclick()
     expect(page).to_have_url(re.compile("#transfer/"))
-    assert "10.00" == str(books.run(books.node.account("typed")).balance)
+    assert "99.00" == str(books.run(books.node.account("typed")).balance)
 
 
 def test_form_that_is_opened_after_a_decline_starts_a_new_attempt(page, books):
     _, ada, shop = books.run(books.open())
     visit(page, books, f"new-transfer?from={ada}&currency=EUR")
     expect(page.get_by_text("100.00 EUR available")).to_be_visible()
-    type_in(page, "To", shop, "500")
-    expect(page.get_by_role("alert")).to_contain_text("Declined: insufficient funds")
+    type_in(page, "To", shop, "100")
+    confirm_after_a_withdrawal(page, books, ada, shop)
     page.reload()
-    expect(page.get_by_text("100.00 EUR available")).to_be_visible()
+    expect(page.get_by_text("99.00 EUR available")).to_be_visible()
+    page.get_by_role("button", name="Review").click()
+    expect(page.get_by_role("dialog")).to_contain_text("This would be declined")
+    expect(page.get_by_role("button", name="Transfer 100.00 EUR")).to_be_disabled()
+    page.get_by_role("button", name="Cancel").click()
     page.get_by_label("Amount").fill("10")
     page.keyboard.press("Enter")
+    page.get_by_role("button", name="Transfer 10.00 EUR").click()
     expect(page).to_have_url(re.compile("#transfer/"))
-    assert "10.00" == str(books.run(books.node.account(shop)).balance)
+    assert "11.00" == str(books.run(books.node.account(shop)).balance)
 
 
 def test_form_refuses_a_thousands_separator_and_reports_an_error_once(page, books):
     _, ada, shop = books.run(books.open())
-    visit(page, books, f"new-transfer?from={ada}&currency=EUR")
+    visit(page, books, f"new-transfer?from={ada}&currency=EUR", token="ada")
     expect(page.get_by_text("100.00 EUR available")).to_be_visible()
     type_in(page, "To", shop, "1.250")
     expect(page.get_by_role("alert")).to_have_text("“1.250” is ambiguous. Enter 1250 or 1.25.")
     page.get_by_label("Amount").fill("-1")
-    page.get_by_role("button", name="Transfer", exact=True).click()
+    page.get_by_role("button", name="Review").click()
     expect(page.get_by_role("alert")).to_have_text(re.compile(r"^\s*Amount: "))
+    page.get_by_role("button", name="Cancel").click()
     page.get_by_label("Amount").fill("12,50")
     page.keyboard.press("Enter")
+    page.get_by_role("button", name="Transfer 12.50 EUR").click()
     expect(page).to_have_url(re.compile("#transfer/"))
     assert "12.50" == str(books.run(books.node.account(shop)).balance)
 

@@ -89,6 +89,25 @@ def test_search_by_amount_reads_a_bounded_number_of_entries(page, books):
     expect(found).to_contain_text("Found 1 match among 1 entry in this period.")
 
 
+def test_search_finds_other_spellings_and_prefers_the_exact_spelling(page, books):
+    bank, name = books.run(books.open())[0], "buyers:saltmarsh-bistro"
+    books.run(books.node.open_account(name, currency="EUR"))
+    for memo, reference in (("Beans", "ORD-1001"), ("Milk", "INV-7"), ("Flour", "inv_7")):
+        terms = {"memo": memo, "reference": reference, "id": f"{memo.lower()}-1"}
+        books.run(books.node.transfer(bank, name, "1", "EUR", **terms))
+    visit(page, books, "accounts")
+    cases = {text: ["Beans"] for text in ("ord-1001", "ORD 1001", "Ord1001", "Beans 1")}
+    for text, memos in (cases | {"inv_7": ["Flour"], "Inv 7": ["Milk", "Flour"]}).items():
+        search(page, "Saltmarsh Bistro")
+        expect(page.get_by_role("heading", level=1)).to_contain_text(name)
+        search(page, text)
+        expect(page.locator(".transfers .what a")).to_have_text(memos)
+    visit(page, books, "transfers")
+    page.get_by_role("searchbox", name="Reference").fill("ord 1001")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("ORD-1001")
+
+
 def test_search_for_a_number_reports_what_was_searched(page, books):
     books.run(books.open())
     visit(page, books, "accounts")

@@ -38,7 +38,7 @@ def test_month_is_locked_once_and_its_reports_are_issued_again(page, books, tmp_
     index = books.run(node.transfer("=shop", "=shop:tips", "7", "EUR", date="2020-03-31")).index
     visit(page, books, MARCH)
     own = page.get_by_role("row", name="own balance")
-    expect(own.locator(".n")).to_have_text(["100.00 EUR", "\u2013", "7.00 EUR", "93.00 EUR"])
+    expect(own.locator(".n")).to_have_text(["100.00 EUR", "7.00 EUR", "\u2013", "93.00 EUR"])
     balance = download(page)
     own.get_by_role("link").click()
     expect(page.get_by_text("Opening balance").first).to_be_visible()
@@ -90,7 +90,8 @@ def test_form_questions_a_far_booking_date(page, books):
     expect(question).to_be_visible()
     assert not page.locator("form.record").evaluate("(form) => form.checkValidity()")
     question.check()
-    page.get_by_role("button", name="Transfer", exact=True).click()
+    page.get_by_role("button", name="Review").click()
+    page.get_by_role("button", name="Transfer 1.00 EUR").click()
     page.wait_for_url("**/#transfer/*")
 
 

@@ -48,6 +48,7 @@ def test_a_form_records_and_gives_a_receipt(page, cluster):
     page.goto(cluster.url("node3") + "/#record")
     for name, text in (("User", "form"), ("Kind", "deposit"), ("Amount", "1.50"), ("Memo", "tea")):
         page.get_by_label(name, exact=True).fill(text)
+    expect(page.get_by_text("A record moves no money")).to_be_visible()
     lost = []
 
     def lose(route):
@@ -60,6 +61,7 @@ def test_a_form_records_and_gives_a_receipt(page, cluster):
     page.unroute("**/api/v1/ledger/transactions")
     page.get_by_role("button", name="Send again").click()
     expect(page.get_by_role("heading", name="Receipt")).to_be_visible()
+    expect(page.locator(".verdict:not(.good)")).to_contain_text("No money moved")
     expect(page.get_by_text(lost[0]["id"])).to_be_visible()
     with Ledger(cluster.urls) as ledger:
         assert [{"amount": "1.50", "memo": "tea"}] == [

@@ -66,7 +66,7 @@ export interface AccountsQuery {
   prefix?: string;
   /** Only accounts that match this pattern, such as `*:wallet`. `*` is one segment of a name, and a final `:**` is an account with all its children. A page can be empty although `next` is set */
   match?: string;
-  /** Only accounts whose name contains this text, ignoring case and accents. A page can be empty although `next` is set */
+  /** Only accounts whose name contains this text, ignoring case and accents. A space also matches `-`, `_`, `.` and `:`. A page can be empty although `next` is set */
   contains?: string;
   /** Only accounts with at least this balance, which may be negative */
   min_balance?: string;
@@ -864,7 +864,7 @@ export interface TrialBalanceQuery {
   prefix?: string;
   /** Only accounts that match this pattern, such as `*:wallet`. `*` is one segment of a name, and a final `:**` is an account with all its children. A page can be empty although `next` is set */
   match?: string;
-  /** Only accounts whose name contains this text, ignoring case and accents. A page can be empty although `next` is set */
+  /** Only accounts whose name contains this text, ignoring case and accents. A space also matches `-`, `_`, `.` and `:`. A page can be empty although `next` is set */
   contains?: string;
   /** The maximum number of items */
   limit?: number;
