@@ -422,7 +422,7 @@ def _change(
 
 def _differing_terms(account: Account, terms: dict[str, Any]) -> list[str]:
     """Return the terms of an update that an account does not have, as after a replay."""
-    wanted = {name: terms[name] for name in ("frozen", "closed") if name in terms}
+    wanted: dict[str, object] = {n: terms[n] for n in ("frozen", "closed") if n in terms}
     wanted |= {n: terms[n] and Decimal(terms[n]) for n in ("floor", "ceiling") if n in terms}
     wanted |= {name: terms[name] for name in ("threshold", "metadata") if terms.get(name)}
     names = [name for name, value in wanted.items() if getattr(account, name) != value]
