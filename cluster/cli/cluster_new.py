@@ -279,7 +279,7 @@ def renew(
     replace: Annotated[
         bool,
         typer.Option(
-            "--replace", help="With --copy-to: also replace certificates that ca.crt cannot verify."
+            "--replace", help="With --copy-to: also replace certificates of another CA or host."
         ),
     ] = False,
     as_json: JsonOption = False,

@@ -58,6 +58,7 @@ class CertificateCopy:
 
     def refuse_outdated(self, *, sets_names: bool) -> None:
         """Raise CommandError if a new certificate would cut off clients that connect today."""
+        members = member_files(self._directory)
         for name, one in self._installed.items():
             if one.certificate is None:
                 continue
@@ -70,7 +71,16 @@ class CertificateCopy:
                     ExitCode.ALREADY_THERE,
                 )
             kept = certified_hosts(self._directory / name / CERTIFICATE_FILE)
-            lost = [host for host in certified_hosts(one.certificate)[1:] if host not in kept]
+            hosts = certified_hosts(one.certificate)
+            new_host = split_address(members[self._directory / name].http)[0]
+            if hosts and hosts[0] not in {*kept, new_host}:
+                raise CommandError(
+                    f"{one.target} is valid for {hosts[0]}, but its new certificate would be for "
+                    f"{new_host}. Nothing was changed. Use the current cluster directory, or pass "
+                    f"--replace if clients reach {name} at {new_host}",
+                    ExitCode.ALREADY_THERE,
+                )
+            lost = [host for host in hosts[1:] if host not in kept]
             if lost and not sets_names:
                 raise CommandError(
                     f"{one.target} is also valid for {', '.join(lost)}, but its new certificate "

@@ -78,3 +78,15 @@ def test_failed_node_stops_no_other_node_and_a_foreign_ca_file_is_kept():
     assert "the copy to node1 (" in renew("ada").error
     assert Path("ada/node2/tls.pem").read_text() == Path("machines/node2/tls.pem").read_text()
     assert foreign == Path("machines/node2/ca.crt").read_text()
+
+
+def test_older_directory_does_not_revert_a_changed_host():
+    member, installed = Path("ada/node1/member.json"), Path("machines/node1/tls.pem")
+    member.write_text(member.read_text().replace("127.0.0.1:3", "localhost:3"))
+    assert (0, ["localhost"]) == (renew("ada").code, certified_hosts(installed))
+    before = files()
+    for options in ((), ("--tls-san", "ledger.example")):
+        refused = renew("bob", *options)
+        assert (ExitCode.ALREADY_THERE, before) == (refused.code, files())
+    shutil.copy(member, "bob/node1")
+    assert (0, ["localhost"]) == (renew("bob").code, certified_hosts(installed))
