@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -12,7 +13,7 @@ from bitnexus.cluster.cli.files import naming, read_genesis, reading
 from bitnexus.cluster.cli.output import warn
 from bitnexus.cluster.new.directories import ACCESS_FILE, CLIENT_SCRIPT
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.config import GENESIS_FILE
+from bitnexus.node.config import GENESIS_FILE, ConfigError
 from bitnexus.node.keys.access import clients_digest, parse_clients, revocations, revoke
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.system.files.staged import write_atomically
@@ -85,6 +86,19 @@ def update_restored_access(config: NodeConfig) -> None:
         text = read_text(current)
     text = revoke(text, revocations(text) | revocations(before), current)
     with naming(own):
+        _save_other_clients(own, before, text)
         write_atomically(own, text)
     if changes := describe_changes(before, text):
         warn(f"{own} now has the tokens of {current}: {'; '.join(changes)}")
+
+
+def _save_other_clients(file: Path, before: str, after: str) -> None:
+    """Keep a copy of an access file that may be the only record of a valid token."""
+    with suppress(ConfigError):
+        before = revoke(before, revocations(after), file)
+        if parse_clients(before, file).keys() <= parse_clients(after, file).keys():
+            return
+    saved = file.with_name(f"{file.name}.old")
+    saved.touch(mode=0o600)  # `write_atomically` keeps the mode
+    write_atomically(saved, before)
+    warn(f"{file} had tokens that the cluster directory lacks, and was saved as {saved.name}")

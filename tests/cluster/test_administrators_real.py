@@ -84,7 +84,11 @@ def test_restore_with_a_members_key_uses_the_current_tokens(tokens):
     assert "lists no revoked token" in command(f"{recover} elsewhere --yes").stderr
     command(f"{recover} ada/node1")
     assert ["administrator"] == names("ada/node1")
-    assert "removed administrator; added ops" in command(f"{recover} ada/node1 --yes").stderr
+    command("token new shop --may pay --file ada/node1/access.toml")
+    changes = command(f"{recover} ada/node1 --yes").stderr
+    assert "removed administrator; removed shop; added ops" in changes
+    saved = load_clients(Path("ada/node1/access.toml.old"))
+    assert ["shop"] == [client.name for client in saved.values()]
     with running("ada/node1"):
         command("member list", token=personal)
         command("member list", ExitCode.NOT_ALLOWED, token=shared)
