@@ -22,10 +22,12 @@ from bitnexus.node.keys.access import (
     format_time,
     load_clients,
     remove_client,
+    revocations,
 )
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.client_keys import key_text
 from bitnexus.node.protocol.rights import Right
+from bitnexus.node.system.files.text import read_text
 
 token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
 
@@ -138,9 +140,15 @@ def new(
 def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption = False) -> None:
     """List the clients in the access file, with their rights, users and expiry."""
     with naming(file, code=ExitCode.CONFIG):
-        clients = list(load_clients(file).values())
+        clients = load_clients(file)
+        revoked = revocations(read_text(file) if file.is_file() else "")  # a pipe is read once
     documents, rows = [], []
-    for client in clients:
+    for digest, client in clients.items():
+        if digest in revoked:
+            warn(
+                f"{file} still lists the revoked token of {client.name}, which a node with this "
+                f"file accepts. Run `bitnexus token remove {client.name}` without --copy-to"
+            )
         may = [right for right in Right if right in client.may]
         users = None if client.users is None else client.users.patterns
         expires = None if client.expires is None else format_time(client.expires)

@@ -45,6 +45,7 @@ def test_older_file_keeps_and_completes_a_revocation(line, expected, reached):
     assert (0, [expected] * 2) == (result.code, list(map(names, NODES)))
     assert "the revoked token of till" in result.stderr
     assert 1 == len(revocations(Path("bob").read_text()))
+    assert "the revoked token of till" in token("bob", "list", to=()).stderr
 
 
 def test_removal_changes_no_other_client():
