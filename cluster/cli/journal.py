@@ -69,6 +69,9 @@ def journal(
             with naming(file), file.open(encoding="utf-8", errors="replace") as lines:
                 if not authors.add(lines):
                     warn(f"{file} has no audit line of a write. A log must be uncompressed UTF-8")
+            if authors.dropped_lines:
+                dropped = counted(authors.dropped_lines, "line")
+                warn(f"the node dropped {dropped} of {file}, so some authors may be missing")
         found = nodes.call(work)
     if output is not None:
         text = f"{counted(found['transfers'], 'transfer')}, {counted(found['accounts'], 'account')}"

@@ -10,7 +10,7 @@ import sqlite3
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
 _WRITE: Final = re.compile(
     r"[^=]*timestamp=(\S+) level=info logger=audit event=write_(\w+) client=([\w-]+) "
@@ -18,6 +18,9 @@ _WRITE: Final = re.compile(
 )
 """An audit line after a collector's prefix. The prefix has no `=`, so that a client's text in
 another log line cannot pass as an audit line."""
+_GAP: Final = re.compile(
+    r"[^=]*timestamp=\S+ level=warning logger=log event=log_lines_dropped count=([0-9]{1,18})"
+)
 _AUTHORS: Final = """
 SELECT client, max(event = 'made' AND block = ?),
     sum(event = 'asked') > sum(event NOT IN ('asked', 'unknown'))
@@ -29,13 +32,16 @@ class Authors:
     """The logged writes of any number of log files, which may overlap."""
 
     def __init__(self) -> None:
+        self.dropped_lines = 0
+        """The number of lines that the last added log reports as dropped."""
         self._writes = sqlite3.connect("")  # a temporary file
         self._writes.execute("CREATE TABLE writes (time, event, client, id, block INTEGER)")
         self._writes.execute("CREATE INDEX by_id ON writes (id)")
 
     def add(self, lines: Iterable[str]) -> int:
         """Add the lines of a node's log, and return the number of lines about writes."""
-        rows = (found.groups() for found in map(_WRITE.match, lines) if found)
+        self.dropped_lines = 0
+        rows = self._parse(lines)
         return self._writes.executemany("INSERT INTO writes VALUES (?, ?, ?, ?, ?)", rows).rowcount
 
     def tags(self, transfer: str, index: int) -> list[tuple[str, str]]:
@@ -52,3 +58,10 @@ class Authors:
     def close(self) -> None:
         """Delete the temporary database."""
         self._writes.close()
+
+    def _parse(self, lines: Iterable[str]) -> Iterator[tuple[str | None, ...]]:
+        for line in lines:
+            if write := _WRITE.match(line):
+                yield write.groups()
+            elif gap := _GAP.match(line):
+                self.dropped_lines += int(gap[1])

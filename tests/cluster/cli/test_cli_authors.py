@@ -28,3 +28,9 @@ def test_commands_and_imports_have_an_author(command, served, node_log, monkeypa
     authors = re.findall(r"(?m)\* \(.*?(?: author: (\w+))?$", result.stdout)
     assert ["admin", "", "pay", "teller", "ada", "shop"] == authors
     assert "rows.csv has no audit line" in result.stderr
+
+
+def test_gap_in_a_log_is_reported(command, tmp_path):
+    gap = "timestamp=2026-01-02T03:04:05Z level=warning logger=log event=log_lines_dropped count=7"
+    (tmp_path / "log").write_text(f'{gap}\nhost bitnexus[1]: {gap}\nevent=other text="{gap}"\n')
+    assert "dropped 14 lines" in command(f"journal --audit-log {tmp_path}/log").stderr
