@@ -6,20 +6,24 @@ import asyncio
 import json
 import sys
 from contextlib import nullcontext
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.cli.far_dates import question_dates
 from bitnexus.cluster.cli.files import reading
 from bitnexus.cluster.cli.node_options import with_options
-from bitnexus.cluster.cli.output import counted, print_line, print_table, write_json
+from bitnexus.cluster.cli.output import counted, print_line, print_table, warn, write_json
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
 from bitnexus.node.api.operation_decoder import read_operations
 from bitnexus.node.client.errors import BatchError, LedgerClientError
 from bitnexus.node.process.errors import CommandError, ExitCode, command_error
+from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.problem_kinds import ProblemError
 
 if TYPE_CHECKING:
@@ -75,7 +79,27 @@ def operations_command(
 
     if nodes.prepare is not None:
         nodes.save(nodes.call(lambda ledger: ledger.prepare(listed(ledger))))
-    print_results(nodes.call(submit), nodes, is_dry_run=is_dry_run)
+    sent = datetime.now(UTC)
+    results = nodes.call(submit)
+    if not is_dry_run:
+        warn_of_outdated(results, nodes, sent)
+    print_results(results, nodes, is_dry_run=is_dry_run)
+
+
+def warn_of_outdated(results: Sequence[object], nodes: ClientOptions, sent: datetime) -> None:
+    """Warn about each transfer from before `sent` whose status has changed, as in a replay."""
+    transfers = (one for one in results if isinstance(one, Transfer))
+    earlier = [one for one in transfers if datetime.fromisoformat(one.timestamp) < sent]
+
+    async def check(ledger: LedgerClient, result: Transfer) -> None:
+        if (status := (await ledger.get_transfer(result.id)).status) != result.status:
+            warn(f"{result.id} was recorded by an earlier request, and its status is now {status}")
+
+    try:
+        if earlier:
+            nodes.call(lambda ledger: for_each(earlier, partial(check, ledger)))
+    except CommandError as error:  # The operations are recorded, so the command must not fail.
+        warn(f"the results appear to be from an earlier request, and may be outdated: {error}")
 
 
 def print_results(

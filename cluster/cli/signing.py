@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -13,7 +14,7 @@ from bitnexus.cluster.cli.files import naming, reading, write_new
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.ledger import print_receipt
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
-from bitnexus.cluster.cli.operations import print_results
+from bitnexus.cluster.cli.operations import print_results, warn_of_outdated
 from bitnexus.cluster.cli.output import print_result
 from bitnexus.cluster.cli.periods import print_lock
 from bitnexus.cluster.cli.transfers import print_recorded
@@ -120,9 +121,10 @@ def submit_prepared(files: PreparedFiles, *, nodes: SigningOptions) -> None:
 
     If an account needs more signatures, nothing is sent, so the file remains usable.
     """
-    prepared = _read(files)
+    prepared, sent = _read(files), datetime.now(UTC)
     result = nodes.call(lambda ledger: ledger.submit_prepared(prepared))
     if isinstance(result, list):
+        warn_of_outdated(result, nodes, sent)
         print_results(result, nodes)
     elif isinstance(result, Transfer):
         print_recorded(result, nodes)

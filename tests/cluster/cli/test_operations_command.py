@@ -67,3 +67,15 @@ def test_a_group_is_prepared_signed_and_submitted(command, order, tmp_path):
     assert balance() == 0
     assert command(f"prepared submit {prepared}").stdout.count("posted") == 2
     assert balance() == 3
+
+
+def test_a_replayed_batch_warns_that_its_hold_has_ended(served, command, tmp_path):
+    _, ada, shop = served.open()
+    hold = {"id": ada, "from": ada, "to": shop, "amount": "5", "currency": "EUR", "hold_s": 600}
+    file = tmp_path / "batch.json"
+    file.write_text(json.dumps({"atomic": False, "operations": [{"transfer": hold}]}))
+    line = f"operations {file}"
+    assert ["", ""] == [command(line, token=token).stderr for token in ("pay", "admin")]
+    command(f"void {ada}")
+    assert "its status is now voided" in command(line).stderr
+    assert "may be outdated" in command(line, token="pay").stderr
