@@ -123,7 +123,7 @@ class ManualBookings:
             "--id": str(uuid5(NAMESPACE_OID, f"{purpose} {line.key} {self._page.account}")),
         }
         words = [f"--posting {one}" for one in postings]
-        words += (f"{name} {shlex.quote(value)}" for name, value in options.items() if value)
+        words += (f"{name} {_argument(value)}" for name, value in options.items() if value)
         return f"bitnexus transfer {' '.join(words)}"
 
     def _posting(self, account: str, amount: Decimal) -> str:
@@ -137,3 +137,8 @@ class ManualBookings:
         """Return the fee that needs its own posting. A line that is only a fee needs none."""
         is_only_fee = line.fee.scaleb(self._page.decimals, EXACT) == -line.amount
         return Decimal(0) if is_only_fee else line.fee
+
+
+def _argument(text: str) -> str:
+    """Quote text for a shell. An unprintable character would be recorded as its escape sequence."""
+    return shlex.quote("".join(char if char.isprintable() else " " for char in text))

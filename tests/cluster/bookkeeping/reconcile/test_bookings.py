@@ -284,7 +284,7 @@ def test_a_line_with_a_fee_is_booked_gross_also_in_the_next_month(bank, flag, si
 
 
 def test_a_line_of_a_locked_month_is_booked_in_the_open_month(bank, request):
-    memo = "O'Neil $(echo x) `echo y` $HOME"
+    memo = "O'Neil $(echo x) `echo y`\u00a0$HOME"
     bank.lines += [("03-31", 640, memo), ("04-01", -4, "Fee")]
     bank.report(CLOSE, DIFFERS)
     Path("last.json").rename("march.json")
@@ -297,7 +297,7 @@ def test_a_line_of_a_locked_month_is_booked_in_the_open_month(bank, request):
     assert "through 2026-03-31 are locked" in result.stderr
     assert "1 recorded" in bank.command(f"import new.csv --account {bank.name} --from book").stdout
     booked = run_printed(bank, result)
-    assert ("2026-04-01", memo) == (booked["date"], booked["memo"])
+    assert ("2026-04-01", memo.replace("\u00a0", " ")) == (booked["date"], booked["memo"])
     assert {bank.name: -640, bank.other: 640} == postings(booked)
     assert "write `accept`" in bank.run(april, DIFFERS).stderr
     bank.report(april, DIFFERS)
