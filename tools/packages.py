@@ -335,11 +335,14 @@ def check_aarch64(sources: Sources, directory: Path) -> None:
     locks = ("-r", "requirements.lock", "-r", "tools/requirements-test.lock")
     uv = (sources.tools / "uv", "pip", "install", "--python", sys.executable, *target, *foreign)
     run(*uv, "--no-deps", *locks, wheel, directory=sources.repository)
-    qemu = ("qemu-aarch64", "-L", "/usr/aarch64-linux-gnu", python)
+    # The script becomes `sys.executable`, so that child processes are emulated too.
+    qemu = python.with_name("emulated-python")
+    qemu.write_text(f'#!/bin/sh\nexec qemu-aarch64 -L /usr/aarch64-linux-gnu -0 "$0" {python} "$@"')
+    qemu.chmod(0o755)
     is_loaded = "from bitnexus.consensus.compiled import LIBRARY; assert LIBRARY"
-    run(*qemu, "-c", is_loaded, directory=sources.repository)
+    run(qemu, "-c", is_loaded, directory=sources.repository)
     tests = ("-m", "pytest", "-q", "--timeout=3600", *EQUIVALENCE_TESTS)
-    print(run(*qemu, *tests, directory=sources.repository), end="")
+    print(run(qemu, *tests, directory=sources.repository), end="")
 
 
 def check_application(sources: Sources, directory: Path) -> None:
