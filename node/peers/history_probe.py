@@ -87,6 +87,7 @@ def start_request(request: Callable[[], _Result]) -> asyncio.Future[_Result | No
     """Run a request on a daemon thread, because a name lookup cannot be interrupted."""
     loop = asyncio.get_running_loop()
     done: asyncio.Future[_Result | None] = loop.create_future()
+    resolve = resolver(done)
 
     def work() -> None:
         result = None
@@ -94,7 +95,7 @@ def start_request(request: Callable[[], _Result]) -> asyncio.Future[_Result | No
             result = request()
         finally:
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(resolver(done), result)
+                loop.call_soon_threadsafe(resolve, result)
 
     try:
         threading.Thread(target=work, name="history probe", daemon=True).start()

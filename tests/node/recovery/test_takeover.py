@@ -8,6 +8,7 @@ from bitnexus.node.recovery import takeover
 from bitnexus.node.recovery.takeover import OLD_MEMBERS, Finding, decide
 from tests.node.recovery.two_sites import PAYMENT, POSTGRES, REPOSITORY, Model, World, link_sets
 
+pytestmark = pytest.mark.timeout(900)
 THOROUGH = pytest.mark.thorough
 
 
