@@ -18,7 +18,6 @@ from bitnexus.node.api.http.connection import HttpConnection
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.jobs import Job
 from bitnexus.node.api.http.server import HttpServer
-from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.request import ApiRequest
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.config import NodeConfig
@@ -36,7 +35,7 @@ pytestmark = [
     pytest.mark.parametrize("route", ROUTES, ids=lambda one: one.operation_id),
 ]
 
-HOLDERS = (HttpConnection, Job, ApiRequest, Submission, ProblemError, asyncio.CancelledError)
+HOLDERS = (HttpConnection, Job, ApiRequest, Submission, Exception, asyncio.CancelledError)
 ABSENT = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
 SUBJECTS = Subjects(
     *("c:n", "c:e", "c:n", [["c:n"]], "c:hold", ABSENT, ABSENT, "r", costly_ledger.DAY),
