@@ -22,8 +22,8 @@ class _Limit(NamedTuple):
 _LIMITS: Final = {
     # Memory is a sawtooth, because the transfer cache evicts a whole generation at once.
     "MiB": _Limit(max, 1.03, 3),
-    # The indexes keep their page tables up to 2 GiB. Those of the chain would add 65 KiB a minute.
-    "KiB": _Limit(median, 1, 0, 45),
+    # The indexes keep their page tables up to 2 GiB. With the chain, they grow 26 KiB a minute.
+    "KiB": _Limit(median, 1, 0, 16),
     "fds": _Limit(median, 1, 2),
     # A cost that is proportional to the chain's length grows by a factor of 5/3.
     "p50": _Limit(median, 1.3, 2),
