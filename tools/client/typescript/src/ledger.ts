@@ -103,6 +103,7 @@ export class Ledger {
     const call = this.#begin(callOptions);
     const errorAt = (position: number, error: unknown) => (dry_run ? call.identify(error) : trueError(error, ids[position], call)) as Error;
     const known = new Map<number, Result | Error>();
+    const rejections = new Map<number, Error>(); // converted after the call, because an overlapped attempt may still be open in `read`
     // Every attempt sends the whole batch, to keep its order. A rejection is therefore final only in the last response.
     const read = (results: api.OperationResult[]) => {
       const outcomes = results.map((result, position) =>
@@ -110,7 +111,7 @@ export class Ledger {
       const failures = outcomes.filter((outcome) => outcome instanceof Failure);
       for (const [position, outcome] of outcomes.entries()) {
         if (!(outcome instanceof Error) || outcome instanceof ConflictError) known.set(position, call.identify(outcome));
-        else if (failures.length === 0) known.set(position, errorAt(position, outcome));
+        else if (failures.length === 0) rejections.set(position, outcome);
       }
       if (failures.length > 0) throw Object.assign(failures[0], { mayBeRecorded: failures.some((one) => one.mayBeRecorded) });
     };
@@ -118,7 +119,7 @@ export class Ledger {
       if (known.size === 0 && (dry_run || !call.mayBeRecorded)) throw error;
       return error instanceof Error ? error : new Error(String(error)); // a signal's reason can be any value
     });
-    const outcomes = ids.map((_, position) => known.get(position) ?? errorAt(position, ending));
+    const outcomes = ids.map((_, position) => known.get(position) ?? errorAt(position, rejections.get(position) ?? ending));
     if (outcomes.some((outcome) => outcome instanceof Error)) throw call.identify(new BatchError(outcomes));
     return outcomes as Result[];
   }

@@ -193,7 +193,7 @@ export class Nodes {
     const attempt = (exchange: Exchange) =>
       this.#attempt(endpoint, exchange, request, call).catch((error) => {
         if (error instanceof Failure) {
-          if (!error.isFromNode) endpoint.discard(exchange);
+          if (!error.isFromNode && !exchange.isCancelled) endpoint.discard(exchange);
           call.mayBeRecorded ||= error.mayBeRecorded && exchange.wasSent && request.uuids !== undefined;
         }
         throw error;

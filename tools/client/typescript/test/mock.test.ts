@@ -317,3 +317,30 @@ test("streams that keep ending without a block end the subscription", async (t) 
   const ledger = ledgerOf([await node(t, stream('event: end\ndata: {"detail":"stopping"}\n\n'))], { timeout_ms: 300 });
   await assert.rejects(ledger.events().next(), client.UnavailableError);
 });
+
+/** Returns a client whose first request for the pin times out, so that its next attempts overlap. Its clock then stops. */
+async function overlapping(t: TestContext, ...steps: Step[]) {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const server = await node(t, () => (now = 400), json(200, { cluster_id: CLUSTER, incarnation: CLUSTER }), ...steps);
+  return new client.Ledger({ urls: [server.url], attempt_timeout_ms: 400, timeout_ms: 1200 });
+}
+
+test("a rejection in a batch is not final while an overlapped attempt may record the operation", async (t) => {
+  const results = [result("order-1", { status: "failed", problem: details(403, "forbidden") })];
+  const ledger = await overlapping(t, silent, json(200, { dry_run: false, results }));
+  const error = await ledger.batch([{ transfer: ORDER }]).catch((error) => error);
+  assert.equal(error.outcomes[0].name, "UnknownOutcomeError");
+});
+
+test("the next call uses the connection that won an overlap", async (t) => {
+  const sockets: unknown[] = [];
+  const ledger = await overlapping(t, silent, (response, request) => {
+    sockets.push(response.socket);
+    posted(response, request);
+  });
+  await ledger.transfer(ORDER);
+  const earlier = sockets.splice(0);
+  await ledger.transfer(PAYMENT);
+  assert.ok(earlier.includes(sockets[0]));
+});
