@@ -8,11 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Final, Protocol
+from itertools import islice
+from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit, Evictable
 from bitnexus.node.system.limits.line_limiter import LineLimiter
 from bitnexus.node.system.log import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 SEARCH_INTERVAL_S: Final = 0.05
 """How long the result of a search for idle connections is used. A search can take milliseconds."""
@@ -66,6 +70,13 @@ class Admission(ConnectionLimit[Replaceable]):
             _log.warning("connection_refused", address=source, limit=limit, suppressed=suppressed)
 
     def _close_excess(self) -> None:
+        """Close unused connections of any source first, because that fails no request."""
+        if not self.excess:
+            return
+        sources = sorted(self._by_source, key=lambda one: -len(self._by_source[one]))
+        for connection in islice(self._iter_unused(sources), self.excess):
+            self.leave(connection)
+            self._close(connection)
         for connection in self.evict_excess():
             self._close(connection)
 
@@ -79,13 +90,15 @@ class Admission(ConnectionLimit[Replaceable]):
     def _find_unused(self, source: str) -> Replaceable | None:
         """Return an unused connection of `source`, or else of the largest source if it has more."""
         largest = max(self._by_source.get(source, {}), *self._by_source.values(), key=len)
-        for owner in (source, next(iter(largest)).source):
-            candidates = self._search(owner)
+        return next(self._iter_unused([source, next(iter(largest)).source]), None)
+
+    def _iter_unused(self, sources: list[str]) -> Iterator[Replaceable]:
+        for source in sources:
+            candidates = self._search(source)
             while candidates:
                 one = candidates.pop()
                 if one.unused_since is not None and not one.has_unread_input:
-                    return one
-        return None
+                    yield one
 
     def _search(self, source: str) -> list[Replaceable]:
         if source not in self._unused:

@@ -131,3 +131,15 @@ def test_idle_tls_connection_is_replaced(tmp_path):
             writer.close()
 
     uvloop.run(serve())
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("idle_host", [2, 3])
+async def test_new_address_replaces_an_idle_connection_before_a_busy_one(stage, fill, idle_host):
+    stream, unread, _ = lines = await fill(2, 2, idle_host)
+    stream.writer.write(b"GET /api/v1/ledger/events HTTP/1.1\r\n" + HOST + b"\r\n")
+    assert b" 200 " in await stream.reader.readline()
+    unread.end.transport.pause_reading()
+    unread.writer.write(submit())
+    assert await is_served(stage.server)
+    assert [False, False, True] == closed(lines)
