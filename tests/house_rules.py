@@ -51,6 +51,12 @@ TYPE_CIRCLE: Final = ("bitnexus.node.api.zmq_port.connection", "bitnexus.node.ap
 A connection uses nearly all of its port and the reverse, so a Protocol would duplicate a class.
 """
 
+FORWARDING_HANDLER: Final = ("node/client/threads.py", "self._outcome = error")
+"""The file and the last statement of the only handler that may catch all without re-raising.
+
+`ThreadCall` runs an application's signer, and raises any exception of it in the waiting task.
+"""
+
 MAX_FUNCTION_LINES: Final = 60
 
 IMPURE_MODULES: Final = frozenset(
@@ -309,6 +315,8 @@ def broad_catches(source: Source) -> list[str]:
         if isinstance(node, ast.ExceptHandler):
             last = node.body[-1]
             if isinstance(last, ast.Raise) and last.exc is None:
+                continue
+            if (source.path, ast.unparse(last)) == FORWARDING_HANDLER:
                 continue
             caught = "everything" if node.type is None else ast.unparse(node.type)
         elif isinstance(node, ast.Call) and called_name(node).endswith("suppress"):

@@ -274,6 +274,8 @@ PLANTED = [
     ("tests/a.py", "try: f()\nexcept (OSError, BaseException): pass", "BaseException"),
     ("node/a.py", "try: f()\nexcept BaseException:\n    g()\n    raise", None),
     ("node/a.py", "try: f()\nexcept Exception as e:\n    raise E from e", "catches Exception"),
+    ("node/client/threads.py", "try: f()\nexcept Exception: pass", "catches Exception"),
+    ("node/a.py", "try: f()\nexcept Exception: self._outcome = error", "catches Exception"),
     ("tests/a.py", "try: f()\nexcept: pass", "catches everything"),
     ("node/a.py", "with contextlib.suppress(Exception): f()", "catches Exception"),
     ("node/a.py", "try: f()\nexcept ExceptionGroup: pass", None),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -63,17 +63,13 @@ class ThreadCall(Generic[Value]):
         return self._outcome[0]
 
     def _run(self, function: Callable[[], Value]) -> None:
-        with ExitStack() as stack:
-            stack.push(self._finish)
+        try:
             self._outcome = (function(),)
-
-    def _finish(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
-        """Wake the waiting tasks. An exception is raised in those tasks instead of this thread."""
-        self._outcome = self._outcome or error
+        except BaseException as error:  # noqa: BLE001 - `result` raises it in the waiting tasks
+            self._outcome = error
         for done, loop in self._waiters.copy().items():
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(done.set)
-        return True
 
 
 def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute

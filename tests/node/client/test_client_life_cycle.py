@@ -16,6 +16,7 @@ from bitnexus import LedgerClient
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.node.client import resolver, retrying
 from bitnexus.node.client.http import ConnectError, HttpClient
+from bitnexus.node.client.threads import ThreadCall
 from bitnexus.node.client.trust import TrustStore
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
@@ -154,3 +155,9 @@ async def test_a_certificate_error_reloads_the_ca_file(names, tmp_path, monkeypa
             assert [False, False, True] == [await trusts(one) for one in (new, new, old)]
         ca_file.write_text(new.certificate_pem)
         assert [False, True, False] == [await trusts(one) for one in (new, new, old)]
+
+
+@pytest.mark.asyncio
+async def test_any_exception_of_a_thread_is_raised_in_the_waiting_task():
+    with pytest.raises(SystemExit):
+        await ThreadCall(sys.exit).result()
