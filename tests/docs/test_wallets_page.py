@@ -119,6 +119,25 @@ def test_requests_that_could_not_complete_are_rejected_first(app):
         app.pay_interest(app.clock().date())
 
 
+def test_a_grant_without_a_time_zone_is_rejected_and_blocks_nothing(app):
+    with pytest.raises(ValueError, match="no time zone"):
+        app.grant("bob", "naive", "20", "EUR", app.clock().replace(tzinfo=None))
+    app.expire_grants()
+    assert "12.50" == app.pay("next", "10")
+
+
+def test_a_payout_accepts_a_decimal(app):
+    assert ["12.50"] * 2 == [app.pay("same", amount) for amount in (Decimal(10), "10")]
+
+
+@pytest.mark.parametrize("statuses", [["paid", "returned"], ["returned", "paid"]])
+def test_a_return_with_its_own_bank_id_refunds_the_customer(app, statuses):
+    app.pay("rent", "100")
+    for status in statuses * 2:
+        app.on_bank_status("rent", f"bank-{status}", status)
+    assert (2000, 0, False) == books(app.ledger)[CASH]
+
+
 def test_interest_uses_the_cut_off_and_keeps_fractions(app, capsys):
     app.ledger.transfer("bank:JPY", "customers:bob:JPY", "6000", "JPY")
     app.sign_up("abe")
