@@ -45,6 +45,8 @@ class Facts(NamedTuple):
 
     is_active: bool
     """True if the node is active, and would also be active after a restart."""
+    may_be_active: bool
+    """True if the active marker is written but not synced, so a restart can find either state."""
     is_halted: bool
     has_transaction: bool
     """True if the node has sealed a transaction since its recovery."""
@@ -72,7 +74,7 @@ def decide(facts: Facts) -> Decision:
     forked = tuple(one.name for one in facts.sources if one.finding is Finding.TRANSACTIONS)
     if facts.is_active:
         return Decision(may_publish=True, warns_of=forked)
-    if facts.has_transaction:
+    if facts.has_transaction or facts.may_be_active:
         return Decision(must_activate=True, warns_of=forked)
     if facts.is_halted:
         return Decision()

@@ -287,9 +287,11 @@ class Components:
         config = self.config
         key = bytes.fromhex(config.initial_recovery_key) if config.initial_recovery_key else None
         chain_format = min(config.initial_chain_format, config.max_chain_format)
-        if key is not None or chain_format > 1:
-            self._run_task(opened, self.administration.initialize_chain(chain_format, key))
         self._run_task(opened, self.takeover.run())
+        if key is not None or chain_format > 1:
+            # Registering the key is a transaction, which would end a pending node's checks.
+            initialize = partial(self.administration.initialize_chain, chain_format, key)
+            self._run_task(opened, self.takeover.run_when_active(initialize))
         self._run_task(opened, self.takeover.check_members(self.history.find_old_site))
         self._start_copies(opened)
         self._run_task(opened, self._copy_then_audit())

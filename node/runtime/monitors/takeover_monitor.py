@@ -7,7 +7,6 @@ Saving the marker therefore blocks the loop, which is harmless because the node 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -67,7 +66,7 @@ class TakeoverMonitor:
         self._sources = {name: Source(name, Finding.AWAITED, required[name]) for name in required}
         self._branches: dict[str, Divergence] = {}
         self._ready_address: str | None = None
-        self._has_timed_out = False
+        self._has_timed_out = self._may_be_active = False
         self._decision = decide(self._facts())
         self._started, self._activated = asyncio.Event(), asyncio.Event()
         self._save_error = ""
@@ -141,12 +140,13 @@ class TakeoverMonitor:
             self._started.set()
         if decision.must_wait != was_waiting:
             self._on_decided()
-            if not decision.may_publish and self._raft.alarm is None:
+            if not (decision.may_publish or decision.must_activate) and self._raft.alarm is None:
                 _log.warning("recovery_pending", detail=_PENDING)
 
     def _facts(self) -> Facts:
         return Facts(
             is_active=self._marker.is_active,
+            may_be_active=self._may_be_active,
             is_halted=self._raft.alarm is not None,
             has_transaction=not self._marker.is_active and self._has_transaction(),
             has_timed_out=self._has_timed_out,
@@ -170,6 +170,7 @@ class TakeoverMonitor:
             if self._save_error != str(error):
                 _log.error("recovery_marker_not_saved", error=str(error))
             self._save_error = str(error)
+            self._may_be_active |= load_marker(self._data_dir, active.index).is_active
             # A saved transaction activates the node after a restart too, so backups need not wait.
             if self._empty_through >= self._raft.log.saved_index:
                 return
@@ -184,9 +185,11 @@ class TakeoverMonitor:
         assert self._ready_address is not None, "only a ready member halts the node"
         self._halt(alarm := _old_site_alarm(self._ready_address))
         # The saved alarm replaces the check, so that the operator can overrule it by deleting it.
-        with suppress(OSError):  # the next start then checks the old members again
+        try:
             save_alarm(self._data_dir, alarm)
             save_marker(self._data_dir, replace(self._marker, checks_members=False))
+        except OSError as error:  # the next start then checks the old members again
+            _log.error("recovery_marker_not_saved", error=str(error))
 
 
 def recovery_index(raft: Raft) -> int:

@@ -19,13 +19,16 @@ def unsafe_states(model):
         required = model.required_findings(state).values()
         return Finding.READY in required or Finding.TRANSACTIONS in required
 
+    def has_taken_over(state):
+        return state.has_paid or state.is_active or state.is_marker_unsynced
+
     def may_pay_first(state):
-        return model.new_pays(state) and not state.has_paid and not state.is_active
+        return model.new_pays(state) and not has_taken_over(state)
 
     def activates_blindly(state):
         required = model.required_findings(state)
         unread = {Finding.AWAITED, Finding.UNKNOWN} & set(map(required.get, model.world.copies))
-        return unread and not state.has_paid and model.decision(state).must_activate
+        return unread and not has_taken_over(state) and model.decision(state).must_activate
 
     def halts_needlessly(state):
         is_halting = state.is_halted and set(state.findings) - {Finding.AWAITED}
@@ -42,7 +45,7 @@ def unsafe_states(model):
         "it halts without a loss": halts_needlessly,
         "it activates without a comparison": activates_blindly,
         "it stops after it has taken over": lambda s: (
-            (s.has_paid or s.is_active) and s.findings and not model.new_pays(s)
+            has_taken_over(s) and s.findings and not model.new_pays(s)
         ),
     }
 
@@ -69,7 +72,7 @@ def violations(model):
     [
         World(()),
         World((REPOSITORY,)),
-        World((POSTGRES,), accepted=(OLD_MEMBERS,)),
+        World((POSTGRES,), accepted=(OLD_MEMBERS,), sync_can_fail=True),
         World((POSTGRES,), accepted=(POSTGRES,)),
         World((REPOSITORY, POSTGRES), has_quorum=False),
         *(

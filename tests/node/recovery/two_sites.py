@@ -25,6 +25,7 @@ class World(NamedTuple):
     """The sources whose loss an option of the recovery has accepted."""
     has_quorum: bool = True
     """False if only a minority of the old site returns, which responds but is never ready."""
+    sync_can_fail: bool = False
 
     @property
     def sources(self):
@@ -43,6 +44,7 @@ class State(NamedTuple):
     findings: tuple = ()
     in_flight: tuple = ()
     has_timed_out: bool = False
+    is_marker_unsynced: bool = False
 
 
 def _with(values, at, value):
@@ -71,8 +73,8 @@ class Model:
             Source(name, finding, name not in self.world.accepted)
             for name, finding in zip(self.world.sources, state.findings, strict=True)
         )
-        flags = state.is_active, state.is_halted, state.has_paid, state.has_timed_out
-        return self._decide(Facts(*flags, sources))
+        flags = state.is_active, state.is_marker_unsynced, state.is_halted, state.has_paid
+        return self._decide(Facts(*flags, state.has_timed_out, sources))
 
     def old_pays(self, state):
         return state.old == "up" and self.world.has_quorum
@@ -113,10 +115,15 @@ class Model:
             started = to(findings=(Finding.AWAITED,) * count, in_flight=(None,) * count)
             yield "new starts", "time", started
             return
-        yield "new fails", "fault", to(findings=(), in_flight=(), has_timed_out=False)
+        failed = to(findings=(), in_flight=(), has_timed_out=False, is_marker_unsynced=False)
+        yield "new fails", "fault", failed
+        if state.is_marker_unsynced:
+            yield "new fails, and keeps its marker", "fault", failed._replace(is_active=True)
         yield "its start times out", "time", to(has_timed_out=True)
         if self.decision(state).must_activate:
-            yield "new saves its marker", "time", to(is_active=True)
+            yield "new saves its marker", "time", to(is_active=True, is_marker_unsynced=False)
+            if self.world.sync_can_fail:
+                yield "the sync of its marker fails", "fault", to(is_marker_unsynced=True)
         if self.new_pays(state):
             yield "new pays", "client", to(has_paid=True)
         if not state.is_halted:

@@ -1,6 +1,7 @@
 """The old site returns after a recovery. Only a pending node may halt, and it stops no old node."""
 
 import asyncio
+import errno
 import json
 import shutil
 import socket
@@ -8,6 +9,7 @@ import tomllib
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
+from unittest.mock import ANY, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -350,6 +352,54 @@ async def test_a_node_that_cannot_save_its_marker_is_pending_until_it_pays(sites
         await until(lambda: sites.evidence_from(node))
     async with Node(replace(sites.new, **sites.repository)) as node:
         assert sites.evidence_from(node)
+
+
+async def test_a_node_with_an_unsynced_marker_neither_halts_nor_publishes(sites, monkeypatch):
+    def fail_after_rename(*arguments):
+        save_marker(*arguments)
+        raise OSError(errno.EIO, "cannot sync the directory")
+
+    await sites.restore()
+    sites.backup.rename(sites.repository["backup_repository"])
+    monkeypatch.setattr(takeover_monitor, "save_marker", fail_after_rename)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await write_session([sites.old], **sites.repository)
+        await until(lambda: {"ROLLEDBACK", "SPLITBRAIN"} & set(codes(node)))
+        assert (None, []) == (node.obstacle, sites.evidence_from(node))
+    async with Node(sites.new) as node:
+        assert sites.evidence_from(node)
+        await record(node)
+
+
+async def test_a_halt_logs_that_its_override_cannot_be_saved(sites, monkeypatch):
+    await sites.restore_without_other_member()
+    (sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
+    monkeypatch.setattr(takeover_monitor, "_log", log := Mock())
+    async with sites.at_other_address(sites.old), Node(sites.new) as node:
+        assert "ROLLEDBACK" in codes(node)
+    log.error.assert_called_once_with("recovery_marker_not_saved", error=ANY)
+
+
+async def test_the_initial_recovery_key_is_registered_only_by_an_active_node(sites):
+    await sites.restore()
+    await write_session([sites.old], **sites.repository)
+    config = replace(sites.new, initial_recovery_key=bytes(make_key(7).verify_key).hex())
+    async with Node(replace(config, **sites.repository)) as node:
+        assert "ROLLEDBACK" in codes(node)
+    (config.data_dir / "alarms/ROLLEDBACK").unlink()
+    async with Node(config) as node:
+        await until(lambda: node._parts.raft.log.roster.recovery_key)
+
+
+async def test_a_node_stays_pending_through_a_restart_until_a_member_is_added(sites):
+    await sites.restore()
+    async with Node(config := replace(sites.new, **sites.repository)) as node:
+        await until(lambda: node.ready)
+    async with Node(config) as node:
+        await until(lambda: node.ready)
+        assert [] == sites.evidence_from(node)
+        await node.administration.add(sites.other, timeout_s=120)
+        await until(lambda: sites.published)
 
 
 async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy, tmp_path):
