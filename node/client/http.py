@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
     Wait = AbstractAsyncContextManager[None]
 
+SUPERSEDED: Final = "another attempt has ended the call"
+"""A request that is cancelled with this message leaves the idle connections open."""
+
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _MAX_HEAD_BYTES: Final = 1 << 16
 _PART_BYTES: Final = 1 << 16
@@ -322,7 +325,7 @@ class HttpClient:
         origin, target = origin_of(url), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
         connection = await self._acquire(url, origin, connect_s)
-        is_sound = False
+        is_sound = is_superseded = False
         try:
             on_connected()
             status, found = await connection.send(head + (body or b""), block_s)
@@ -333,9 +336,15 @@ class HttpClient:
                     on_received(len(part))
             response = Response(hide_passwords(url) + target, status, found, b"".join(parts))
             is_sound = is_expected(response)
+        except asyncio.CancelledError as error:
+            is_superseded = SUPERSEDED in error.args
+            raise
         finally:
             if is_sound:
                 self._release(origin, connection)
+            elif is_superseded:
+                self._busy.discard(connection)
+                connection.stream.close()
             else:
                 self._discard(origin, connection)
         return response

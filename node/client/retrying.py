@@ -24,6 +24,7 @@ from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.direct import MAX_BLOCKING_S, is_outside, move_to_loop, start_directly
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError, UsageError
 from bitnexus.node.client.http import (
+    SUPERSEDED,
     ConnectError,
     HttpClient,
     ReadError,
@@ -758,7 +759,7 @@ class Attempts:
         """
         if not self.backoffs or self._deadline > self.now() + _ENDLESS_S:
             return await ask(node)
-        asked = {asyncio.create_task(ask(node))}
+        asked, reason = {asyncio.create_task(ask(node))}, None
         wait_s = progress.overlap_s(self.attempt_s())
         try:
             while True:
@@ -772,15 +773,17 @@ class Attempts:
                 wait_s = progress.overlap_s(self.attempt_s())
                 for call in done:
                     asked.remove(call)
+                    reason = SUPERSEDED  # a decline is raised, and ends the call too
                     if not isinstance(outcome := call.result(), Failure) or not asked:
                         return outcome
+                    reason = None
                     self.may_be_recorded |= outcome.may_be_recorded
                     self._update_reason(outcome)
                     wait_s = max(_LONGEST_PAUSE_S, outcome.retry_after_s or 0)
         finally:
             self.may_be_recorded |= bool(asked)
             for call in asked:
-                call.cancel()
+                call.cancel(reason)
             await asyncio.gather(*asked, return_exceptions=True)
 
     def attempt_s(self) -> float:

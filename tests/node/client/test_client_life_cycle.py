@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 import pytest
 import uvloop
@@ -161,3 +161,27 @@ async def test_a_certificate_error_reloads_the_ca_file(names, tmp_path, monkeypa
 async def test_any_exception_of_a_thread_is_raised_in_the_waiting_task():
     with pytest.raises(SystemExit):
         await ThreadCall(sys.exit).result()
+
+
+@pytest.mark.asyncio
+async def test_next_call_uses_the_connection_that_won_an_overlap(monkeypatch):
+    monkeypatch.setattr(retrying.Progress, "overlap_s", lambda *_: 0.05)
+    used = []
+
+    async def serve(reader, writer):
+        with suppress(EOFError, ConnectionError):
+            while True:
+                if b"/call" in await reader.readuntil(b"\r\n\r\n"):
+                    used.append(writer)
+                if writer not in used[:1]:  # the first connection leads to a frozen node
+                    writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}")
+
+    async with stream_server(serve) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        nodes = retrying.HttpNodes([url], attempt_timeout_s=DEADLINE_S)
+        for backoffs in ({0: 2}, {}):
+            attempts = retrying.Attempts(nodes, DEADLINE_S)
+            attempts.backoffs = backoffs
+            await nodes.exchange(retrying.Request("GET", "/call"), attempts, lambda _: True)
+        await nodes.close()
+    assert len(set(used)) < len(used)
