@@ -72,7 +72,9 @@ def test_the_readmes_and_the_accounts_page(terminal):
     assert declined.startswith(lines[-4].partition("# ")[2])
     assert lines[-3].partition("# ")[2] + "\n" == balance
     assert verified.splitlines()[-1].startswith(conclusion.removeprefix("# "))
-    assert payment == terminal.run(lines[-6])
+    replay, _, after_refund = terminal.run(lines[-6]).rpartition("\n\n")
+    assert (payment, True) == (f"{replay}\n", "remaining" in after_refund)
+    assert balance == terminal.run(lines[-3])
 
     for _, program in blocks("README.md", "python") + blocks("tools/client/README.md", "python"):
         terminal.run_program(program)
