@@ -47,14 +47,17 @@ def join(pod: Pod, request: Join) -> bool:
     listed, new = keys.get(pod.name), pod.joining_dir(claim)
     # The volume of a held pod may have been reverted in place, unless its key has never run.
     is_current = may_start and (not pod.is_held or is_unused(pod.data_dir / IDENTITY_FILE))
-    if is_current and listed == _key_in(pod.data_dir):
+    if is_current and not pod.may_be_reverted(pod.data_dir) and listed == _key_in(pod.data_dir):
         return False
-    if not new.exists() or listed != _key_in(new):
+    is_stale = new.exists() and pod.may_be_reverted(new)
+    if is_stale or not new.exists() or listed != _key_in(new):
         if listed is not None and not request.replaces:
             raise CommandError(
                 "a member has this pod's name. Pass --replace to remove its key permanently",
                 ExitCode.ALREADY_THERE,
             )
+        if is_stale and not (pod.data_dir / IDENTITY_FILE).exists():
+            _install(pod, new, claim)  # it may have adopted the chain, so it becomes the donor
         if not (has_adopted := (new / CHAIN_DIRECTORY).exists()):
             _create(pod, new, cluster)
         if request.adopts or has_adopted:
@@ -62,11 +65,16 @@ def join(pod: Pod, request: Join) -> bool:
         if listed is not None:
             call(urls, lambda ledger: ledger.remove_member(pod.name), timeout_s=TIMEOUT_S)
         call(urls, lambda ledger: add(ledger, read_member(new / MEMBER_FILE)), timeout_s=TIMEOUT_S)
+    _install(pod, new, claim)
+    return True
+
+
+def _install(pod: Pod, new: Path, claim: str) -> None:
+    """Make the joining node the pod's data directory."""
     if pod.data_dir.exists():
         _retire(pod)
     pod.record_claim(claim)
     move(new, pod.data_dir)
-    return True
 
 
 def _tail_file(pod: Pod, name: str | None) -> Path | None:

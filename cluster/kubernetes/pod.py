@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001
 _API_TIMEOUT_S: Final = 10.0
+_CREATOR_FILE: Final = "created-by-pod"
+"""The file of a data directory with the UID of the pod that created its key."""
 _HEADER: Final = "# Each new pod rewrites this file from the chart's `settings`.\n"
 
 
@@ -62,15 +64,26 @@ class Pod:
 
     @classmethod
     def load(cls) -> Pod:
-        """Read the variables of the container `gate`, and the chart's current values."""
+        """Read the variables of the container `gate`, and the chart's current values.
+
+        Raises CommandError if the values have the addresses of another namespace's ledger.
+        """
         config_dir = Path(os.environ["POD_CONFIG_DIR"])
+        release = msgspec.json.decode((config_dir / "release.json").read_bytes(), type=Release)
+        if release.namespace != os.environ["POD_NAMESPACE"]:
+            raise CommandError(
+                f"the release was copied from the namespace {release.namespace}, and would change "
+                "that namespace's ledger. Delete the copy, or render the chart with --namespace "
+                f"{os.environ['POD_NAMESPACE']}",
+                ExitCode.OTHER_CLUSTER,
+            )
         return cls(
             name=os.environ["POD_NAME"],
             uid=os.environ["POD_UID"],
             volume=Path(os.environ["POD_VOLUME_DIR"]),
             config_dir=config_dir,
             api_dir=Path(os.environ["POD_API_DIR"]),
-            release=msgspec.json.decode((config_dir / "release.json").read_bytes(), type=Release),
+            release=release,
         )
 
     @property
@@ -82,6 +95,14 @@ class Pod:
     def is_held(self) -> bool:
         """True if the chart's `hold` lists this pod."""
         return self.name in self.release.hold
+
+    def may_be_reverted(self, directory: Path) -> bool:
+        """Return whether this pod is held, and an earlier pod created the directory's key.
+
+        Such a key may have run even if it is marked as unused, because a revert restores the mark.
+        """
+        file = directory / _CREATOR_FILE
+        return self.is_held and not (file.exists() and file.read_bytes() == self.uid.encode())
 
     def joining_dir(self, claim: str) -> Path:
         """Return the directory of an unfinished join. A copy under another claim never resumes."""
@@ -129,6 +150,7 @@ class Pod:
             tls_certificate=self.config_dir / "tls.crt",
         )
         init_node(new, cluster)
+        write_atomically(staged / _CREATOR_FILE, self.uid)
         self.configure(staged)
         move(staged, target)
 

@@ -122,7 +122,7 @@ class PodProcess:
         env["KUBERNETES_SERVICE_PORT"] = str(self._stage.conditions.api_port)
         for source in container.get("envFrom", ()):
             env |= self._data("secret", source["secretRef"]["name"])
-        fields = {"metadata.name": self.name, "metadata.uid": self.uid}
+        fields = {f"metadata.{one}": getattr(self, one) for one in ("name", "namespace", "uid")}
         for one in container.get("env", ()):
             value = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
             env[one["name"]] = relocated(value, mounts)

@@ -67,6 +67,15 @@ def test_optional_values_give_valid_objects(tmp_path):
     subprocess.run([require_program("kubernetes-validate"), "--strict", file], check=True)
 
 
+def test_client_script_of_a_copy_addresses_its_own_namespace():
+    text = render().stdout
+    (line,) = re.findall(r"export BITNEXUS_NODES=.*", text)
+    command = ["/bin/sh", "-c", f"{line}; echo $BITNEXUS_NODES"]
+    urls = subprocess.check_output(command, env={"POD_NAMESPACE": "drill"}, text=True).strip()
+    assert [f"https://books-{one}.books.drill.svc:8001" for one in range(3)] == urls.split(",")
+    assert 2 == text.count("name: POD_NAMESPACE")
+
+
 def test_certificate_covers_the_name_that_prometheus_verifies():
     blocks = page_blocks("Certificates", "yaml") + page_blocks("Prometheus", "yaml")
     text = render(values="".join(blocks)).stdout

@@ -8,6 +8,7 @@ import json
 import os
 import random
 import shutil
+import uuid
 from contextlib import suppress
 
 import pytest
@@ -37,6 +38,7 @@ class World:
         self.base, self.volume, self.node = base, base / "volume", base / "volume/node"
         self.claim, self.steps_left, self.runs, self.former = 0, -1, {}, set()
         env = {"POD_NAME": NAME, "POD_VOLUME_DIR": str(self.volume), "POD_API_DIR": ""}
+        env["POD_NAMESPACE"] = "pay"
         monkeypatch.setattr(os, "environ", os.environ | env | {"POD_CONFIG_DIR": str(base)})
         monkeypatch.setattr(os, "fsync", self.step)
         monkeypatch.setattr(Pod, "_request_claim", lambda _: f"claim-{self.claim}")
@@ -77,7 +79,10 @@ class World:
 
     def new_claim(self, snapshot):
         self.claim += 1
-        os.environ["POD_UID"] = f"pod-{self.claim}"
+        self.new_pod(snapshot)
+
+    def new_pod(self, snapshot):
+        os.environ["POD_UID"] = str(uuid.uuid4())
         shutil.rmtree(self.volume, ignore_errors=True)
         self.volume.mkdir()
         if snapshot is not None:
@@ -163,6 +168,40 @@ def test_held_pod_gets_one_new_key_and_keeps_its_chain(world):
     assert "`hold` lists ledger-1" in world.start()
     (retired,) = world.volume.glob("retired-*")
     assert (True, False) == ((retired / "chain").exists(), (retired / "identity.key").exists())
+
+
+def test_held_pod_never_keeps_a_key_from_a_snapshot_of_a_join(world, monkeypatch):
+    snapshots = []
+
+    def take_snapshot(_):
+        snapshots.append(shutil.copytree(world.volume, world.base / f"snapshot-{len(snapshots)}"))
+
+    world.start()
+    world.new_claim(shutil.copytree(world.volume, world.base / "restored"))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", take_snapshot)
+        world.join()
+    assert world.start() is None
+    members, former = world.members, world.former
+    assert snapshots
+    for snapshot in snapshots:
+        world.members, world.former = dict(members), set(former)
+        world.set_values(hold=[NAME])
+        world.new_pod(snapshot)
+        changes = [world.join(), world.join()]
+        world.set_values()
+        assert (None, [True, False]) == (world.start(), changes)
+
+
+def test_copy_in_another_namespace_neither_starts_nor_replaces_a_member(world):
+    world.set_values(claim_check=False)
+    world.start()
+    os.environ["POD_NAMESPACE"], members = "drill", dict(world.members)
+    assert "copied from the namespace pay" in str(world.start())
+    world.new_claim(None)
+    with pytest.raises(CommandError, match="copied from the namespace pay"):
+        world.join()
+    assert members == world.members
 
 
 def test_gate_waits_for_a_running_recovery(world):

@@ -17,5 +17,6 @@ data:
     # SSL_CERT_FILE is not set for the whole pod, because it would replace the trust for S3.
     read -r BITNEXUS_TOKEN
     export BITNEXUS_TOKEN SSL_CERT_FILE="${0%/*}/ca.crt"
-    export BITNEXUS_NODES={{ include "ledger.urls" . }}
+    # A copy of this ConfigMap in another namespace must not address the original ledger.
+    export BITNEXUS_NODES={{ include "ledger.urls" . | replace (printf ".%s.svc:" .Release.Namespace) ".${POD_NAMESPACE}.svc:" }}
     exec bitnexus "$@"

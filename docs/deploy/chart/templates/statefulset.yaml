@@ -50,6 +50,7 @@ spec:
           command: [python, -m, bitnexus.cluster.kubernetes, gate]
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: POD_VOLUME_DIR, value: /volume}
             - {name: POD_CONFIG_DIR, value: /etc/ledger}
@@ -59,6 +60,8 @@ spec:
       containers:
         - name: node
           args: [node, run, --data-dir, /volume/node]
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           {{- include "ledger.container" . | nindent 10 }}
           ports:
             - {name: peers, containerPort: 7001}
