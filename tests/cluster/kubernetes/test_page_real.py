@@ -186,6 +186,12 @@ def test_moved_volume_keeps_its_key_but_restored_and_reverted_volumes_do_not(ins
         shutil.rmtree(team.pods[L1].volume)
         shutil.copytree(snapshot, team.pods[L1].volume)
         team.power_on(L1)
+        adopt = f"bitnexus kubernetes join {L1} --replace --adopt"
+        team.run(adopt)
+        with team.recreating(L1):  # a new pod cannot verify that the new key has never run
+            team.run(f"kubectl delete statefulset ledger --cascade=orphan; kubectl delete pod {L1}")
+            team.run("configure")
+        assert team.json(adopt)["changed"]
         team.follow("A volume that is reverted in place", 1)
         team.wait_ready(L1)
     assert 3 == len({*keys, team.voters()[L1]})
