@@ -33,6 +33,8 @@ spec:
   podManagementPolicy: Parallel # the first node is ready only once a second one runs
   updateStrategy: # a rolling update ignores the disruption budget, so use `bitnexus kubernetes roll`
     type: OnDelete
+    # Removes the default of an existing StatefulSet. Apply this once without --server-side.
+    rollingUpdate: null
   selector:
     matchLabels: {app: ledger}
   template:

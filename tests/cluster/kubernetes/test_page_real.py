@@ -243,7 +243,7 @@ def test_forced_recovery_from_restored_and_lost_volumes(installed):
         team.follow("Forced recovery", 1, 2)
         team.wait_ready(*THREE)
     assert (list(THREE), 99) == (list(team.voters()), team.balance("ada"))
-    export = "bitnexus export --data-dir /volume/retired-* --uncommitted"
+    export = "bitnexus export --data-dir /volume/retired-* --uncommitted -o old.jsonl; cat old.jsonl"
     assert '"ada"' in team.run(f"kubectl exec {L1} --container node -- sh -c '{export}'")
 
 
