@@ -117,7 +117,7 @@ def test_evictions_wait_for_dns_caches(installed):
     until(lambda: not team.attempt("ledger status --strict")[0])
     assert "ledger-1 is not ready" in team.refusal(f"{ROLL} --timeout 1", 15)
     drain = f"kubectl drain {team.pods[L0].spec['nodeName']} --dry-run=server --timeout 5s"
-    assert "disruption budget" in team.refusal(drain, 1)
+    assert "disruption budget" in team.refusal(f"{drain} --delete-emptydir-data", 1)
 
 
 @thorough
@@ -243,7 +243,9 @@ def test_forced_recovery_from_restored_and_lost_volumes(installed):
         team.follow("Forced recovery", 1, 2)
         team.wait_ready(*THREE)
     assert (list(THREE), 99) == (list(team.voters()), team.balance("ada"))
-    export = "bitnexus export --data-dir /volume/retired-* --uncommitted -o old.jsonl; cat old.jsonl"
+    export = (
+        "bitnexus export --data-dir /volume/retired-* --uncommitted -o old.jsonl; cat old.jsonl"
+    )
     assert '"ada"' in team.run(f"kubectl exec {L1} --container node -- sh -c '{export}'")
 
 
