@@ -43,6 +43,8 @@ class Distribution:
         self.changes: dict[str, list[str]] = {}
         """The changes of the clients, for each target that was updated."""
         self.errors: dict[str, str] = {}
+        self.lacks_tokens = False
+        """True if a target was refused because it has a token that the local file lacks."""
         self._file, self._local = file, read_text(file)
         self._contents: dict[str, bytes] = {}
         for target in targets:
@@ -73,11 +75,11 @@ class Distribution:
         kept = set(local.values()) - revoked
         for target, text in self._texts.items():
             if may_revoke:
-                revoked |= _tokens(text) - kept
-            elif _tokens(text) - kept - on_targets:
-                self.errors[target] = (
-                    "it has tokens that the local file lacks, and a copy would revoke them"
-                )
+                revoked |= _tokens(text).keys() - kept
+            elif unknown := _tokens(text).keys() - kept - on_targets:
+                names = ", ".join(name for key, name in _tokens(text).items() if key in unknown)
+                self.errors[target] = f"it has tokens that the local file lacks: {names}"
+                self.lacks_tokens = True
         for target in self._texts:
             if target not in self.errors:
                 with self._recording_error(target):
@@ -164,8 +166,8 @@ def client_document(client: ApiClient) -> dict[str, object]:
     }
 
 
-def _tokens(text: str) -> set[bytes]:
-    """Return the token digests of an access file, which may be invalid."""
+def _tokens(text: str) -> dict[bytes, str]:
+    """Map each token digest of an access file to its client, or to itself in an invalid file."""
     with suppress(ConfigError):
-        return set(parse_clients(text, Path()))
-    return set(map(bytes.fromhex, _TOKEN_LINE.findall(text)))
+        return {key: client.name for key, client in parse_clients(text, Path()).items()}
+    return {bytes.fromhex(digest): digest for digest in _TOKEN_LINE.findall(text)}

@@ -292,9 +292,15 @@ def _report(
     print_result(document, *lines, *changed, as_json=as_json)
     if errors:
         failed = ", ".join(f"{target} ({error})" for target, error in errors.items())
+        advice = "Fix the cause and"
+        if nodes.lacks_tokens:
+            advice = (
+                f"To keep the listed tokens, replace {file} with a node's access file, and create "
+                "the token again. To revoke them,"
+            )
         detail = (
             f"{file} was not copied to {failed}. These nodes still accept their old tokens. "
-            f"Fix the cause and run `bitnexus {retry}` with the same --file and --copy-to."
+            f"{advice} run `bitnexus {retry}` with the same --file and --copy-to."
         )
         raise CommandError(detail, ExitCode.FAILED)
 

@@ -106,6 +106,16 @@ def test_token_that_an_older_copy_has_revoked_can_be_reinstated():
     assert ["ops till charts"] * 2 == list(map(names, NODES))
 
 
+def test_advice_for_an_older_file_keeps_the_token_of_a_colleague():
+    token("ada", NEW)
+    line = "new desk --may read"
+    error = token("bob", line).error
+    assert "the local file lacks: charts" in error
+    assert "replace bob with a node's access file, and create the token again" in error
+    shutil.copy("node1", "bob")
+    assert (0, "ops till charts desk") == (token("bob", line).code, names("node2"))
+
+
 def test_revocation_during_a_copy_is_not_overwritten(monkeypatch):
     read_target = access_merge.read_target
 
