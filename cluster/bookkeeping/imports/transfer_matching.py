@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import eq
 from typing import TYPE_CHECKING, BinaryIO, Final
 from uuid import UUID
 
@@ -116,9 +117,11 @@ class TransferMatcher:
             decided.update(() if retries_declined else self.declined)
             return (Row.of(one.entry) for one in self._staging if one.row not in decided)
 
-        for row in open_rows():
-            if near := posted.take_near(row, needs_other=self._statement_of is None):
-                (matches.known if near[1] else matches.similar)[row.line] = near[0]
+        needs_other = self._statement_of is None
+        for texts_match in (eq, _one_contains_other, None):
+            for row in () if posted.is_empty else open_rows():
+                if near := posted.take_near(row, needs_other=needs_other, texts_match=texts_match):
+                    (matches.known if near[1] else matches.similar)[row.line] = near[0]
         for row in open_rows() if self._table.has_unique_references else ():
             if match := posted.take_referenced(row):
                 matches.similar[row.line] = match
@@ -140,3 +143,7 @@ class TransferMatcher:
 
     def _rows(self, copy: int = 0) -> Iterator[Row]:
         return (Row.of(one.entry) for one in self._staging.rows(copy))
+
+
+def _one_contains_other(first: str, second: str) -> bool:
+    return bool(first and second) and (first in second or second in first)

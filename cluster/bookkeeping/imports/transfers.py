@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from datetime import date
 from decimal import Decimal
-from itertools import count
+from itertools import count, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
@@ -28,7 +28,7 @@ from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
@@ -43,6 +43,8 @@ MARK_KEY: Final = "bitnexus_import"
 """The metadata key that identifies the import of a transfer, or the undo of a reversal."""
 _REDATED_DAYS: Final = 7
 """How far a bank may move the date of an entry that keeps its id."""
+_COMPARED_TEXTS: Final = 100
+"""With how many entries of its date and amount a row's text is compared."""
 _SHOWN_CHARACTERS: Final = 100
 _SHOWN_ROLES: Final = ("date", "memo", "reference", "debit", "credit", "amount", "currency")
 
@@ -234,17 +236,27 @@ class PostedEntries:
         entry = self._entries.get((account, transfer_id))
         return entry is not None and entry.is_reversed
 
-    def take_near(self, row: Row, *, needs_other: bool) -> tuple[Match, bool] | None:
+    @property
+    def is_empty(self) -> bool:
+        """True if no entry remains."""
+        return not self._entries
+
+    def take_near(
+        self, row: Row, *, needs_other: bool, texts_match: Callable[[str, str], bool] | None
+    ) -> tuple[Match, bool] | None:
         """Take an entry with the row's date and amount. Also return whether it has the row's key.
 
-        It has that key if the row was imported with another counter-account.
+        It has that key if the row was imported with another counter-account. `texts_match`, if
+        given, must accept both memos, which it receives without case and spaces.
         """
         ids = self._near.get((row.account, row.date or "", row.amount), [])
         while ids and (row.account, ids[-1]) not in self._entries:
             ids.pop()
-        for transfer_id in reversed(ids):
+        for transfer_id in islice(reversed(ids), _COMPARED_TEXTS if texts_match else None):
             entry = self._entries.get((row.account, transfer_id))
-            if entry is not None and (not needs_other or row.other in entry.others):
+            if entry is None or (needs_other and row.other not in entry.others):
+                continue
+            if texts_match is None or texts_match(_folded(entry.memo), _folded(row.memo)):
                 match = self.take(row.account, transfer_id)
                 return match and (match, transfer_id == row.id_of(debited=entry.others[0]))
         return None
@@ -276,6 +288,10 @@ class PostedEntries:
             if row.reference and self._has_unique_references:
                 for kept in (row.date, row.amount):
                     self._referenced[account, row.reference, kept].append(row.transfer)
+
+
+def _folded(memo: str | None) -> str:
+    return "".join((memo or "").casefold().split())
 
 
 def entry_text(day: str | None, amount: Decimal, *texts: str | None) -> str:

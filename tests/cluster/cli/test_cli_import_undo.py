@@ -109,6 +109,15 @@ def test_skipping_similar_rows_omits_an_entry_with_a_new_date_or_a_new_id(books)
     assert -20 == books.balances()["bank"]
 
 
+@pytest.mark.parametrize(("new", "known"), [("Bus", "COFFEE  SHOP 12"), ("Coffee", "Coffee shop")])
+def test_the_text_selects_the_similar_row_among_equal_amounts(books, new, known):
+    load_numbered(books, [(2, -3, "Coffee shop")])
+    load_numbered(books, [(1, -1, "Tram"), (2, -3, new), (2, -3, known)], "--similar skip")
+    with books.served.ledger() as ledger:
+        (page,) = ledger.statement(f"{books.prefix}bank")
+    assert ["Tram", "Coffee shop", new] == [row.memo for row in page.rows]
+
+
 def test_an_entry_that_the_bank_has_rewritten_is_omitted_by_its_row(books):
     books.load(ofx([("2026-03-02", "-9", "A1", "Pending")]))
     second = ofx([("2026-03-04", "-9", "A1", "Cinema"), ("2026-03-05", "-1", "A2", "Tram")])
