@@ -85,8 +85,8 @@ class ManualBookings:
         gross = EXACT.add(net, fee).copy_negate()
         postings = [
             self._posting(self._page.account, net),
-            self._posting(other, gross) if other else '"$ACCOUNT"' + self._posting("", gross),
-            *['"$FEE_ACCOUNT"' + self._posting("", fee)] * bool(fee),
+            self._posting(other, gross) if other else '"${ACCOUNT:?}"' + self._posting("", gross),
+            *['"${FEE_ACCOUNT:?}"' + self._posting("", fee)] * bool(fee),
         ]
         return self._transfer(line, postings, purpose="book")
 

@@ -269,6 +269,9 @@ def test_a_line_with_a_fee_is_booked_gross_also_in_the_next_month(bank, flag, si
     march = bank.command(f"reconcile 3.csv {options} {CLOSE} --bank-only a.csv --json", DIFFERS)
     assert ["fee_1"] == [row["reference"] for row in read("a.csv")]
     assert "net of a fee of 23.45" in march.stderr
+    for only in ("ACCOUNT", "FEE_ACCOUNT"):
+        with pytest.raises(subprocess.CalledProcessError):  # The shell names the unset variable.
+            run_printed(bank, march, **{only: fees})
     bank.command(f"import a.csv --account {bank.name} --counter-account '{fees}'")
     Path("3.json").write_text(march.stdout)
     key = march.document["items"][0]["bank"][0]["key"]
