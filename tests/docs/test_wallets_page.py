@@ -126,6 +126,24 @@ def test_a_grant_without_a_time_zone_is_rejected_and_blocks_nothing(app):
     assert "12.50" == app.pay("next", "10")
 
 
+@pytest.mark.parametrize("name", ["rent:paid", "bob:promo", "x" * 248], ids=lambda name: name[:9])
+def test_a_name_that_would_strand_money_is_rejected(app, name):
+    before = books(app.ledger)
+    grant = partial(app.grant, amount="20", currency="EUR", expires=app.clock())
+    pay = partial(app.pay, amount="10")
+    for call in (pay, app.sign_up, partial(grant, "bob"), partial(grant, campaign="spring")):
+        with pytest.raises(ValueError, match="no colon"):
+            call(name)
+    assert before == books(app.ledger)
+
+
+def test_a_failed_payout_is_not_sent_to_the_bank_again(app):
+    app.pay("rent", "100")
+    app.on_bank_status("rent", "bank-1", "failed")
+    with pytest.raises(ValueError, match="has failed"):
+        app.pay("rent", "100")
+
+
 def test_a_payout_accepts_a_decimal(app):
     assert ["12.50"] * 2 == [app.pay("same", amount) for amount in (Decimal(10), "10")]
 
@@ -218,10 +236,11 @@ def run_with_faults(app, ledger, random, jobs):
 )
 def test_racing_and_crashing_workers_move_each_amount_once(app, memory_ledger, seed):
     random, ledger, before, orders = Random(seed), memory_ledger, books(memory_ledger), {}
-    run, day = partial(run_with_faults, app, ledger, random), app.clock().date()
+    run, day, news = partial(run_with_faults, app, ledger, random), app.clock().date(), {}
 
     def pay(name):
-        with suppress(DeclinedError):
+        may_fail = "failed" in news.get(name, ())
+        with suppress(ValueError if may_fail else DeclinedError):
             bought = app.pay(name, "100")
             assert bought == orders.setdefault(name, bought)
 
@@ -235,9 +254,8 @@ def test_racing_and_crashing_workers_move_each_amount_once(app, memory_ledger, s
     app.next_day()
     news = {name: random.choice([["paid"], ["failed"], ["paid", "returned"]]) for name in orders}
     jobs = [partial(app.on_bank_status, n, f"bank-{n}", status) for n in news for status in news[n]]
-    run(
-        [*jobs, partial(app.pay_interest, day), app.expire_grants, *(partial(pay, n) for n in news)]
-    )
+    jobs += (partial(pay, name) for name in news)
+    run([*jobs, partial(app.pay_interest, day), app.expire_grants])
     run([partial(app.close_customer, "bob", "closing-bob"), app.expire_grants])
     paid = [name for name in news if news[name] == ["paid"]]
     lines = [one for name in paid for one in ledger.get_transfer(name).postings]
