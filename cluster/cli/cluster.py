@@ -10,7 +10,7 @@ import typer
 from bitnexus.cluster.cli.calls import call
 from bitnexus.cluster.cli.member import current_status
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.output import print_result
+from bitnexus.cluster.cli.output import print_result, warn
 from bitnexus.node.keys.identity import create_key, load_identity
 from bitnexus.node.process.errors import CommandError, ExitCode
 
@@ -70,8 +70,9 @@ def recovery_key(
     Keep the file offline. This switches a chain of format 1 to format 2, which cannot be undone.
     """
     existing = load_identity(file).public_key if file.exists() else None
-    registered = None if replace else current_status(nodes).recovery_key
-    if registered is not None and bytes.fromhex(registered) != existing:
+    registered = None if replace and existing is None else current_status(nodes).recovery_key
+    is_registered = existing is not None and registered == existing.hex()
+    if registered is not None and not (replace or is_registered):
         raise CommandError(
             f"the recovery key {registered} is already registered, and {file} does not contain it. "
             "Nothing was changed. To retire the registered key, pass --replace",
@@ -83,12 +84,18 @@ def recovery_key(
     except CommandError as error:
         advice = f". Do not rely on the new key in {file} until this command succeeds" * is_new
         raise CommandError(f"{error}{advice}", error.exit_code) from error
+    if replace and is_registered:
+        warn(
+            f"the key in {file} was already registered, so it was NOT replaced and stays valid. "
+            "To retire it, repeat the command with the name of a new file"
+        )
     retired = f"keep any earlier key: a restore that ends before block {index} needs it"
+    none_retired = "no other key was registered, so none was retired"
     print_result(
         {"recovery_key": key.hex(), "index": index, "file": str(file.absolute())},
         f"created a new key in {file}" if is_new else f"read the existing key in {file}",
         f"registered the recovery key {key.hex()} in block {index}",
-        retired if replace else "no other key was registered, so none was retired",
+        retired if replace and not is_registered else none_retired,
         f"next: take a backup, and move {file} to offline storage",
         as_json=nodes.as_json,
     )

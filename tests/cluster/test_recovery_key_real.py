@@ -48,6 +48,9 @@ def lost(tmp_path_factory):
         repeated = site.run("cluster", "recovery-key", lost.key).stdout
         assert "read the existing key" in repeated
         assert "none was retired" in repeated
+        same = site.run("cluster", "recovery-key", lost.key, "--replace")
+        assert "NOT replaced" in same.stderr
+        assert "none was retired" in same.stdout
         unused, env = base / "unused.key", site.env | {"BITNEXUS_TOKEN": "unknown"}
         denied = run("cluster", "recovery-key", unused, "--replace", env=env)
         assert (28, True) == (
