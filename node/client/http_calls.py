@@ -11,9 +11,10 @@ import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.errors import NoHttpError, NotFoundError, ProtocolError, UsageError
-from bitnexus.node.client.lazy_imports import asyncio, urllib_parse
+from bitnexus.node.client.lazy_imports import urllib_parse
 from bitnexus.node.client.outcomes import refusal, validating
 from bitnexus.node.client.retrying import RETRIED, Attempts, Request, problem_of
+from bitnexus.node.client.threads import to_thread
 from bitnexus.node.client.tracing import traced
 from bitnexus.node.protocol.input.identifiers import describe_id, id_to_bytes, warn_if_ambiguous
 from bitnexus.node.protocol.input.signing import sign_all
@@ -55,7 +56,7 @@ class HttpCalls:
         with validating():
             if self._http is not None and self._http.is_direct():
                 return sign_all(cluster_id, raws, self._signers)
-            return await asyncio.to_thread(sign_all, cluster_id, raws, self._signers)
+            return await to_thread(sign_all, cluster_id, raws, self._signers)
 
     async def _cluster_id(self, timeout_s: float | None) -> str:
         """Return the pinned cluster id. Without a pin, the first node that responds sets it."""

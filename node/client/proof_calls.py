@@ -14,7 +14,7 @@ from bitnexus.node.client.http_calls import (
     path_segment,
     query_of,
 )
-from bitnexus.node.client.lazy_imports import asyncio
+from bitnexus.node.client.threads import to_thread
 from bitnexus.node.protocol.input.identifiers import to_hash
 
 if TYPE_CHECKING:
@@ -199,15 +199,15 @@ class ProofCalls(HttpCalls):
         document = BytesIO()
         try:
             while True:
-                page = await asyncio.to_thread(verifier.add, response.content)
+                page = await to_thread(verifier.add, response.content)
                 found = page.account, page.balance_only, page.format == SHORT_FORMAT, *page.period
                 if found != wanted or size not in {None, page.size}:
                     detail = "returned the proof of another account or period"
                     raise NotProvedError(f"{response.host} {detail}")
                 line = response.content.replace(b"\n", b"") + b"\n"
-                await asyncio.to_thread((out or document).write, line)
+                await to_thread((out or document).write, line)
                 if page.next is None:
-                    return await asyncio.to_thread(verifier.finish, document.getvalue())
+                    return await to_thread(verifier.finish, document.getvalue())
                 for name in ("witnesses", "witness_ids"):  # only the first page needs cosignatures
                     parameters.pop(name, None)
                 parameters |= query_of(after=page.next, size=page.size, consistency="local")

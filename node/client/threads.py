@@ -10,6 +10,8 @@ from __future__ import annotations
 import sys
 import threading
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -70,6 +72,19 @@ class ThreadCall(Generic[Value]):
         for done, loop in self._waiters.copy().items():
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(done.set)
+
+
+async def to_thread(function: Callable[..., Value], *args: object) -> Value:
+    """Run a function as `asyncio.to_thread` does, also after the main thread has returned."""
+    call = partial(copy_context().run, function, *args)
+    try:
+        future = asyncio.get_running_loop().run_in_executor(None, call)
+    except RuntimeError as error:
+        if "shutdown" not in str(error):  # the executor may have queued the call
+            raise
+    else:
+        return await future
+    return await ThreadCall(call).result()
 
 
 def unpatched(module: str, name: str) -> Any:  # noqa: ANN401 - any attribute

@@ -94,11 +94,11 @@ def test_a_refusing_and_a_silent_address_of_a_name_are_skipped(names, run):
 
 
 LATE_THREAD = """
-import socket, sys, threading, types
+import asyncio, sys, threading, types
 
 def pay():
     threading.main_thread().join()
-    from bitnexus import FileSigner, Ledger
+    from bitnexus import FileSigner, Ledger, LedgerClient
 
     key = FileSigner.create(sys.argv[2])
     remote = types.SimpleNamespace(public_key=key.public_key, sign=key.sign)
@@ -106,6 +106,12 @@ def pay():
         print(ledger.record_transaction(user_id="ada", kind="payment", payload=1).index)
     with Ledger(sys.argv[1], signer=remote) as ledger:
         print(len(ledger.prepare(ledger.transfer, "ada", "shop", 1, "EUR").signers))
+
+    async def sign():
+        async with LedgerClient(sys.argv[1], signer=remote) as client:
+            print(len((await client.prepare(client.transfer, "ada", "shop", 1, "EUR")).signers))
+
+    asyncio.run(sign())
 
 threading.Thread(target=pay).start()
 """
@@ -116,7 +122,7 @@ def test_a_thread_can_make_its_first_call_after_the_main_thread_has_returned(tmp
         arguments = url.replace("127.0.0.1", "localhost"), tmp_path / "key.pem"
         command = [sys.executable, "-c", LATE_THREAD, *arguments]
         done = subprocess.run(command, capture_output=True, check=True, timeout=DEADLINE_S)
-    assert (b"", b"1\n1\n") == (done.stderr, done.stdout)
+    assert (b"", b"1\n1\n1\n") == (done.stderr, done.stdout)
 
 
 async def respond(reader, writer):
