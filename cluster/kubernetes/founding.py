@@ -5,10 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from bitnexus.cluster.cli.local_node import certifies
 from bitnexus.cluster.cli.member import read_member
 from bitnexus.cluster.cli.repository import checked_location
 from bitnexus.cluster.kubernetes.gate import prepare_volume
 from bitnexus.cluster.kubernetes.messages import Response
+from bitnexus.cluster.new.authority import certified_hosts
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, genesis_of
 from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -34,6 +36,7 @@ def describe(pod: Pod) -> Response:
 
 def make_genesis(pod: Pod, request: MakeGenesis) -> str:
     """Return the text of the genesis file, and change nothing. Raises CommandError."""
+    _check_certificate(pod)
     if request.backup is not None:
         repository = open_repository(checked_location(request.backup, option="--from-backup"))
         if repository.manifest() is None:
@@ -53,3 +56,15 @@ def make_genesis(pod: Pod, request: MakeGenesis) -> str:
     genesis = Genesis(name=pod.release.name, created_us=time.time_ns() // 1000, members=members)
     genesis.validate()
     return dump_genesis(genesis)
+
+
+def _check_certificate(pod: Pod) -> None:
+    """Raise CommandError if the certificate lacks the pod's name, which no probe would detect."""
+    file, domain = pod.config_dir / "tls.crt", f"{pod.release.name}.{pod.release.namespace}.svc"
+    hosts = ", ".join(certified_hosts(file)) or "no host"
+    if not certifies(file, f"{pod.name}.{domain}"):
+        raise CommandError(
+            f"the certificate is valid for {hosts}, but clients need *.{domain}. Issue it with "
+            "that name, allow two minutes for the Secret's delivery, and repeat the command",
+            ExitCode.CONFIG,
+        )

@@ -55,7 +55,7 @@ def check() -> str | None:
 
 def prepare_volume(pod: Pod, claim: str) -> str | None:
     """Create or configure the data directory. Return why its key must not run, or None."""
-    join = f"bitnexus kubernetes join {pod.name}"
+    join = pod.release.command(f"join {pod.name}")
     if pod.joining_dir(claim).exists():
         return f"a join has not finished. Repeat `{join}` with its options"
     if not pod.data_dir.exists():
@@ -70,7 +70,8 @@ def prepare_volume(pod: Pod, claim: str) -> str | None:
     pod.record_claim(claim)
     if not (pod.data_dir / GENESIS_FILE).exists():
         if not (genesis := pod.config_dir / GENESIS_FILE).exists():
-            return "no ledger exists yet. Run `bitnexus kubernetes init`, or wait for its ConfigMap"
+            init = pod.release.command("init")
+            return f"no ledger exists yet. Run `{init}`, or wait for its ConfigMap"
         write_atomically(pod.data_dir / GENESIS_FILE, genesis.read_text(encoding="utf-8"))
     config = load_config(pod.data_dir)
     bootstrap = load_bootstrap(config)
@@ -86,9 +87,9 @@ def trust(pod: Pod, claim: str) -> bool:
     joining = pod.joining_dir(claim if pod.release.claim_check else "")
     has_key = (pod.data_dir / IDENTITY_FILE).exists()
     if not (has_key and has_environment(pod.data_dir / CHAIN_DIRECTORY)):
+        join = pod.release.command(f"join {pod.name}")
         raise CommandError(
-            "the volume has no node that has run, so nothing was changed. Run `bitnexus "
-            f"kubernetes join {pod.name}`",
+            f"the volume has no node that has run, so nothing was changed. Run `{join}`",
             ExitCode.REFUSED,
         )
     changed = joining.exists() or not pod.is_trusted(claim)

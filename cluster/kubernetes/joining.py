@@ -49,6 +49,11 @@ def join(pod: Pod, request: Join) -> bool:
     is_current = may_start and (not pod.is_held or is_unused(pod.data_dir / IDENTITY_FILE))
     if is_current and not pod.may_be_reverted(pod.data_dir) and listed == _key_in(pod.data_dir):
         return False
+    if request.adopts and not (new.exists() or (pod.data_dir / CHAIN_DIRECTORY).exists()):
+        raise CommandError(
+            "the volume has no chain to adopt. Restore the snapshot, or omit --adopt",
+            ExitCode.REFUSED,
+        )
     is_stale = new.exists() and pod.may_be_reverted(new)
     if is_stale or not new.exists() or listed != _key_in(new):
         if listed is not None and not request.replaces:

@@ -155,6 +155,10 @@ class Kubectl:
             except KubectlError as error:
                 log = str(error)
             detail = log.strip().removeprefix("waiting: ")
+        elif pod.container == NODE:
+            detail = "its node is running. If the pod stays unready, see `kubectl logs`"
+        elif detail in {"", "PodInitializing"}:
+            detail = "no container runs yet. `kubectl describe pod` shows if a Secret is missing"
         return f"{pod.name} is not ready" + (f": {detail}" if detail else "")
 
 

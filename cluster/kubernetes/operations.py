@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bitnexus.cluster.cli.output import print_note
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
 from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, Describe, MakeGenesis, Trust
+from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.process.errors import CommandError, ExitCode
 
@@ -52,6 +53,33 @@ class Waiter:
 
 def init(kubectl: Kubectl, *, backup: str | None, timeout_s: float) -> tuple[str, bool]:
     """Create the genesis ConfigMap. Return the genesis, and whether this call has recorded it."""
+    genesis, changed = _record_genesis(kubectl, backup, timeout_s=timeout_s)
+    if backup is not None:
+        _check_restorable(kubectl, genesis, backup, timeout_s=timeout_s)
+    return genesis, changed
+
+
+def _check_restorable(kubectl: Kubectl, genesis: str, backup: str, *, timeout_s: float) -> None:
+    """Raise CommandError unless a pod waits, and the repository has the release's ledger."""
+    pods = _wait_for(kubectl, lambda pod: pod.container is not None, timeout_s=timeout_s)
+    if (waiting := next((pod for pod in pods if pod.container == GATE), None)) is None:
+        raise CommandError(
+            f"every pod of {kubectl.release} already runs a node, but a restore needs empty "
+            "volumes. Check --namespace and --release, or see docs/kubernetes.md",
+            ExitCode.REFUSED,
+        )
+    saved = kubectl.request(waiting.name, MakeGenesis([], backup)).genesis
+    assert saved is not None
+    own_id, saved_id = (genesis_block(load_genesis(one)).hash.hex() for one in (genesis, saved))
+    if own_id != saved_id:
+        raise CommandError(
+            f"{backup} contains the ledger {saved_id}, but {kubectl.release} has the ledger "
+            f"{own_id}. Check --from-backup, or restore into a new namespace",
+            ExitCode.OTHER_CLUSTER,
+        )
+
+
+def _record_genesis(kubectl: Kubectl, backup: str | None, *, timeout_s: float) -> tuple[str, bool]:
     name = f"{kubectl.release}-genesis"
     if not (found := kubectl.get("configmap", name)):
         pods = _wait_for(kubectl, lambda pod: pod.container is not None, timeout_s=timeout_s)
@@ -90,6 +118,8 @@ def join(kubectl: Kubectl, name: str, request: Join, *, timeout_s: float) -> tup
     if pod.container == GATE:
         response = kubectl.request(name, request)
         return response.changed, response.is_held
+    if not isinstance(status := _strict_status(kubectl, pod, request.token), str):
+        _check_members(status, [pod])
     if not pod.is_ready:
         print_note(
             f"{name} already runs a node, which keeps its key. If that member was removed or is "
@@ -158,8 +188,21 @@ def _next_eviction(kubectl: Kubectl, token: str) -> PodState | str | None:
         status = _strict_status(kubectl, checker, token)  # Kubernetes' readiness lags by seconds
         if isinstance(status, str):
             return status
+        _check_members(status, pods)
         leader = status["leader"]
     return min(outdated, key=lambda pod: pod.name == leader, default=None)
+
+
+def _check_members(status: dict[str, Any], pods: Sequence[PodState]) -> None:
+    """Raise CommandError if a pod runs a removed member, which stays ready for three probes."""
+    members = {node["name"] for node in status["nodes"]}
+    for pod in pods:
+        if pod.name not in members:
+            raise CommandError(
+                f"{pod.name} runs a node that is no longer a member. Delete its claim and join "
+                "the pod, as for a lost volume in docs/kubernetes.md, or reduce `replicas`",
+                ExitCode.REFUSED,
+            )
 
 
 def _strict_status(kubectl: Kubectl, pod: PodState, token: str) -> dict[str, Any] | str:

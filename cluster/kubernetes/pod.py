@@ -46,6 +46,11 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     claim_check: bool
     settings: dict[str, Any]
 
+    def command(self, arguments: str) -> str:
+        """Return a `bitnexus kubernetes` command line for this release, for use in a message."""
+        option = "" if self.name == "ledger" else f" --release {self.name}"
+        return f"bitnexus kubernetes {arguments}{option}"
+
     def http_address(self, pod: str) -> str:
         """Return the address at which clients in any namespace reach a pod."""
         return f"{pod}.{self.name}.{self.namespace}.svc:{HTTP_PORT}"

@@ -17,6 +17,7 @@ from bitnexus.cluster.cli.init import Introduction
 from bitnexus.cluster.kubernetes import founding, gate, joining
 from bitnexus.cluster.kubernetes.messages import Join, MakeGenesis
 from bitnexus.cluster.kubernetes.pod import Pod
+from bitnexus.cluster.new.authority import Authority
 from bitnexus.consensus.membership.members import Member, load_genesis
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import create_key, load_identity, mark_used
@@ -47,6 +48,7 @@ class World:
         monkeypatch.setattr(joining, "call", lambda _, work, **__: asyncio.run(work(self)))
         self.set_values()
         self.new_claim(None)
+        (base / "tls.crt").write_text(Authority.create("ca").certify("pods", "*.ledger.pay.svc"))
         own = founding.describe(Pod.load()).member
         text = founding.make_genesis(Pod.load(), MakeGenesis([own], None))
         (base / "genesis.json").write_text(text)
@@ -202,6 +204,28 @@ def test_copy_in_another_namespace_neither_starts_nor_replaces_a_member(world):
     with pytest.raises(CommandError, match="copied from the namespace pay"):
         world.join()
     assert members == world.members
+
+
+def test_init_refuses_the_certificate_of_another_release(world):
+    world.set_values(name="books")
+    with pytest.raises(CommandError, match=r"for \*.ledger.pay.svc.* need \*.books.pay.svc"):
+        founding.make_genesis(Pod.load(), MakeGenesis([], None))
+
+
+def test_printed_commands_name_the_release(world):
+    world.set_values(name="books")
+    (world.base / "genesis.json").rename(world.base / "later.json")
+    assert "`bitnexus kubernetes init --release books`" in world.start()
+    (world.base / "later.json").rename(world.base / "genesis.json")
+    world.new_claim(None)
+    assert f"`bitnexus kubernetes join {NAME} --release books`" in world.start()
+
+
+def test_adoption_of_an_empty_volume_starts_no_join(world):
+    world.new_claim(None)
+    with pytest.raises(CommandError, match="omit --adopt"):
+        world.join(adopts=True)
+    assert "the volume is empty" in world.start()
 
 
 def test_gate_waits_for_a_running_recovery(world):

@@ -1,5 +1,6 @@
 """The order in which `roll` evicts pods, with a stand-in for kubectl and no disruption budget."""
 
+import json
 from dataclasses import replace
 from subprocess import CompletedProcess
 
@@ -31,7 +32,8 @@ class FakeKubectl:
 
     def execute(self, *command, stdin):
         assert (True, "secret") == ("--strict" in command, stdin)
-        done = CompletedProcess(command, self._status_code, '{"leader": "a"}', "")
+        status = {"leader": "a", "nodes": [{"name": name} for name in self._pods]}
+        done = CompletedProcess(command, self._status_code, json.dumps(status), "")
         if done.returncode:
             raise KubectlError("exec", done)
         return done
