@@ -28,7 +28,7 @@ class Finding(Enum):
     TRANSACTIONS = auto()
     """The old site has added other transactions to the copy."""
     READY = auto()
-    """An old member was ready at the node's start, so it may have payments that no copy has yet."""
+    """An old member is ready, so it may have payments that no copy has yet."""
 
 
 class Source(NamedTuple):

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 START_S: Final = 5.0
 """How long a pending node waits at its start for its copies and the old members."""
 POLL_S: Final = 0.1
+MEMBERS_POLL_S: Final = 1.0
 _PENDING: Final = (
     "a copy is empty, slow or unreadable. Until this node has compared it or recorded a "
     "transaction, it writes to no copy and stops no old node "
@@ -103,10 +104,13 @@ class TakeoverMonitor:
             self._update()
 
     async def check_members(self, find_ready: Callable[[], Awaitable[str | None]]) -> None:
-        """Check the old members once. `find_ready` returns the address of a ready old member."""
-        if self._marker.checks_members and not self.may_publish:
+        """Poll the old members while pending. `find_ready` returns a ready member's address."""
+        while self._marker.checks_members and not self.may_publish:
             self._ready_address = await find_ready()
             self.note(OLD_MEMBERS, Finding.READY if self._ready_address else Finding.NOTHING)
+            if self._raft.alarm is not None:
+                return
+            await asyncio.sleep(MEMBERS_POLL_S)
 
     def note(self, name: str, finding: Finding) -> None:
         """Record the latest check of a source. Transactions of the old site are never forgotten."""
@@ -199,7 +203,7 @@ def recovery_index(raft: Raft) -> int:
 
 def _old_site_alarm(address: str) -> str:
     return (
-        f"ROLLEDBACK: the old site was in service at {address} when this recovered node started, "
+        f"ROLLEDBACK: the old site was in service at {address} before this node took over, "
         "and may have payments that this node lacks. This node has recorded no transaction, and "
         "accepts no writes. If the old site still accepts payments, keep that site, and shut this "
         "node down permanently. To take over without the old site's newer payments, keep all "

@@ -146,7 +146,7 @@ class Model:
                 yield f"{name} returns {result.name}", "time", to(findings=findings, in_flight=rest)
                 continue
             if name == OLD_MEMBERS:
-                link, failure, is_due = "new>old", Finding.NOTHING, known is Finding.AWAITED
+                link, failure, is_due = "new>old", Finding.NOTHING, not state.is_active
                 result = Finding.READY if self.old_pays(state) else Finding.NOTHING
             else:
                 link, failure, is_due = "new>copy", Finding.UNKNOWN, known != Finding.TRANSACTIONS

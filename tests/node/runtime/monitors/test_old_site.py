@@ -267,6 +267,16 @@ async def test_a_ready_old_site_halts_the_node_until_the_alarm_is_deleted(sites)
             await record(node)
 
 
+async def test_an_old_site_that_returns_after_the_start_halts_a_pending_node(sites):
+    await sites.restore_without_other_member()
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await until(lambda: node.ready)
+        async with sites.at_other_address(sites.old) as old:
+            await until(lambda: "ROLLEDBACK" in codes(node))
+            assert [] == sites.evidence_from(node)
+            await record(old)
+
+
 @pytest.mark.parametrize(
     "case",
     [
