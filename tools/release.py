@@ -93,7 +93,7 @@ def plan() -> list[list[Step]]:
     disasters = (
         f"python -m tests.cluster.disasters.generator --seeds {seed}:{seed + DISASTER_SEEDS}"
     )
-    manual = f"python -m pytest --thorough {' '.join(MANUAL_TESTS)}"
+    manual = f"python -m tools.check tests --thorough {' '.join(MANUAL_TESTS)}"
     tests = ("tests", *(f":!{path}" for path in MANUAL_TESTS))
     tools = ("tools", ":!tools/bench/results", ":!tools/*.md")
     deployed = ("docs/deploy", "docs/examples", "docs/alerts.yml")
