@@ -176,18 +176,22 @@ class Nodes:
         )
 
     async def leader(self) -> str:
-        """Wait for a node to report that it is the leader, and return its name."""
+        """Wait until all nodes report the same leader, and return its name."""
         try:
             async with asyncio.timeout(_START_TIMEOUT_S):
                 while True:
-                    for name, url in self.urls.items():
-                        with contextlib.suppress(httpx.HTTPError):
-                            response = await self.http.get(f"{url}/api/v1/cluster")
-                            if response.is_success and response.json()["leader"] == name:
-                                return name
+                    with contextlib.suppress(httpx.HTTPError):
+                        leaders = {await self._leader_at(url) for url in self.urls.values()}
+                        if len(leaders) == 1 and (leader := leaders.pop()):
+                            return leader
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
-            raise BenchError(f"the cluster has no leader after {_START_TIMEOUT_S:g} s") from None
+            raise BenchError(f"the nodes agree on no leader after {_START_TIMEOUT_S:g} s") from None
+
+    async def _leader_at(self, url: str) -> str | None:
+        response = await self.http.get(f"{url}/api/v1/cluster")
+        leader: str | None = response.raise_for_status().json()["leader"]
+        return leader
 
     async def metrics(self, name: str) -> dict[str, float]:
         response = await self.http.get(f"{self.urls[name]}/metrics")
