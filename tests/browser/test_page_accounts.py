@@ -542,6 +542,8 @@ def test_itemized_transfers_match_their_proofs(page, books):
     for transfer in transfers:
         visit(page, books, f"transfer/{transfer.id}")
         expect(page.get_by_text(transfer.id).first).to_be_visible()
+        # The history loads later and moves the buttons, so an earlier click can miss.
+        expect(page.get_by_role("region", name="History")).to_be_visible()
         if transfer is paid:
             page.get_by_role("button", name="Use the id reported by this node").click()
         page.get_by_role("button", name="Verify proof").click()
