@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from bitnexus.node.client.lazy_imports import asyncio, select
 
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from queue import SimpleQueue
 
 Value = TypeVar("Value")
+
+_SIGNAL_CHECK_S: Final = 0.25
+"""A signal that arrives just before a wait does not end it. Its handler runs within this time."""
 
 
 class Wakeup(NamedTuple):
@@ -168,7 +171,12 @@ def wakeup(timeout_s: float | None = None) -> Iterator[Wakeup]:
         # Ctrl-C can leave the inner lock of an Event locked, and `set` would then block the loop.
         lock = threading.Lock()
         lock.acquire()
-        yield Wakeup(lock.release, lambda: lock.acquire(timeout=timeout_s or -1))
+
+        def wait() -> None:
+            while not lock.acquire(timeout=timeout_s or _SIGNAL_CHECK_S) and not timeout_s:
+                pass
+
+        yield Wakeup(lock.release, wait)
         return
     # An async watcher is gevent's way to wake a hub from another thread.
     event = import_module("gevent.event").Event()

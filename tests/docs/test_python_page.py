@@ -72,12 +72,13 @@ def test_the_program_prints_its_comments(start):
 @contextmanager
 def following(start):
     """Yield the output of the events example, and then press Ctrl-C."""
-    follower = start(EVENTS)
-    try:
-        yield follower.stdout
-    finally:
-        follower.send_signal(signal.SIGINT)
-        _, errors = follower.communicate(timeout=DEADLINE_S)
+    with start(EVENTS) as follower:
+        try:
+            yield follower.stdout
+            follower.send_signal(signal.SIGINT)
+            _, errors = follower.communicate(timeout=DEADLINE_S)
+        finally:
+            follower.kill()
     assert "KeyboardInterrupt" in errors.splitlines()
 
 

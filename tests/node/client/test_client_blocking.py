@@ -1,5 +1,6 @@
 """The blocking client, from threads, forks, signals and running loops."""
 
+import _thread
 import asyncio
 import inspect
 import os
@@ -25,6 +26,7 @@ from bitnexus import (
     UsageError,
 )
 from bitnexus.node.client import blocking as client_blocking
+from bitnexus.node.client.threads import wakeup
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 
@@ -123,6 +125,27 @@ def test_interrupt_ends_a_call(served):
             next(events)
         interrupt.join()
         assert 1 == pay(ledger).index
+
+
+def test_a_signal_just_before_a_wait_ends_the_wait():
+    """Like `interrupt_main`, such a signal sets Python's flag but interrupts no system call."""
+    waiting, handled = threading.Lock(), threading.Event()
+    waiting.acquire()
+
+    def interrupt(done):
+        waiting.acquire()  # returns when the main thread releases the GIL in its wait
+        _thread.interrupt_main()
+        was_handled = handled.wait(DEADLINE_S)
+        done.set()
+        return was_handled
+
+    with wakeup() as done, ThreadPoolExecutor(1) as pool:
+        was_handled = pool.submit(interrupt, done)
+        with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - nothing may run between these calls
+            waiting.release()
+            done.wait()
+        handled.set()
+    assert was_handled.result()
 
 
 def test_closing_ends_what_another_thread_follows(url):
