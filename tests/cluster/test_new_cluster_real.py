@@ -107,8 +107,8 @@ def test_renewal_under_load_fails_no_request(base):
 
     def ask(url):
         context = strict_context(site.folder / "ca.crt")
-        while not is_over.is_set():
-            with httpx.Client(verify=context, timeout=TIMEOUT_S) as client:  # a new handshake each
+        while not is_over.is_set():  # each client makes a new handshake
+            with httpx.Client(verify=context, timeout=TIMEOUT_S, trust_env=False) as client:
                 answer = client.get(
                     f"{url}/api/v1/cluster", headers={"authorization": f"Bearer {site.token}"}
                 )

@@ -46,7 +46,11 @@ class Result:
 
 
 def run(*arguments, env=None, stdin=None):
-    """Run `bitnexus` with these arguments in this process."""
+    """Run `bitnexus` with these arguments in this process.
+
+    `env` changes `os.environ` during the call, so no other thread may iterate over `os.environ`.
+    An httpx client does so unless it has `trust_env=False`.
+    """
     result = CliRunner().invoke(app, [str(argument) for argument in arguments], stdin, env=env)
     if result.exception is not None and not isinstance(result.exception, SystemExit):
         raise result.exception
