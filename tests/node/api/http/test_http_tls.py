@@ -109,7 +109,8 @@ async def test_unsent_tls_bytes_are_counted(tmp_path):
     async with guarded(tmp_path, CERTIFICATE) as (server, _):
         fill(server)
         _, writer = await ask(server, EVENTS)
-        connection = await unread_connection_to(server)
+        connection = await connection_to(server)
+        await until(lambda: connection.unread_since is not None)
         let_pass(server, UNREAD_TIMEOUT_S)
         await connection.gone
         writer.transport.abort()
