@@ -47,6 +47,8 @@ class PaymentTeller(Teller):
         """The approximate block time, which clients keep current."""
         self.has_payment_rules = True
         """If False, the teller draws only requests that format 2 can hold."""
+        self.adds_zeros = False
+        """If True, some follow-ups have a posting of zero, which only format 4 ignores."""
         self._restrictions: deque[tuple[str, str]] = deque()
         self._last = _Original(self._new_id(), [("bank", "ada")], is_hold=True)
         """The newest transfer, which may be in flight or in the same group."""
@@ -165,6 +167,9 @@ class PaymentTeller(Teller):
         amount = random.choice(("0.5", "1", "1", "2.5", "5"))
         parts: list[dict[str, Any]] = [{"amount": amount}] * 3
         parts.append({"postings": postings_between(*leg, amount)})
+        if self.adds_zeros:
+            zero = self.any_account(), "0", random.choice(("EUR", "EUR", "JPY"))
+            parts += [{"postings": [*postings_between(*leg, amount), zero]}] * 2
         parts.append({"hold_s": random.choice((1, 3))} if action == "increase" else {})
         fields = random.choice(parts) | self._date()
         if action == "capture" and random.randrange(3):

@@ -15,7 +15,7 @@ from nacl.signing import VerifyKey
 
 from bitnexus.cluster.checker.bank_decoding import ACCEPTED, Status, group_digest
 from bitnexus.cluster.checker.bank_invariants import BankRule, Invariants
-from bitnexus.cluster.checker.bank_model import PAYMENTS_FORMAT, Bank, Request
+from bitnexus.cluster.checker.bank_model import AUTHORS_FORMAT, PAYMENTS_FORMAT, Bank, Request
 from bitnexus.cluster.checker.check import CommitObservation, Write, known_indexes, shown
 
 if TYPE_CHECKING:
@@ -151,6 +151,11 @@ class Replay:
         if decision.is_new:
             is_switched = self.bank.chain_format >= PAYMENTS_FORMAT
             self._check(BankRule.MODEL, f"{where} precedes the switch to format 3", is_switched)
+        if decision.author is not None:
+            detail = f"{where} has the author {decision.author}"
+            is_switched = self.bank.chain_format >= AUTHORS_FORMAT
+            self._check(BankRule.MODEL, f"{detail} before the switch to format 4", is_switched)
+            self._check(BankRule.MODEL, f"{detail}, but no client", request.action != "expire")
         detail = f"{where} is {verdict}, but the model gives {sorted(reasons) or ACCEPTED}"
         if self._check(BankRule.MODEL, detail, verdict in (reasons or {ACCEPTED})):
             is_lock = request.action == "lock_period" and not reasons

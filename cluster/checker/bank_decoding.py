@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from fractions import Fraction
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -21,6 +22,7 @@ _GROUP_TAG: Final = b"bitnexus-group/1\n"
 _RECORD_FIELDS: Final = 4
 _ACCOUNT, _STATUS, _AMOUNTS, _LOCK = 1, 2, 4, 5
 """The tags of the results."""
+_TOKEN_NAME: Final = re.compile(r"[-0-9A-Z_a-z]{1,63}")
 
 
 class Slot(NamedTuple):
@@ -56,6 +58,7 @@ class Recorded(NamedTuple):
     """True if the request needs format 3."""
     content: bytes
     signatures: list[tuple[bytes, bytes]]
+    author: str | None = None
 
 
 def unsigned(request: bytes) -> bytes:
@@ -80,6 +83,11 @@ def decode_recorded(raw: bytes, name_id: Callable[[bytes], Id] = bytes) -> Recor
         **(_option_fields(options) | _term_fields(action, terms, name_id)),
     )
     results = list(map(msgpack.decode, encoded))
+    author = results.pop() if results and isinstance(results[-1], str) else None
+    if author is not None and not _TOKEN_NAME.fullmatch(author):
+        raise ValueError(f"the author {author!r} is not the name of a token")
+    if not all(isinstance(one, list) for one in results):
+        raise ValueError("a part of a decision is neither a result nor its last part, the author")
     amounts = [dict(_changes(one[1])) for one in results if one[0] == _AMOUNTS]
     if len(amounts) != (verdict == "itemized"):
         raise ValueError(f"a decision is {verdict}, and has {len(amounts)} results with amounts")
@@ -94,6 +102,7 @@ def decode_recorded(raw: bytes, name_id: Callable[[bytes], Id] = bytes) -> Recor
         is_new=bool(options) or action in {"increase", "lock_period"},
         content=unsigned(operation),
         signatures=signatures,
+        author=author,
     )
 
 

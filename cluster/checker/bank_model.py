@@ -19,6 +19,7 @@ ZERO: Final = Fraction(0)
 UNITS_LIMIT: Final = 10**38
 PAIR: Final = 2
 PAYMENTS_FORMAT: Final = 3
+AUTHORS_FORMAT: Final = 4
 MAX_STATES: Final = 1_000
 SECOND_US: Final = 1_000_000
 
@@ -409,7 +410,9 @@ class Bank:
 
     def _listed(self, request: Request, original: Booking, effect: Effect) -> Changes:
         """Net a follow-up's postings, and give them the original's signs."""
-        for name, _, currency in request.postings:
+        for name, amount, currency in request.postings:
+            if not amount and self.chain_format >= AUTHORS_FORMAT:
+                continue
             if name not in original.signs:
                 effect.reasons.add(_exceeds(request))
             elif currency != self.accounts[name].currency:

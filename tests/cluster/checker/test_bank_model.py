@@ -173,9 +173,11 @@ def extreme_request(random, teller, bank):
 def compare(seed, draw, blocks):
     random, run, queue = Random(seed), Comparison(), []
     teller, switch_at = PaymentTeller(random, CLUSTER_ID), random.choice((0, 0, 8, 20))
+    teller.adds_zeros = seed % 2 == 1
     for number in range(blocks):
         teller.has_payment_rules, teller.now_us = number >= switch_at, run.books.now_us
-        run.books.chain_format = 3 if teller.has_payment_rules else 2
+        newest = 4 if teller.adds_zeros and number >= switch_at + 5 else 3
+        run.books.chain_format = newest if teller.has_payment_rules else 2
         for _ in range(random.randrange(10)):
             queue += draw(random, teller, run.replay.bank)
         run.books.now_us += random.choice((0, 1, 499_999, 500_000, 500_000))

@@ -51,6 +51,7 @@ def test_the_workload_reaches_every_decision_and_damaged_results():
 def test_the_default_workload_reaches_every_payment_rule():
     outcomes = "increase", "lock_period", *REASONS[FORMAT_2_REASONS:]
     wanted = {f"decided: {one}" for one in outcomes} | {"group members refused as conflicts"}
+    wanted.add("decisions with an author")
     wanted.remove("decided: too_large")  # the workload rarely draws such an expensive group
     scenario = Scenario(0, 3, 8.0, "calm", workload="mixed")
     assert set() == not_reached(wanted, scenario, seeds=range(5, 35))

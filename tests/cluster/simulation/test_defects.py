@@ -13,11 +13,12 @@ from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
 from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.compiled import LIBRARY
 from tests.cluster.simulation.account_defects import ACCOUNT_DEFECTS
+from tests.cluster.simulation.author_defects import AUTHOR_DEFECTS
 from tests.cluster.simulation.defects import DEFECTS
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.cluster.simulation.payment_defects import PAYMENT_DEFECTS
 
-ALL = [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS, *PAYMENT_DEFECTS]
+ALL = [*DEFECTS, *MEMBERSHIP_DEFECTS, *ACCOUNT_DEFECTS, *PAYMENT_DEFECTS, *AUTHOR_DEFECTS]
 SAMPLE = {defect.found_by: defect for defect in ALL}.values()
 
 

@@ -1,0 +1,89 @@
+"""Planted defects in the two changes of chain format 4: authors, and postings of zero."""
+
+from functools import partial
+
+from bitnexus.consensus.accounts import blocks, follow_ups
+from bitnexus.node.member import replica
+from bitnexus.node.member.forward_queue import ForwardQueue
+from bitnexus.node.member.mempool import Mempool
+from bitnexus.node.member.pending_submissions import PendingSubmissions
+from tests.cluster.simulation.defects import Defect, replaced
+
+
+def one_author_per_forward(right):
+    def authors_by_content(forward):
+        return dict.fromkeys(right(forward), forward.authors[0] if forward.authors else "")
+
+    return authors_by_content
+
+
+def signs_expiries(right):
+    """The leader adds an author to each expiry."""
+
+    def expire(self, hold_ids, _cache=None, **named):
+        state = self._state
+        authors = state.authors
+        if authors is not None:
+            state.authors = Everyone()
+        try:
+            return right(self, hold_ids, None, **named)
+        finally:
+            state.authors = authors
+
+    return expire
+
+
+class Everyone:
+    def get(self, _id):
+        return "leader"
+
+
+def in_format(module, chain_format):
+    """Every member applies a module's rule of format 4 from another format on."""
+    return ((module, "AUTHORS_FORMAT", replaced(chain_format)),)
+
+
+WRONG_AUTHOR = "has the author .*, but .* sent it"
+author_defect = partial(Defect, workload="mixed", seconds=4.0, profile="calm")
+
+AUTHOR_DEFECTS = (
+    author_defect(
+        "a follower forwards a batch without its author",
+        ((ForwardQueue, "whole", lambda right: lambda self, batch, _author: right(self, batch)),),
+        WRONG_AUTHOR,
+    ),
+    author_defect(
+        "a single request loses its author",
+        ((PendingSubmissions, "author_of", replaced(lambda *_: "")),),
+        WRONG_AUTHOR,
+    ),
+    author_defect(
+        "all requests of a forward get the first author",
+        ((replica, "authors_by_content", one_author_per_forward),),
+        WRONG_AUTHOR,
+        profile="network",
+    ),
+    author_defect(
+        "the leader queues a batch without its author",
+        ((Mempool, "set_author", replaced(lambda *_: None)),),
+        WRONG_AUTHOR,
+    ),
+    author_defect(
+        "an expiry has an author",
+        ((blocks.BlockBuilder, "expire", signs_expiries),),
+        "expire .* has the author|rejects block .*author",
+    ),
+    author_defect(
+        "authors are recorded in format 3", in_format(blocks, 3), "before the switch to format 4"
+    ),
+    author_defect(
+        "format 4 declines a posting of zero",
+        in_format(follow_ups, 5),
+        "is (exceeds_hold|exceeds_transfer|currency_mismatch), but the model gives",
+    ),
+    author_defect(
+        "format 3 ignores a posting of zero",
+        in_format(follow_ups, 3),
+        "but the model gives .*(exceeds_hold|exceeds_transfer|currency_mismatch)",
+    ),
+)
