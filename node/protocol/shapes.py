@@ -392,6 +392,12 @@ class NewRecoveryKey(Shape, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     public_key: Hash
 
 
+class Upgrade(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A request to switch the chain to the format `to`, which defaults to the newest format."""
+
+    to: Annotated[int, Meta(ge=1)] | UnsetType = UNSET
+
+
 class ChainFormat(Shape, frozen=True, kw_only=True):
     """The chain's format after an upgrade."""
 
