@@ -19,6 +19,7 @@ from bitnexus.cluster.cli.node_options import (
 )
 from bitnexus.cluster.cli.output import print_result
 from bitnexus.cluster.cli.restore import make_restored_node, open_postgres
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import postgres_errors
 from bitnexus.storage.postgres.checkpoint import prepare as prepare_tables
 
@@ -46,9 +47,10 @@ def prepare(
         int,
         typer.Option(
             min=1,
-            max=3,
+            max=MAX_CHAIN_FORMAT,
             help="The chain format to prepare for. Format 2 adds the tables for accounts, which "
-            "version 0.2 cannot use. Format 3 adds columns, which version 0.3 cannot use.",
+            "version 0.2 cannot use. Format 3 adds columns, which version 0.3 cannot use. "
+            "Format 4 uses the tables of format 3.",
         ),
     ] = 1,
     search_indexes: Annotated[

@@ -16,12 +16,21 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 
 
 @with_options(timeout=30.0)
-def upgrade(*, nodes: ClientOptions) -> None:
-    """Switch the chain to the newest format. Older releases can then no longer be members.
+def upgrade(
+    *,
+    to: Annotated[
+        int | None,
+        typer.Option(min=1, metavar="FORMAT", help="The new chain format. (default: the newest)"),
+    ] = None,
+    nodes: ClientOptions,
+) -> None:
+    """Switch the chain to a newer format. Older releases can then no longer be members.
 
-    Every member must be running and accept the format. The switch cannot be undone.
+    Every member must be running and accept the format. The switch cannot be undone. Format 4
+    records the name of each operation's token, which can never be erased. Name tokens with
+    pseudonyms, and never reuse a name.
     """
-    number = nodes.call(lambda ledger: ledger.upgrade_chain())
+    number = nodes.call(lambda ledger: ledger.upgrade_chain(to=to))
     print_result({"chain_format": number}, f"the chain has format {number}", as_json=nodes.as_json)
 
 

@@ -291,7 +291,7 @@ def format_advice(cluster: Cluster) -> str | None:
     ]
     advice = (
         f"`bitnexus cluster upgrade` switches to format {MAX_CHAIN_FORMAT}, "
-        "which the payment rules need and version 0.3 cannot open"
+        "which records the author of each operation and which version 0.8 cannot open"
     )
     return f"the chain has format {cluster.chain_format}; {', '.join(older) or advice}"
 

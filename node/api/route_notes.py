@@ -125,7 +125,7 @@ ROUTE_NOTES: Final = {
     ),
     "upgradeChain": (
         "If a member is down or outdated, the response is 409 with the `reason`"
-        " `format-not-accepted`."
+        " `format-not-accepted`. If `to` is unknown or older than the chain's format, it is 422."
     ),
     "confirmClock": "The request affects only the responding node, so send it to each node.",
 }

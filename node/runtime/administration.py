@@ -133,12 +133,20 @@ class Administration:
             after = Member(name, before.public_key, peer or before.peer, http or before.http)
             return await self._place(Change(ChangeKind.MOVE, after), timeout_s, result)
 
-    async def upgrade(self, *, timeout_s: float, client: str = _IN_PROCESS) -> int:
-        """Switch the chain to the newest format, and return that format. Any node accepts this."""
-        with _logged("upgrade", client) as result:
-            await self._require_format(MAX_CHAIN_FORMAT, timeout_s)
-            result["chain_format"] = MAX_CHAIN_FORMAT
-            return MAX_CHAIN_FORMAT
+    async def upgrade(
+        self, *, to: int = MAX_CHAIN_FORMAT, timeout_s: float, client: str = _IN_PROCESS
+    ) -> int:
+        """Switch the chain to the format `to`, and return that format. Any node accepts this."""
+        with _logged("upgrade", client, to=str(to)) as result:
+            if to > MAX_CHAIN_FORMAT:
+                detail = f"format {to} is unknown. This node's newest format is {MAX_CHAIN_FORMAT}"
+                raise ChangeError(ChangeRefusal.INVALID, detail)
+            await self._require_format(to, timeout_s)
+            if (current := self._replica.format_switch.applied_format) > to:
+                detail = f"the chain has format {current}, and cannot return to format {to}"
+                raise ChangeError(ChangeRefusal.INVALID, detail)
+            result["chain_format"] = to
+            return to
 
     async def set_recovery_key(
         self, public_key: bytes, *, timeout_s: float, client: str = _IN_PROCESS

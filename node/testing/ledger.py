@@ -72,9 +72,11 @@ class AsyncMemoryLedger(LedgerClient):
         """
         self._cluster.failing_writes.append(recorded)
 
-    async def upgrade_chain(self, *, timeout_s: float | None = None) -> int:  # noqa: ARG002 - it never waits
-        """Return the chain's format, which is already the newest format."""
+    async def upgrade_chain(self, *, to: int | None = None, timeout_s: float | None = None) -> int:
+        """Return the chain's format, which is already the newest format and cannot change."""
         self._nodes.check_use()
+        if to not in {None, self._cluster.node.chain_format}:
+            return await super().upgrade_chain(to=to, timeout_s=timeout_s)
         return self._cluster.node.chain_format
 
     async def _change(self, method: str, path: str, *_: Any, **__: Any) -> NoReturn:  # noqa: ANN401 - unused

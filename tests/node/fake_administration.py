@@ -48,7 +48,7 @@ class FakeAdministration:
         after = Member(name, before.public_key, peer or before.peer, http or before.http)
         return self._seal(Change(ChangeKind.MOVE, after))
 
-    async def upgrade(self, *, timeout_s, client=""):
+    async def upgrade(self, *, to, timeout_s, client=""):
         self._begin("upgrade", timeout_s, client)
         return 2
 
