@@ -25,6 +25,7 @@ async def switch_format(
     replica: Replica,
     wanted: int,
     *,
+    initial: int,
     reported: Callable[[], Mapping[Member, int]],
     may_switch: bool,
     timeout_s: float,
@@ -32,7 +33,9 @@ async def switch_format(
     """Request a switch until it is applied here. Raises ChainFormatError.
 
     `reported` returns the formats in the members' status reports. They explain the failure if the
-    leader runs a version that ignores the request.
+    leader runs a version that ignores the request. If the format `initial` is newer and every
+    member accepts it, the chain switches to that format, so that a new cluster's first request is
+    not decided in an older format.
     """
     switch, clock = replica.format_switch, asyncio.get_running_loop().time
     started_s = clock()
@@ -45,6 +48,8 @@ async def switch_format(
         blockers = _blockers(replica, wanted, reported())
         if waited_s >= timeout_s or (waited_s >= PATIENCE_S and blockers):
             raise ChainFormatError(f"{problem}. {_obstacles(blockers)}")
+        if initial > wanted:
+            loop.request_format(initial)
         loop.request_format(wanted)
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_S):
@@ -55,7 +60,7 @@ async def switch_format(
 def _blockers(replica: Replica, wanted: int, reported: Mapping[Member, int]) -> dict[str, int]:
     """Return the members that prevent the switch, each with its newest format or 0 if silent."""
     refusal = replica.format_switch.refusal
-    if refusal is None:
+    if refusal is None or refusal.chain_format != wanted:
         return {member.name: newest for member, newest in reported.items() if 0 < newest < wanted}
     names = {member.public_key: member.name for member in replica.raft.log.roster.latest.members}
     return {names.get(member, member.hex()): newest for member, newest in refusal.blockers}

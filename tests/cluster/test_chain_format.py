@@ -1,6 +1,7 @@
 """Real nodes with `max_chain_format` and `read_replica`, in the test's own process."""
 
 import asyncio
+from unittest import mock
 
 import msgspec
 import pytest
@@ -9,6 +10,7 @@ from bitnexus.cluster.cli.status import format_advice
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.api.serializers import cluster_shape
 from bitnexus.node.config import ConfigError
+from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, Load, voters
 from tests.node.cli_stage import run
@@ -64,6 +66,36 @@ async def test_max_chain_format_prevents_the_switch_and_cannot_undo_it(tmp_path)
             await Node(cluster.configs["node3"]).start()
 
 
+async def test_an_upgrade_goes_only_to_the_given_format(tmp_path):
+    async with InProcessCluster(tmp_path, 2) as cluster:
+        configure(cluster, "node2", max_chain_format=3)
+        await cluster.start()
+        node = cluster.nodes["node1"]
+        for to in (2, 3, 3):
+            assert to == await node.administration.upgrade(to=to, timeout_s=TIMEOUT_S)
+            assert to == node.chain_format
+        for to, reason, detail in (
+            (2, ChangeRefusal.INVALID, "has format 3, and cannot return to format 2"),
+            (4, ChangeRefusal.FORMAT_NOT_ACCEPTED, "node2 accepts only format 3"),
+            (5, ChangeRefusal.INVALID, "format 5 is unknown"),
+        ):
+            with pytest.raises(ChangeError, match=detail) as caught:
+                await node.administration.upgrade(to=to, timeout_s=TIMEOUT_S)
+            assert (reason, 3) == (caught.value.reason, node.chain_format)
+
+
+@pytest.mark.parametrize(("accepted", "expected"), [(4, 4), (3, 2)])
+async def test_a_first_request_switches_to_the_initial_format(tmp_path, accepted, expected):
+    """The request can precede the leader's own switch, which this test leaves out."""
+    async with InProcessCluster(tmp_path, 2) as cluster:
+        configure(cluster, "node1", initial_chain_format=4)
+        configure(cluster, "node2", max_chain_format=accepted)
+        with mock.patch.object(Administration, "initialize_chain"):
+            await cluster.start()
+            await cluster.nodes["node1"].open_account("ada", currency="EUR", timeout_s=TIMEOUT_S)
+        assert expected == cluster.nodes["node1"].chain_format
+
+
 async def test_a_joiner_that_rejects_the_format_is_reported_until_it_accepts(tmp_path):
     async with InProcessCluster(tmp_path, 1) as cluster:
         await cluster.start()
@@ -75,7 +107,7 @@ async def test_a_joiner_that_rejects_the_format_is_reported_until_it_accepts(tmp
         assert member.public_key not in voters(leader)
 
         await cluster.stop("late")
-        configure(cluster, "late", max_chain_format=3)
+        configure(cluster, "late", max_chain_format=4)
         await cluster.start("late")
         await reported(lambda: member.public_key in voters(leader) and not leader.alarms)
 
