@@ -21,6 +21,7 @@ from tools.environment import sealed
 
 EQUIVALENCE_TESTS: Final = (
     "tests/consensus/accounts/test_fast_path.py",
+    "tests/consensus/accounts/test_format_4.py",
     "tests/consensus/accounts/test_table.py",
     "tests/consensus/test_hashing.py",
     "tests/consensus/test_merkle.py",

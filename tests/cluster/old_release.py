@@ -12,6 +12,7 @@ RELEASE_0_4 = "49650a6"
 RELEASE_0_5 = "dbab959"
 RELEASE_0_6 = "a37ac81"
 RELEASE_0_7 = "ba3ca1f"
+RELEASE_0_8 = "0123eb7"
 
 
 def unpack_old_release(directory, commit=OLD_COMMIT):

@@ -54,8 +54,8 @@ def text_of(folder):
     }
 
 
-@pytest.mark.parametrize(("options", "expected"), [((), 3), (("--no-recovery-key",), 1)])
-def test_new_cluster_starts_with_the_payment_rules(tmp_path, options, expected):
+@pytest.mark.parametrize(("options", "expected"), [((), 4), (("--no-recovery-key",), 1)])
+def test_new_cluster_starts_with_the_newest_format(tmp_path, options, expected):
     assert 0 == make(tmp_path / "ledger", *options).code
     assert expected == load_config(tmp_path / "ledger" / "node2").initial_chain_format
 

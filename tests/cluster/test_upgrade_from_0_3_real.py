@@ -28,7 +28,7 @@ __all__ = ["database", "postgres"]
 
 pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.asyncio]
 
-SWITCHED = (0, "the chain has format 3\n")
+SWITCHED = (0, "the chain has format 4\n")
 
 
 @pytest.fixture(scope="module")
@@ -145,8 +145,8 @@ async def test_a_chain_of_0_3_goes_from_format_1_to_3(tmp_path, database, old):
         data_dir = cluster.data_dirs[await cluster.leader()]
     await verify(NEW, data_dir, "--postgres", database)
     for option, source, refusal in (
-        ("--output", "--data-dir", "backup format 3 is not supported"),
-        ("--repository", "--repository", "version: 3"),
+        ("--output", "--data-dir", "backup format 4 is not supported"),
+        ("--repository", "--repository", "version: 4"),
     ):
         backup = tmp_path / option.strip("-")
         code, output = await bitnexus(NEW, "backup", "--data-dir", data_dir, option, backup)

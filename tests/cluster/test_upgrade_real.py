@@ -196,7 +196,7 @@ async def check_old_release_refuses(releases, data_dir):
     before = checksums(data_dir)
     code, output = await run(releases.old, "-m", "bitnexus.node", "--data-dir", data_dir)
     assert 7 == code, output
-    assert "format version 3" in output
+    assert "format version 4" in output
     assert before == checksums(data_dir)
 
 
@@ -215,7 +215,7 @@ async def test_upgrade_from_0_2_under_load(tmp_path, database):
             await releases.restart(NEW, "node1", "node2")
             await check_switch_is_refused(releases, old_format=1)
             await releases.restart(NEW, "node3")
-            assert (0, "the chain has format 3\n") == await releases.upgrade()
+            assert (0, "the chain has format 4\n") == await releases.upgrade()
             await check_old_client(releases)
             callers.is_over = True
         assert callers.sent == callers.receipts.keys()

@@ -53,7 +53,7 @@ def switched_chain():
 @pytest.mark.parametrize("what", list(What))
 def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
     write(books.blocks, file := tmp_path / "export.jsonl", what)
-    assert "bitnexus-export/3" == format_of(file)
+    assert "bitnexus-export/4" == format_of(file)
     assert (
         books.blocks[-1].hash == audit_export(file, cluster_id=books.blocks[0].hash).chain.last.hash
     )
@@ -67,8 +67,8 @@ def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
     (shop,) = decisions[-3]["results"]
     assert ("400.00", "debits") == (shop["ceiling"], shop["frozen"])
     proof = proof_path(file)
-    proof.write_bytes(proof.read_bytes().replace(b"export/3", b"export/2"))
-    with pytest.raises(ExportFaultError, match="cannot hold a format switch to 3"):
+    proof.write_bytes(proof.read_bytes().replace(b"export/4", b"export/3"))
+    with pytest.raises(ExportFaultError, match="cannot hold a format switch to 4"):
         audit_export(file, cluster_id=books.blocks[0].hash)
 
 

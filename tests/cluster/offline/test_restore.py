@@ -168,7 +168,7 @@ def test_invalid_block_is_named(tmp_path, backup, database, change):
 @pytest.mark.parametrize(
     ("key", "value", "words"),
     [
-        ("format", 4, "backup format 4 is not supported (at most 3)"),
+        ("format", 5, "backup format 5 is not supported (at most 4)"),
         ("through", BLOCKS - 1, "does not match its manifest"),
         ("hash", "00" * 32, "does not match its manifest"),
         ("cluster_id", "00" * 32, "does not match its manifest"),

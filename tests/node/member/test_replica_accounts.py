@@ -1,6 +1,6 @@
 """Operations through whole replicas with real indexes: order, verification, state and expiry."""
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import replace
 from uuid import UUID
 
@@ -9,7 +9,7 @@ import pytest
 from bitnexus.consensus.accounts import checks
 from bitnexus.consensus.accounts.blocks import BlockState
 from bitnexus.consensus.accounts.operations import decode_operation
-from bitnexus.consensus.accounts.results import count_plain, decode_decision
+from bitnexus.consensus.accounts.results import count_plain
 from bitnexus.consensus.messages import Append, Forward
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.member import books
@@ -19,60 +19,15 @@ from bitnexus.node.protocol.input.operations import (
     follow_up_operation,
     open_operation,
     postings_of,
-    simple_postings,
     transfer_operation,
 )
-from bitnexus.node.protocol.outcomes import Decided, NodeReceipt, RefusalReason
+from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason
 from bitnexus.storage.errors import DamagedBlockError
-from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.index.subjects import ACCOUNT
+from tests.node.member.replica_bank import Bank, pay, verdicts
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 SECOND_US = 1_000_000
-
-
-class Bank(ReplicaNetwork):
-    """Three replicas on chain format 2, with the accounts bank, ada and shop."""
-
-    def begin(self, directory, stack):
-        for number, host in enumerate(self.hosts.values()):
-            index = IndexStore.open(directory / str(number), cluster_id=self.genesis.hash)
-            host.index = stack.enter_context(closing(index))
-            index.apply([self.genesis])
-            self.start(host.member)
-        self.elect()
-        self.followers()[0].format_switch.request(2)
-        self.run_for(200_000)
-        self.decide(
-            open_operation("bank", currency="EUR", floor=None),
-            open_operation("ada", currency="EUR"),
-            open_operation("shop", currency="EUR"),
-        )
-        return self
-
-    def decide(self, *operations, at=None):
-        outcomes = self.submit(at or self.leader, *operations, is_ordered=True)
-        self.run_for(200_000)
-        assert len(outcomes) == len(operations)
-        return verdicts(outcomes)
-
-    def flush(self):
-        for host in self.hosts.values():
-            if host.replica is not None:
-                host.index.apply(self.chain_of(host.replica)[host.index.applied_index + 1 :])
-                while not host.replica.flushed(host.index.applied_index):
-                    pass
-
-    def restart_all(self):
-        self.flush()
-        for member in self.hosts:
-            self.crash(member)
-            self.start(member)
-        self.elect()
-
-    def balances(self, name):
-        accounts = [replica.books.applied.account(name) for replica in self.running]
-        return {(account.balance, account.held) for account in accounts}
 
 
 @pytest.fixture
@@ -84,17 +39,6 @@ def make_bank(tmp_path):
 @pytest.fixture
 def bank(make_bank):
     return make_bank()
-
-
-def pay(source, target, amount, **options):
-    return transfer_operation(simple_postings(source, target, amount, "EUR"), **options)
-
-
-def verdicts(outcomes):
-    return [
-        decode_decision(one.decision).reason or "ok" if isinstance(one, Decided) else one
-        for one in outcomes
-    ]
 
 
 def test_concurrent_withdrawals_at_all_members_cannot_overdraw(bank):

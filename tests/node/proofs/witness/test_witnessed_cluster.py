@@ -56,7 +56,7 @@ async def check_accounts(ledger, policy):
     await ledger.open_account("world", currency="EUR", floor=None)
     await ledger.open_account("ada", currency="EUR")
     transfer = await ledger.transfer("world", "ada", "5", "EUR")
-    assert 3 == await ledger.upgrade_chain()  # the witnesses cosign across both switches
+    assert 3 == await ledger.upgrade_chain(to=3)  # the witnesses cosign across both switches
     statement = await ledger.statement_proof("ada", policy=policy)
     assert 5 == statement.closing_balance
     assert ["members", "single"] == names(verify_statement(statement.document, policy=policy))
