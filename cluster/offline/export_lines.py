@@ -3,7 +3,7 @@
 A plain record has the form that the HTTP API gives it. A decision appears twice: `raw` has the
 bytes in the block, from which the block is rebuilt, and the other fields are derived from them for
 people and programs. The verifier derives each line again, so these forms must never change.
-The fields of chain format 3 are present only if they are set, so earlier lines stay the same.
+The fields of chain formats 3 and 4 are present only if they are set, so older lines are unchanged.
 """
 
 from __future__ import annotations
@@ -93,7 +93,8 @@ def transaction_line(row: HistoryRow) -> bytes:
         fields = msgspec.structs.asdict(
             history_item(HistoryRow(row.place, record, row.timestamp_us))
         )
-        del fields["signers"]  # an export lists them in `decision`
+        for name in ("signers", "author"):  # an export has them in `decision`
+            fields.pop(name, None)
     else:
         fields = {"id": uuid_text(decision.operation.id), **row.place._asdict()}
         fields["timestamp"] = time_text(row.timestamp_us)
@@ -118,6 +119,7 @@ def _decision_fields(decision: Decision, raw: bytes) -> dict[str, Any]:
         "terms": _terms_fields(operation.terms),
         "metadata": msgspec.msgpack.decode(operation.payload),
         "signers": [one.key.hex() for one in operation.signatures],
+        **({"author": decision.author} if decision.author else {}),
         "verdict": decision.reason or (ACCEPTED if decision.itemized is None else ITEMIZED),
         "results": list(map(_result_fields, decision.results)),
         "raw": raw,
