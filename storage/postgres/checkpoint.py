@@ -341,7 +341,7 @@ async def prepare(
             if search_indexes and not await has_accounts(connection):
                 raise CheckpointSchemaError(
                     "the search indexes need the tables for accounts, which this database lacks. "
-                    "Pass the cluster's --chain-format, which must be 2 or 3"
+                    "Pass the cluster's --chain-format, which must be 2 or higher"
                 )
             await update_views(connection)
             if role is not None:
