@@ -167,9 +167,10 @@ class FakeNode:
         """How many transactions were given to the node in all."""
         return sum(len(transactions) for transactions, _, _ in self.submits)
 
-    async def submit(self, transactions, *, wait, timeout_s, is_ordered=False):
+    async def submit(self, transactions, *, wait, timeout_s, is_ordered=False, author=""):
         """Seal all new transactions immediately."""
         assert not is_ordered, "this node records only plain records"
+        del author  # a plain record has no author
         if self.fault is not None:
             raise self.fault
         if self.gate is not None:
@@ -189,11 +190,11 @@ class FakeNode:
             self.seal(new)
         return [self._outcome(raw, refused) for raw in transactions]
 
-    def begin_submit(self, transactions, *, wait, timeout_s, on_done=None, on_settled=None):
+    def begin_submit(self, transactions, *, wait, timeout_s, **options):
         """Run `submit` in a task. An injected fault is raised synchronously."""
         if self.fault is not None:
             raise self.fault
-        call = Submission(transactions, wait=wait, on_done=on_done, on_settled=on_settled)
+        call = Submission(transactions, wait=wait, **options)
         self.calls[call] = asyncio.create_task(self._carry_out(call, timeout_s))
         return call
 
