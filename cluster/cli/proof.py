@@ -51,7 +51,7 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.payments import verify_payment
-from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMATS
+from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS
 from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
 from bitnexus.node.proofs.statements import verify_statement
 from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
@@ -67,6 +67,10 @@ if TYPE_CHECKING:
     from bitnexus.node.proofs.verify import ProvedTransaction
 
 _GET: Final = "get"
+_NO_AUTHOR: Final = (
+    "the proof has no author. The chain records none before format 4, for a plain record, for an "
+    "expiry, or for a request without a token"
+)
 AccountOption = Annotated[
     str | None,
     typer.Option(
@@ -180,6 +184,14 @@ def get(
     *,
     account: AccountOption = None,
     no_balance: NoBalanceOption = False,
+    author: Annotated[
+        bool,
+        typer.Option(
+            "--author",
+            help="Also disclose the name of the token that sent the request. Needs a token "
+            "without a scope.",
+        ),
+    ] = False,
     out: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="Save the proof to a new file, for `proof verify`."),
@@ -204,6 +216,7 @@ def get(
                 wanted,
                 account=account,
                 balance=not no_balance,
+                author=author,
                 allow=OUTCOMES,
                 cluster_id=known,
                 policy=policy,
@@ -223,6 +236,8 @@ def get(
     if out is not None:
         keep_file(out, proved.document)
     _print_fetched(proved, is_known=known is not None, as_json=nodes.as_json)
+    if author and not (isinstance(proved, ProvedDecision) and proved.author):
+        warn(_NO_AUTHOR)
     if isinstance(proved, ProvedDecision):
         require_outcome(proved, allowed)
 
@@ -272,7 +287,7 @@ def verify(
                     )
 
             report_statement(check, is_known=is_known, as_json=as_json)
-        elif stated == DECISION_FORMAT:
+        elif stated in DECISION_FORMATS:
             decision = verify_decision(
                 raw, cluster_id=known, policy=policy, allow=OUTCOMES, signed_by=keys
             )

@@ -99,6 +99,7 @@ def report_decision(
             "warnings": proved.warnings,
         }
         parts |= {"net_amounts": proved.net_amounts, "signed_by": proved.signed_by}
+        parts |= {"author": proved.author}
         parts |= {"held_amounts": proved.held_amounts, "remaining": proved.remaining}
         write_json({**summary, **parts, "withheld_results": proved.withheld_results, **place})
     else:
@@ -117,8 +118,8 @@ def report_decision(
                 text = f"{one.amount:f} {one.currency} {one.account}"
                 operation[f"{label} {number} (net)"] = text
         withheld = ["the operation"] * (proved.operation is None)
-        withheld += [counted(proved.withheld_results, "result")] * (proved.withheld_results > 0)
-        signed = {"signed_by": proved.signed_by}
+        withheld += [counted(proved.withheld_results, "part")] * (proved.withheld_results > 0)
+        signed = {"author": proved.author, "signed_by": proved.signed_by}
         hidden = {"withheld": " and ".join(withheld) or None}
         _print_rows(summary, proved.facts, operation, signed, state or {}, hidden, place)
         print_line("")
@@ -132,7 +133,7 @@ def report_decision(
 
 
 def disclosure_text(proved: ProvedDecision) -> str:
-    """Describe whose balance the proof of a decision discloses."""
+    """Describe whose balance the proof of a decision discloses, and what its author proves."""
     text, operation = "This proof discloses no account's balance.", proved.operation or {}
     if proved.state or "available" in proved.facts:
         text = f"This proof discloses the balance of {proved.discloses}."
@@ -140,6 +141,11 @@ def disclosure_text(proved: ProvedDecision) -> str:
         text += " The amounts of a transfer from sources or up to a bound can reveal a balance."
     if names := ", ".join(operation.get("if_available", ())):
         text += f" Its conditions reveal bounds on the balance of {names}."
+    if proved.author is not None:
+        text += (
+            f" It shows that a node recorded the token {proved.author} as the author. Only the"
+            " signatures of account keys prove who acted."
+        )
     return text
 
 

@@ -20,6 +20,7 @@ from bitnexus.node.api.account_reads import (
     own_account,
     own_readings,
 )
+from bitnexus.node.api.authorization import reject_scoped
 from bitnexus.node.api.date_notice import date_notice
 from bitnexus.node.api.history_query import (
     FROM,
@@ -65,6 +66,12 @@ DECISION_PARAMETERS: Final = (
         "The account whose result to disclose. Defaults to the payer: the first debited account in"
         " the token's scope, if there is one. A reversal has the payer of its original",
     ),
+    ChoiceParam(
+        "author",
+        ("false", "true"),
+        "`true` also discloses the name of the token that sent the request, if the chain has it."
+        " Needs a token without a scope",
+    ),
     *PROOF_PARAMETERS,
 )
 STATEMENT_PARAMETERS: Final = (
@@ -94,13 +101,17 @@ STATEMENT_PARAMETERS: Final = (
 async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with the proof of a decision, which may be a decline."""
     allowed, scope = own_readings(request), request.client.users
+    if with_author := request.query.choice("author") == "true":
+        reject_scoped(request.client, "it cannot read authors. Request the proof without `author`")
     receipt, is_decision, head = await find_provable(api, request)
     if not is_decision:
         detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
         raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
     async with slot(api.pages, request, request.query.integer("timeout_ms")):
         account = await _disclosed_account(api.node, receipt.id, allowed, scope)
-        proof = await api.node.proving.decision(receipt, head.size, account, scope=scope)
+        proof = await api.node.proving.decision(
+            receipt, head.size, account, scope=scope, with_author=with_author
+        )
     return await proof_reply(api, request, proof, head)
 
 

@@ -52,6 +52,7 @@ class ProofCalls(HttpCalls):
         *,
         account: str | None = None,
         balance: bool = True,
+        author: bool = False,
         allow: Collection[Outcome] = (),
         size: int | None = None,
         cluster_id: HashLike | None = None,
@@ -62,6 +63,9 @@ class ProofCalls(HttpCalls):
         The proof discloses the resulting state of `account` only. The default is the payer: the
         first debited account in the token's scope, or the original's payer for a refund. With
         `balance=False`, it discloses no account's state. See the result's `discloses`.
+
+        With `author=True`, it also discloses the name of the token that sent the request, if the
+        chain has that name. This needs a token without a scope.
 
         Raises:
             OutcomeError: the outcome is a decline or a hold, and `allow` does not contain it.
@@ -82,6 +86,7 @@ class ProofCalls(HttpCalls):
         wanted, expected = as_uuid(operation_id), _cluster(cluster_id)
         path = f"{LEDGER_PATH}proofs/{wanted}/decision"
         parameters = query_of(account=account, size=size) | policy_parameters(policy)
+        parameters |= query_of(author="true" if author else None)  # 0.8 nodes reject `author`
         response = await self._fetch(path, parameters, is_timed=True)
         try:
             proved = verify_decision(
@@ -99,6 +104,7 @@ class ProofCalls(HttpCalls):
             proved.id != wanted
             or account not in {None, shown}
             or size not in {None, proved.head.size}
+            or (proved.author is not None and not author)
         ):
             raise NotProvedError(f"{response.host} returned another proof than the requested one")
         if account is not None:

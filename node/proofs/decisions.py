@@ -8,6 +8,7 @@ clients' signatures on a disclosed operation are verified too, so they do not de
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from dataclasses import field as dataclass_field
 from decimal import Decimal
@@ -54,7 +55,7 @@ from bitnexus.node.proofs.anchor import (
 from bitnexus.node.proofs.date_warnings import decision_warnings
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.parts import describe_operation, read_operation, read_result
-from bitnexus.node.proofs.shapes import DecisionProof
+from bitnexus.node.proofs.shapes import AUTHOR_FORMAT, DecisionProof
 from bitnexus.node.protocol.public_keys import to_public_key
 
 if TYPE_CHECKING:
@@ -239,6 +240,7 @@ class ProvedDecision:
     """The public keys in hex whose signatures on the disclosed operation were verified."""
     state: ProvedBalance | None
     withheld_results: int
+    """The number of withheld parts other than the operation. A withheld author counts too."""
     record: bytes | None
     """An accepted conditional or signed record, encoded as a plain record."""
     index: int
@@ -269,6 +271,8 @@ class ProvedDecision:
     """`accepted`, `itemized`, or the reason for a decline."""
     deadline_us: int | None = None
     """The deadline of this hold or of this follow-up's hold, if that result is disclosed."""
+    author: str | None = None
+    """The token name that a node recorded, if disclosed. Only `signed_by` proves who acted."""
 
     @property
     def discloses(self) -> str | None:
@@ -299,6 +303,7 @@ def verify_decision(
     block = anchor.check_block("block", proof.block)
     disclosed = check_disclosure("decision", proof.decision, block)
     _check_labels(proof, disclosed)
+    author = _check_author(proof)
     outcome, operation, state = disclosed.outcome, disclosed.operation, disclosed.state
     require_signers(signed_by, disclosed.signed_by, is_withheld=operation is None)
     if outcome not in FINAL_OUTCOMES and outcome not in allow:
@@ -314,7 +319,7 @@ def verify_decision(
         operation=(terms := disclosed.describe_operation()),
         signed_by=disclosed.signed_by,
         state=None if state is None else ProvedBalance.of(state),
-        withheld_results=disclosed.withheld_results,
+        withheld_results=disclosed.withheld_results - (author is not None),
         record=Decision(operation, None, []).record if operation and is_record else None,
         index=block.index,
         position=proof.decision.position,
@@ -334,6 +339,7 @@ def verify_decision(
         warnings=decision_warnings((terms or {}).get("date"), block.timestamp_us),
         verdict=disclosed.verdict,
         deadline_us=change.deadline_us if (change := disclosed.status_change) else None,
+        author=author,
     )
 
 
@@ -356,6 +362,20 @@ def _check_labels(proof: DecisionProof, disclosed: Disclosed) -> None:
         raise ProofError("id", "does not match the decision's id")
     if proof.verdict != disclosed.verdict:
         raise ProofError("verdict", f"does not match the decision's verdict, {disclosed.verdict}")
+
+
+def _check_author(proof: DecisionProof) -> str | None:
+    """Return the disclosed author, which must be the last part of the verified leaf."""
+    if (proof.format == AUTHOR_FORMAT) != (proof.author is not msgspec.UNSET):
+        raise ProofError("format", f"must be {AUTHOR_FORMAT} if and only if there is an `author`")
+    if proof.author is msgspec.UNSET:
+        return None
+    leaf = decode_stored(bytes.fromhex(proof.decision.leaf))
+    part = _part("author", proof.author, leaf.parts[1:][-1:])
+    with suppress(InvalidTransactionError):
+        if author := msgspec.structs.replace(leaf, parts=[*leaf.parts[:-1], part]).author:
+            return author
+    raise ProofError("author", "is not the name of a token")
 
 
 def _bound_of(disclosed: Disclosed) -> str | None:

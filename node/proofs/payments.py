@@ -14,7 +14,7 @@ from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.proofs.decisions import OUTCOMES, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, ProofError
-from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMATS
+from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS
 from bitnexus.node.proofs.verify import format_of, verify_proof
 from bitnexus.node.protocol.input.operations import amount_text
 
@@ -72,7 +72,7 @@ def verify_payment(
     stated = format_of(raw)
     if stated in STATEMENT_FORMATS:
         raise PaymentError("format", "this is a balance or a statement. Use the transfer's proof")
-    if stated != DECISION_FORMAT:
+    if stated not in DECISION_FORMATS:
         verify_proof(raw, cluster_id=cluster_id, policy=policy)
         raise PaymentError("outcome", _NOT_PAYMENTS["recorded"])
     proved = verify_decision(

@@ -15,6 +15,8 @@ from bitnexus.node.protocol.json_types import Hash, Index, Position, Shape, Tran
 
 ProofFormat = Literal["bitnexus-proof/1", "bitnexus-proof/2", "bitnexus-proof/3"]
 DECISION_FORMAT: Final = "bitnexus-decision/1"
+AUTHOR_FORMAT: Final = "bitnexus-decision/2"
+DECISION_FORMATS: Final = (DECISION_FORMAT, AUTHOR_FORMAT)
 STATEMENT_FORMAT: Final = "bitnexus-statement/1"
 DATED_FORMAT: Final = "bitnexus-statement/2"
 SHORT_FORMAT: Final = "bitnexus-statement/3"
@@ -115,11 +117,18 @@ class Disclosure(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class DecisionProof(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A proof of an operation's verdict, which may be a decline, and of one account's new state."""
 
-    format: Literal["bitnexus-decision/1"]
+    format: Annotated[
+        Literal["bitnexus-decision/1", "bitnexus-decision/2"],
+        Meta(description="Version 2 has `author`"),
+    ]
     cluster_id: Hash
     id: TransactionId
     verdict: Annotated[str, Meta(description="`accepted`, `itemized`, or the reason for a decline")]
     decision: Disclosure
+    author: (
+        Annotated[Hex, Meta(description="The salted name of the token that sent the request")]
+        | UnsetType
+    ) = UNSET
     block: SealedHeader
     size: Size
     head: Note

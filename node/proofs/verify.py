@@ -24,7 +24,7 @@ from bitnexus.node.proofs.anchor import (
     signers_of,
 )
 from bitnexus.node.proofs.decisions import OUTCOMES, require_signers, verify_decision
-from bitnexus.node.proofs.shapes import DECISION_FORMAT, STATEMENT_FORMATS, Consistency, Proof
+from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS, Consistency, Proof
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -102,7 +102,7 @@ def verify_proof(
     PolicyError is also raised unless each client's public key in `signed_by` signed the request.
     """
     stated = format_of(raw)
-    if stated == DECISION_FORMAT:
+    if stated in DECISION_FORMATS:
         return record_of(
             verify_decision(
                 raw, cluster_id=cluster_id, allow=OUTCOMES, policy=policy, signed_by=signed_by

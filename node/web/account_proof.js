@@ -8,13 +8,14 @@ import { ANCHOR, MAX_PROOF_BYTES, SEALED, asHash, asHex, asList, asObjects, asTe
 import { toFields, toJson, toPlain } from "./msgpack.js";
 import { isIncluded, isSigned, leafOf, sha256 } from "./proof_crypto.js";
 import { checkProof, describeBlock, describeHead, inSteps, namesOf, parseHead, readBlock, verifyAnchor, verifySigner } from "./proof.js";
-import { LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when } from "./decision_parts.js";
+import { AUTHOR, LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when } from "./decision_parts.js";
 import { BookingOrder, bookingDate, isDay } from "./booking_dates.js";
 import { LateEntries, balanceWarning, decisionWarnings, heldWarning, larger, periodWarning, transferWarning } from "./date_warnings.js";
 import { SUMMARY, ShortPeriod } from "./short_period.js";
 
 const UNLISTED = "The proof does not show when earlier transfers were recorded, so the";
-const DECISION_FORMAT = "bitnexus-decision/1";
+const AUTHOR_FORMAT = "bitnexus-decision/2";
+const DECISION_FORMATS = ["bitnexus-decision/1", AUTHOR_FORMAT];
 const STATEMENT_FORMAT = "bitnexus-statement/1";
 const DATED_FORMAT = "bitnexus-statement/2";
 const SHORT_FORMAT = "bitnexus-statement/3";
@@ -50,7 +51,7 @@ export async function checkFile(proof, clusterId, options) {
   const start = typeof proof === "string" ? proof.slice(0, MAX_PROOF_BYTES) : new TextDecoder().decode(proof.slice(0, MAX_PROOF_BYTES));
   // Removing NUL characters makes the format readable in UTF-16 too.
   const [, format] = /"format"\s*:\s*"([^"]*)"/.exec(start.replaceAll("\0", "")) ?? [];
-  const check = format === DECISION_FORMAT ? checkDecision : STATEMENT_FORMATS.includes(format) ? checkStatement : checkProof;
+  const check = DECISION_FORMATS.includes(format) ? checkDecision : STATEMENT_FORMATS.includes(format) ? checkStatement : checkProof;
   return check(proof, clusterId, options);
 }
 
@@ -60,11 +61,14 @@ export async function checkFile(proof, clusterId, options) {
  * Resolves to `{ ok, steps, summary, warnings, decision, block, head }`. Only `decision.net_amounts` shows that money moved. For an
  * authentic decline, hold, void, expiry or withheld operation, `decision` is set but `ok` is false, unless `allow` lists
  * the outcome. For an invalid proof, only `ok` and `steps` are set. `decision.signed_by` lists the clients' keys whose
- * signatures were verified.
+ * signatures were verified. `decision.author` is the token name that a node recorded, or null if the proof does not disclose it.
  */
 export async function checkDecision(given, clusterId, { allow = [], policy } = {}) {
   return inSteps(async (step) => {
-    const proof = await step("The file is a proof", () => [`Its format is ${DECISION_FORMAT}.`, readProof(given, DECISION)]);
+    const proof = await step("The file is a proof", () => {
+      const read = readProof(given, DECISION);
+      return [`Its format is ${read.format}.`, read];
+    });
     const { head, roster } = await verifyAnchor(step, proof, clusterId, policy);
     const signer = await verifySigner(step, head, roster);
     const block = await step("The block is in the chain, and a member sealed it", () => readBlock("block", proof.block, proof, head, roster));
@@ -72,9 +76,10 @@ export async function checkDecision(given, clusterId, { allow = [], policy } = {
       const read = await readDisclosure("decision", proof.decision, block);
       if (proof.id !== read.id) fail("id", `The decision's id, ${read.id}, differs from the id stated in the proof.`);
       if (proof.verdict !== read.verdict) fail("verdict", `The decision's verdict, ${read.verdict}, differs from the verdict stated in the proof.`);
+      const author = await readAuthor(proof);
       const signed = signedBy(read).length;
       const signatures = signed === 1 ? " The client's signature is valid." : ` The ${signed} signatures of clients are valid.`;
-      return [`Its verdict is ${read.verdict}.${signed ? signatures : ""}`, describeDecision(read)];
+      return [`Its verdict is ${read.verdict}.${signed ? signatures : ""}`, describeDecision(read, author)];
     });
     const summary = decision.outcome === "posted" && decision.operation?.type === "reverse" ? REVERSED : SUMMARIES[decision.outcome];
     return {
@@ -131,15 +136,16 @@ export function withoutBalance(text) {
   return JSON.stringify(proof);
 }
 
-/** Describe whose balance a decision's proof discloses. This verifies nothing, so it also works without Web Crypto. */
+/** Describe whose balance a decision's proof discloses, and what its author proves. This verifies nothing, so it also works without Web Crypto. */
 export function disclosureOf(given) {
-  const { operation, results } = readProof(given, DECISION).decision;
+  const { author, decision: { operation, results } } = readProof(given, DECISION);
   const own = results.map((part) => decode("decision.results", part.subarray(SALT_BYTES), RESULT)).find((one) => one.name ?? one.available);
   const { draw, if_available: bounds } = (operation && decodeOperation("decision.operation", operation.subarray(SALT_BYTES)).terms.options) ?? {};
   return [
     own ? `This proof discloses the balance of ${own.name ?? own.account}.` : "This proof discloses no account's balance.",
     draw && "The amounts of a transfer from sources or up to a bound can reveal a balance.",
     bounds && `Its conditions reveal bounds on the balance of ${bounds.map(({ account }) => account).join(", ")}.`,
+    author && `It shows that a node recorded the token ${decodeAuthor(author)} as the author. Only the signatures of account keys prove who acted.`,
   ].filter(Boolean).join(" ");
 }
 
@@ -400,6 +406,17 @@ async function readDisclosure(field, given, block) {
   return { id, verdict, operation, state, facts, itemized, remaining, deadline: change?.deadline_us, lockedThrough: lock?.through, withheld: hashes.length - 1 - results.length };
 }
 
+/** Return the disclosed author, which must be the last part of the verified leaf, or null. */
+async function readAuthor({ format, author, decision }) {
+  if ((format === AUTHOR_FORMAT) !== (author !== undefined)) fail("format", `The format must be ${AUTHOR_FORMAT} if and only if the proof has an author.`);
+  if (author === undefined) return null;
+  const { hashes } = decode("decision.leaf", decision.leaf, LEAF);
+  if (hashes.length < 2 || !isEqual(hashes.at(-1), await leafOf(author))) fail("author", "The author was modified, or belongs to another decision.");
+  return decodeAuthor(author);
+}
+
+const decodeAuthor = (part) => decode("author", part.subarray(SALT_BYTES), AUTHOR);
+
 async function checkSignatures(field, { signatures, content }, clusterId) {
   if (signatures.length === 0) return;
   const isOrdered = signatures.every(({ key }, at) => at === 0 || toHex(signatures[at - 1].key) < toHex(key));
@@ -441,7 +458,7 @@ function netAmountsOf(postings) {
   });
 }
 
-function describeDecision(read) {
+function describeDecision(read, author) {
   const { id, verdict, facts, withheld } = read;
   const operation = operationOf(read);
   const shown = operation && new Map(operation);
@@ -466,7 +483,8 @@ function describeDecision(read) {
     state: read.state && describeState(read.state),
     deadline_us: read.deadline?.toString() ?? null,
     discloses: read.state?.name ?? facts?.account ?? null,
-    withheld_results: withheld,
+    withheld_results: withheld - (author === null ? 0 : 1),
+    author,
   };
 }
 
@@ -504,10 +522,11 @@ function formatUnits(units, decimals) {
 
 const DISCLOSURE = { position: asUnsigned, path: asList(asHash), leaf: asHex, operation: orNull(asHex), results: asList(asHex) };
 const DECISION = {
-  format: when((value) => value === DECISION_FORMAT),
+  format: when((value) => DECISION_FORMATS.includes(value)),
   ...ANCHOR,
   id: asText,
   verdict: asText,
+  author: asHex,
   decision: (value, place) => readShape(value, DISCLOSURE, place),
   block: (value, place) => readShape(value, SEALED, place),
 };

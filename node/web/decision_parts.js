@@ -118,6 +118,7 @@ const LEAF = asFields({
   verdict: asOneOf(...VERDICTS),
   hashes: nonEmpty(asList(asBytes)),
 });
+const AUTHOR = when((value) => /^[A-Za-z0-9_-]{1,63}$/.test(asText(value) ?? ""));
 const SIGNERS = orNull(asFields({ threshold: asInteger, keys: asList(asBytesOf(32)) }));
 const BOOKING = { date: orNull(asText), memo: orNull(asText), reference: orNull(asText) };
 const FOLLOW_UP = { ...BOOKING, original: asId };
@@ -177,4 +178,4 @@ const RESULT = asTagged("bigint", {
   5: [{ through: orNull(asText) }],
 });
 
-export { LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when };
+export { AUTHOR, LEAF, RESULT, asBoolean, asMicros, decode, decodeOperation, describeOperation, orNull, when };

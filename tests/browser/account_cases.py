@@ -13,6 +13,7 @@ from bitnexus.node.api.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.protocol.account_types import encode_exact
 from tests.browser.proof_cases import VECTORS, Chain, changed_cases
+from tests.node.proofs.authors_bank import honest_proofs, tampered_proofs
 from tests.node.proofs.bank import Bank, lines, time_of
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.short_cases import (
@@ -88,6 +89,8 @@ def account_cases():
     for name, golden in [("payment", GOLDEN["payment"]), ("balance", GOLDEN["balance"][0])]:
         changed = (case for case in changed_cases(golden) if not case.name.startswith(SHARED))
         cases |= {f"{name} {case.name}": case.text for case in changed}
+    cases |= {f"author {name}": json.dumps(proof) for name, proof in honest_proofs().items()}
+    cases |= {f"author: {name}": json.dumps(one) for name, (one, _) in tampered_proofs().items()}
     return cases | dict(sealed_cases()) | dict(late_cases())
 
 
@@ -181,6 +184,7 @@ def python_verdict(text):
 def javascript_verdict(result):
     if "decision" in result:
         names = ("outcome", "reason", "facts", "signed_by", "state", "discloses", *AMOUNTS)
+        names += ("author", "withheld_results")
         shown = {name: result["decision"][name] for name in names}
         operation = json.loads(result["decision"]["operation_json"])
         return shown | {"ok": result["ok"], "operation": operation, "warnings": result["warnings"]}
@@ -210,6 +214,8 @@ def _decision(text):
     return shown | {
         "ok": ok,
         "discloses": proved.discloses,
+        "author": proved.author,
+        "withheld_results": proved.withheld_results,
         "warnings": proved.warnings,
         **{name: json.loads(encode_exact(getattr(proved, name))) for name in AMOUNTS},
         "signed_by": list(proved.signed_by),

@@ -25,6 +25,7 @@ from tests.node.proofs.tampering import BANK, edited, field_edits, repeated_keys
 PERIOD = {"from_us", "to_us", "balance_only", "from_date", "to_date"}
 PAYMENTS = json.loads((VECTORS / "payments.json").read_text(encoding="utf-8"))
 SHORT = json.loads((VECTORS / "short.json").read_text(encoding="utf-8"))
+AUTHORS = json.loads((VECTORS / "author_proofs.json").read_text(encoding="utf-8"))
 PROOFS = {
     "bitnexus-proof/1": [RECORD],
     "bitnexus-proof/2": [json.loads(next(recovery_cases())[0].text)],
@@ -38,6 +39,7 @@ PROOFS = {
     "statement": GOLDEN["statement"],
     "balance": GOLDEN["balance"],
     "up to": [PAYMENTS["up_to"]],
+    "with author": [AUTHORS["with_author"]],
     "by date": PAYMENTS["by_date"],
     "short statement": SHORT["statement"],
     "short balance": SHORT["balance"],
@@ -49,7 +51,7 @@ def in_python(text, cluster_id):
     try:
         if "bitnexus-statement/" in text:
             proved = verify_statement(text, cluster_id=cluster_id)
-        elif "bitnexus-decision/1" in text:
+        elif "bitnexus-decision/" in text:
             proved = verify_decision(text, cluster_id=cluster_id, allow=OUTCOMES)
         else:
             proved = verify_proof(text, cluster_id=cluster_id)

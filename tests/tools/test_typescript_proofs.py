@@ -101,6 +101,7 @@ async def test_recorded_closing_balances_are_those_of_python(built, memory_ledge
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(built, tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as books:
+        await books.node.administration.upgrade(timeout_s=60)
         url = str(books.http.base_url.join("/"))
         yield {"url": url, "tokens": books.tokens, "cluster_id": books.node.cluster_id.hex()}
 

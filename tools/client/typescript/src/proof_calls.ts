@@ -16,16 +16,17 @@ const BASE = "/api/v1/ledger/";
 const DAY_US = 86_400_000_000;
 
 export async function proveDecision(nodes: Nodes, call: Call, id: string, request: DecisionProofRequest): Promise<ProvedDecision> {
-  const { account, balance = true, allow = [], policy } = request;
+  const { account, balance = true, author = false, allow = [], policy } = request;
   if (account !== undefined && !balance) throw new UsageError("specify only one of `account` and `balance: false`");
   const uuid = idToUuid(id);
   const read = (proof: { id?: string; decision?: { results?: unknown } }, text: string) => {
     expectMatch(proof.id === uuid && Array.isArray(proof.decision?.results)); // the verifier binds `id`
     return balance ? text : withoutBalance(text);
   };
-  const query = { account, ...(await policyQuery(nodes, policy)) };
+  const query = { account, ...(author && { author }), ...(await policyQuery(nodes, policy)) };
   const document = await nodes.send({ path: `${BASE}proofs/${uuid}/decision`, query, read }, call);
   const proved = await verifyDecision(document, { ...trustOf(nodes, policy), allow }).catch((error) => blameNode(error, call));
+  if (proved.author !== null && !author) throw call.identify(new NotProvedError("the node returned a proof with an author, which was not requested"));
   if (account === undefined) return proved;
   if ((proved.discloses ?? account) !== account) throw call.identify(new NotProvedError("the node returned the proof of another account"));
   const isAffected = [...proved.net_amounts, ...proved.held_amounts].some((one) => one.account === account && one.amount !== "0");

@@ -36,6 +36,8 @@ export interface DecisionProofRequest {
   account?: string;
   /** If false, the proof discloses no account's state. */
   balance?: boolean;
+  /** If true, the proof also discloses the name of the token that sent the request. Needs a token without a scope. */
+  author?: boolean;
   allow?: Outcome[];
   policy?: Policy;
 }
@@ -137,7 +139,10 @@ export interface ProvedDecision extends Proved, ProvedRequest {
   remaining: NetAmount[];
   /** The deadline of this hold or of this follow-up's hold, in Unix microseconds. */
   deadline_us: string | null;
+  /** The number of withheld parts other than the operation. A withheld author counts too. */
   withheld_results: number;
+  /** The token name that a node recorded, if it is disclosed. Only `signed_by` proves who acted. */
+  author: string | null;
 }
 
 export interface ProvedEntry extends ProvedRequest {

@@ -43,6 +43,16 @@ test("a proof discloses the payer, the chosen account or no account", async () =
   }
 });
 
+test("a proof discloses the author only on request, and only to a token without a scope", async () => {
+  assert.equal((await ledger.getTransfer("sale")).author, "admin");
+  assert.equal((await ledger.decisionProof("sale")).author, null);
+  const { document } = await ledger.decisionProof("sale", { author: true, balance: false, policy });
+  assert.equal((await verifyPayment(document, { cluster_id, ...payment })).author, "admin");
+  const forged = document.replace(Buffer.from("admin").toString("hex"), Buffer.from("alice").toString("hex"));
+  await assert.rejects(verifyDecision(forged, { cluster_id }), { name: "ProofError", field: "author" });
+  await assert.rejects(new Ledger({ urls: [url], token: tokens.shop }).decisionProof("sale", { author: true }), { name: "AccessError" });
+});
+
 test("a refund and a hold are not payments", async () => {
   const { document } = await ledger.decisionProof("refund");
   await assert.rejects(verifyPayment(document, { cluster_id, ...payment, account: ada }), /PaymentError.*reversal/);
@@ -83,6 +93,7 @@ test("a forged proof and a valid proof of something else are rejected", async (t
   const { index } = await ledger.getTransfer("sale");
   const lies: [Record<string, string>, (node: Ledger) => Promise<unknown>][] = [
     [{ account: shop }, (node) => node.decisionProof("sale", { account: ada })],
+    [{ author: "true" }, (node) => node.decisionProof("sale")],
     [{ quorum: "" }, (node) => node.decisionProof("sale", { policy })],
     [{ to: "2020-03-31" }, (node) => node.balanceProof(shop)],
     [{ from: "2020-03-31" }, (node) => node.statementProof(shop, { by: "date" })],
