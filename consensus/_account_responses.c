@@ -98,9 +98,11 @@ static int find_released(const Transfer *capture, const Postings *posted, Postin
 }
 
 /* Return true if a name equals a pattern, or starts with the text before a pattern's final `*`.
- * Each pattern ends with NUL, and an empty pattern ends the list. */
+ * Each pattern ends with NUL, and an empty pattern ends the list. NULL matches every name. */
 static int is_visible(Text name, const char *patterns)
 {
+    if (!patterns)
+        return 1;
     for (size_t size; (size = strlen(patterns)); patterns += size + 1) {
         const size_t fixed = size - (patterns[size - 1] == '*');
         if ((fixed < size ? name.size >= fixed : name.size == fixed) &&
@@ -161,13 +163,19 @@ static void write_to_gap(Writer *writer, const char **template)
 }
 
 /* Read an accepted transfer, hold or capture. A capture inherits the texts of its `original`. */
-static int read_described(Text raw, Text original, Transfer *transfer, Postings *postings)
+static int read_described(Text raw, Text original, Transfer *transfer, Postings *postings,
+                          Text *author)
 {
     Decision decision;
     Transfer hold;
     if (!read_request(raw, 1, &decision, transfer) || transfer->kind > CAPTURE ||
         (transfer->kind == HOLD && !read_deadline(&decision, &transfer->deadline_us)))
         return 0;
+    if (decision.has_author) {
+        Reader reader = reader_of(unsalted(decision.parts[decision.count]));
+        if (!read_text(&reader, author))
+            return 0;
+    }
     if (transfer->kind == CAPTURE) {
         if (!read_original(original, &hold, transfer))
             return 0;
@@ -179,7 +187,7 @@ static int read_described(Text raw, Text original, Transfer *transfer, Postings 
 
 /* Write the fields of a response from `expires_at` on. */
 static int write_state(Writer *writer, const Transfer *transfer, const Postings *postings,
-                       const char *template, const char *visible)
+                       Text author, const char *template, const char *visible)
 {
     const int is_capture = transfer->kind == CAPTURE;
     Postings released;
@@ -195,6 +203,8 @@ static int write_state(Writer *writer, const Transfer *transfer, const Postings 
         WRITE(writer, "null");
     write_to_gap(writer, &template);
     write_signers(writer, transfer);
+    WRITE(writer, ",\"author\":");
+    write_string(writer, visible ? (Text){NULL, 0} : author);
     if (is_capture) {
         if (!find_released(transfer, postings, &released))
             return 0;
@@ -220,8 +230,9 @@ static int write_description(Writer *writer, Text raw, Text original, uint32_t p
     static const char *const kinds[] = {"\"transfer\"", "\"hold\"", "\"capture\""};
     Transfer transfer;
     Postings postings;
+    Text author = {NULL, 0};
     uint8_t buffer[NUMBER_TEXT];
-    if (!read_described(raw, original, &transfer, &postings))
+    if (!read_described(raw, original, &transfer, &postings, &author))
         return 0;
     const int has_metadata = *transfer.metadata.bytes != (uint8_t)*NIL;
     if (has_metadata) {
@@ -248,7 +259,7 @@ static int write_description(Writer *writer, Text raw, Text original, uint32_t p
     }
     write_to_gap(writer, &template);
     write_raw(writer, has_metadata ? "" : "null", has_metadata ? 1 : 4);
-    if (!write_state(writer, &transfer, &postings, template, visible))
+    if (!write_state(writer, &transfer, &postings, author, template, visible))
         return 0;
     end_length(header, BIN_32, (size_t)(writer->at - header.at) - HEADER_32);
     return 1;
@@ -256,7 +267,7 @@ static int write_description(Writer *writer, Text raw, Text original, uint32_t p
 
 /* Write a list with the description of each decision, or nil. Returns 0 if it does not fit.
  * `holds` has the original of each of the first `hold_count` decisions, which may be empty.
- * `template` has 13 gaps and ends with NUL. */
+ * `template` has 13 gaps and ends with NUL. `visible` is NULL for a reader without a scope. */
 int ledger_describe_transfers(const uint8_t *bytes, const uint32_t *sizes, size_t count,
                               const uint8_t *holds, const uint32_t *hold_sizes, size_t hold_count,
                               const uint32_t *positions, const char *template, const char *today,

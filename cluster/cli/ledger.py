@@ -253,6 +253,7 @@ def transaction(
             ("payload", one_line(item.payload)),
             ("place", _place_text(item)),
             ("time", item.timestamp),
+            *([("author", item.author)] if item.author else []),
             *(("signed by", key) for key in item.signers),
         ]
     )

@@ -58,8 +58,12 @@ async def _list_locks(ledger: LedgerClient, nodes: ClientOptions) -> None:
         for lock in locks:
             write_json(lock)
     elif locks:
-        rows = [(one.through or "none", one.timestamp, str(one.index), one.id) for one in locks]
-        print_table(("through", "time", "block", "id"), rows, right="block")
+        columns = ["through", "time", "block", "id", *["author"] * any(one.author for one in locks)]
+        rows = [
+            (one.through or "none", one.timestamp, str(one.index), one.id, one.author or "")
+            for one in locks
+        ]
+        print_table(columns, [row[: len(columns)] for row in rows], right="block")
     else:
         print_line("no period has been locked")
 

@@ -401,6 +401,7 @@ def print_transfer(found: Transfer, nodes: ClientOptions) -> None:
         "status": status_text(found),
         "place": f"block {found.index} position {found.position}",
         "time": found.timestamp,
+        "author": found.author,
         "date": found.date,
         "expires": found.expires_at,
         "original": found.original,

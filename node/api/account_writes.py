@@ -59,7 +59,7 @@ async def lock_period(api: ApiContext, request: ApiRequest) -> Reply:
     recorded = Recorded.of(await _decide(api, request, "lock_period"))
     if recorded.decision.reason is not None:
         raise decline_error(recorded.decision, request.client.users)
-    return Reply(_CREATED, encode_exact(lock_view(recorded)))
+    return Reply(_CREATED, encode_exact(lock_view(recorded, request.client.users)))
 
 
 async def record_payment(kind: str, api: ApiContext, request: ApiRequest) -> Reply:

@@ -1,8 +1,8 @@
 """Selects the transactions of a filtered event stream, by user prefix, kind and token scope.
 
 Each transaction is encoded once for all filtered streams. Each stream concatenates the encoded
-transactions that match its filter. Only a scoped stream encodes a transfer again, to omit the
-balances outside its scope.
+transactions that match its filter. Only a scoped stream encodes a decision again, to omit its
+author and the balances outside its scope.
 """
 
 from __future__ import annotations
@@ -65,6 +65,8 @@ class EncodedTransaction(NamedTuple):
     user_id: str
     kind: str
     data: bytes
+    scoped_data: bytes
+    """`data` without the author."""
 
 
 class EncodedDecision(NamedTuple):
@@ -97,7 +99,7 @@ class TransactionFilter:
                 and (not kinds or row.kind in kinds)
                 and (scope is None or row.user_id in scope)
             ):
-                yield separator + row.data
+                yield separator + (row.data if scope is None else row.scoped_data)
                 separator = b","
         matches = [one for one in decisions if self._matches(one)]
         for field in _DECISION_LISTS:
@@ -202,16 +204,19 @@ def encode_start(block: Block) -> bytes:
 def encode_rows(block: Block) -> list[EncodedTransaction]:
     """Encode each accepted record of a block separately, so that streams can filter them."""
     plain = block.transactions[: count_plain(block.transactions)]
-    records = [(position, raw, ()) for position, raw in enumerate(plain)] + [
-        (position, raw, tuple(signers_of(decision)))
+    records = [(position, raw, (), None) for position, raw in enumerate(plain)] + [
+        (position, raw, tuple(signers_of(decision)), decision.author)
         for position, decision in decisions_in(block.transactions)
         if (raw := decision.record) is not None
     ]
-    items = (
-        history_item(HistoryRow(Place(block.index, position), raw, block.timestamp_us, signers))
-        for position, raw, signers in records
-    )
-    return [EncodedTransaction(item.user_id, item.kind, encode_json(item)) for item in items]
+    rows = []
+    for position, raw, signers, author in records:
+        row = HistoryRow(Place(block.index, position), raw, block.timestamp_us, signers, author)
+        item = history_item(row, with_author=True)
+        data = encode_json(item)
+        scoped_data = data if author is None else encode_json(history_item(row))
+        rows.append(EncodedTransaction(item.user_id, item.kind, data, scoped_data))
+    return rows
 
 
 async def encode_decisions(block: Block, books: AccountReader) -> list[EncodedDecision]:

@@ -29,8 +29,10 @@ _PLACEHOLDERS: Final[dict[str, Any]] = dict.fromkeys(
         *("expires_at", "original", "signers", "remaining"),
     ),
     msgspec.Raw(GAP),
-)
-"""The fields of a `Transfer` that differ between the transfers of one block."""
+) | {"author": msgspec.UNSET}
+"""The fields of a `Transfer` that differ between the transfers of one block.
+
+The library writes the key of `author` too."""
 
 
 def posted_bodies(
@@ -67,7 +69,7 @@ def _bodies_of_block(
         [outcome.receipt.position for outcome in outcomes],
         encode(template),
         timestamp[:_DATE_LENGTH],
-        ["*"] if scope is None else scope.patterns,
+        None if scope is None else scope.patterns,
     )
     return [
         one[1].replace(GAP, encode(one[0])) if isinstance(one, tuple) else one for one in described

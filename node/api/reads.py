@@ -193,7 +193,7 @@ async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
     limit = query.integer("limit")
     async with slot(api.pages, request, timeout_ms):
         wanted = await _selection(api, request, history)
-        items, last = await _history_page(api, request.source, wanted, limit)
+        items, last = await _history_page(api, request, wanted, limit)
         if not items:
             await refuse_other_spelling(api.node, wanted.user_id)
         cursor = None if last is None else encode_cursor(last, wanted.user_id)
@@ -205,7 +205,7 @@ async def _selection(api: ApiContext, request: ApiRequest, history: HistoryQuery
 
     async def has_kind(kind: str) -> bool:
         wanted = Selection(history.user_id, newest_first=True, kind=kind)
-        rows, _ = await _history_page(api, request.source, wanted, 1)
+        rows, _ = await _history_page(api, request, wanted, 1)
         return bool(rows)
 
     kind = await request.query.choose("kind", has_kind)
@@ -256,11 +256,12 @@ async def _transaction_reply(
     elif receipt is not None:
         raw = (await api.node.block(receipt.index)).transactions[receipt.position]
     if receipt and raw and (users is None or decode_transaction(raw).user_id in users):
-        row = HistoryRow(Place(receipt.index, receipt.position), raw, receipt.timestamp_us, signers)
-        return json_reply(_OK, history_item(row))
+        place, author = Place(receipt.index, receipt.position), decision and decision.author
+        row = HistoryRow(place, raw, receipt.timestamp_us, signers, author)
+        return json_reply(_OK, history_item(row, with_author=request.client.users is None))
     text = uuid_text(identifier)
-    place = "" if request.client.users is None else " in the token's scope"
-    detail = f"no committed transaction{place} was found for the id {text}"
+    where = "" if request.client.users is None else " in the token's scope"
+    detail = f"no committed transaction{where} was found for the id {text}"
     if decision is not None and await api.node.books.transfers.is_visible(decision, users):
         what, route = "an opening or a change of an account", f"receipts/{text}"
         if decision.status is not None:
@@ -422,7 +423,7 @@ async def slot(
 
 
 async def _history_page(
-    api: ApiContext, source: str, wanted: Selection, limit: int
+    api: ApiContext, request: ApiRequest, wanted: Selection, limit: int
 ) -> tuple[list[Any], Place | None]:
     """Return up to `limit` encoded rows, and the position to resume at, or None at the end."""
     items: list[Any] = []
@@ -434,12 +435,12 @@ async def _history_page(
             if len(items) == limit or budget.is_spent:
                 return items, last
             await charge(len(row.transaction))
-            items.append(budget.encode(history_item(row)))
+            items.append(budget.encode(history_item(row, with_author=request.client.users is None)))
             last = row.place
         if part.after is None:
             return items, None
         wanted = replace(wanted, after=part.after)
-        await api.fair.take(source)
+        await api.fair.take(request.source)
     return items, wanted.after
 
 

@@ -22,6 +22,7 @@ from bitnexus.node import VERSION
 from bitnexus.node.books.account_views import (
     Recorded,
     account_view,
+    author_shown,
     lock_view,
     signers_of,
     transfer_view,
@@ -92,7 +93,7 @@ def lookup_shape(status: ReceiptStatus) -> shapes.ReceiptLookup:
     return shapes.ReceiptLookup(status=_state_text(status), receipt=receipt)
 
 
-def history_item(row: HistoryRow) -> shapes.HistoryItem:
+def history_item(row: HistoryRow, *, with_author: bool = False) -> shapes.HistoryItem:
     """Convert a row of a user's history to its JSON struct."""
     transaction = decode_transaction(row.transaction)
     return shapes.HistoryItem(
@@ -104,6 +105,7 @@ def history_item(row: HistoryRow) -> shapes.HistoryItem:
         position=row.place.position,
         timestamp=time_text(row.timestamp_us),
         signers=row.signers,
+        author=row.author if with_author else None,
     )
 
 
@@ -153,20 +155,23 @@ def block_item(block: Block, position: int) -> BlockItem:
 
 def decision_item(recorded: Recorded, scope: Scope) -> BlockItem:
     """Convert a decision. A transfer shows only the balances in `scope`."""
-    decision = recorded.decision
+    decision, author = recorded.decision, author_shown(recorded.decision, scope)
     if decision.status is not None:
         return BlockItem("transfers", transfer_view(recorded, scope))
     if (record := decision.record) is not None:
-        return BlockItem("transactions", recorded_transaction(record, signers_of(decision)))
+        return BlockItem("transactions", recorded_transaction(record, signers_of(decision), author))
     for state in decision.accounts:
         source = recorded.metadata_source or decision
-        return BlockItem("accounts", account_view(state, recorded.receipt.index, source))
+        account = account_view(state, recorded.receipt.index, source)
+        return BlockItem("accounts", msgspec.structs.replace(account, author=author or UNSET))
     if isinstance(decision.operation.terms, LockPeriod) and decision.reason is None:
-        return BlockItem("locks", lock_view(recorded))
+        return BlockItem("locks", lock_view(recorded, scope))
     return BlockItem("", None)
 
 
-def recorded_transaction(raw: bytes, signers: Sequence[str] = ()) -> shapes.RecordedTransaction:
+def recorded_transaction(
+    raw: bytes, signers: Sequence[str] = (), author: str | None = None
+) -> shapes.RecordedTransaction:
     """Convert a transaction's canonical bytes to its JSON struct."""
     transaction = decode_transaction(raw)
     return shapes.RecordedTransaction(
@@ -175,6 +180,7 @@ def recorded_transaction(raw: bytes, signers: Sequence[str] = ()) -> shapes.Reco
         kind=transaction.kind,
         payload=_PAYLOAD_DECODER.decode(transaction.payload),
         signers=tuple(signers),
+        author=author,
     )
 
 

@@ -25,7 +25,7 @@ async def dated_period(
     books: AccountReader, first: str | None, last: str | None, size: int
 ) -> DatedPeriod:
     """Return a period with the lock that is in force after `size` blocks."""
-    locks, _ = await books.locks(size - 1, before=None, limit=1)
+    locks, _ = await books.locks(size - 1, before=None, limit=1, scope=())
     lock = next((Place(one.index, one.position) for one in locks if one.through), None)
     return DatedPeriod(first, last, lock)
 

@@ -19,6 +19,7 @@ from bitnexus.consensus.accounts.parties import payees_of
 from bitnexus.consensus.decisions import EFFECTIVE, decode_stored, is_decision
 from bitnexus.node.books.account_views import (
     Recorded,
+    author_shown,
     kind_shown,
     transfer_view,
 )
@@ -127,6 +128,7 @@ class TransferReader:
                     reason=None if decision.reason is None else decision.reason.value,
                     account=operation.user_id if type(operation.terms) in {Open, Update} else None,
                     transfer=await self.current(recorded, scope) if decision.status else None,
+                    author=author_shown(decision, scope),
                 )
                 members.append(encoded(shown))
         return Group(members=members, size=slot.size, read_index=self._decisions.applied_index())

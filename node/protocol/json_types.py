@@ -23,6 +23,13 @@ TransactionId = Annotated[
 Index = Annotated[int, Meta(ge=0, description="The index of a block. The genesis block is 0")]
 Position = Annotated[int, Meta(ge=0, description="The position within the block, from 0")]
 SignerKeys = Annotated[list[Hash], Meta(description="The public keys that signed the request")]
+Author = Annotated[
+    str,
+    Meta(
+        description="The name of the token that sent the request. Only chain format 4 records it,"
+        " and scoped tokens never receive it"
+    ),
+]
 Payload = Annotated[
     Any,
     Meta(

@@ -11,7 +11,15 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 from msgspec import Meta
 
 from bitnexus.node.protocol.account_types import Account, DeclinedError, Posting, Transfer
-from bitnexus.node.protocol.json_types import Hash, Index, Position, Shape, Time, TransactionId
+from bitnexus.node.protocol.json_types import (
+    Author,
+    Hash,
+    Index,
+    Position,
+    Shape,
+    Time,
+    TransactionId,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -53,6 +61,7 @@ class OperationResult(Shape, frozen=True, kw_only=True, omit_defaults=True):
     position: Position | None = None
     block_hash: Hash | None = None
     timestamp: Time | None = None
+    author: Author | None = None
     reason: _Reason | None = None
     account: str | None = None
     available: Decimal | None = None

@@ -16,6 +16,7 @@ from bitnexus.consensus.membership.rules import MAX_ADDRESS_BYTES, ChangeRefusal
 from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
 from bitnexus.node.protocol.account_types import Account, PeriodLock, Transfer
 from bitnexus.node.protocol.json_types import (
+    Author,
     Hash,
     Index,
     Payload,
@@ -164,7 +165,7 @@ class BatchRefusal(Problem, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RecordedTransaction(Shape, frozen=True, kw_only=True, omit_defaults=True):
-    """A transaction as it is listed in a block."""
+    """A transaction as it is listed in a block. Only a conditional or signed one has an author."""
 
     id: TransactionId
     user_id: UserId
@@ -173,6 +174,7 @@ class RecordedTransaction(Shape, frozen=True, kw_only=True, omit_defaults=True):
     signers: Annotated[
         tuple[Hash, ...], Meta(description="The public keys that signed. Absent if it is unsigned")
     ] = ()
+    author: Author | None = None
 
 
 class HistoryItem(RecordedTransaction, Timestamped, frozen=True, kw_only=True):

@@ -219,7 +219,9 @@ class AccountMethods(ListMethods):
         first, last = _moment("since", since, by), _moment("until", until, by)
         index = await self.read_barrier(timeout_s=timeout_s)
         await self._existing(account, index)
-        wanted = EntryQuery(account, index, STEP_ROWS, newest_first, first, last, by == "date")
+        wanted = EntryQuery(
+            account, index, STEP_ROWS, newest_first, first, last, by == "date", scope=None
+        )
         while True:
             entries, after = await self.books.entries(wanted)
             for entry in entries:
@@ -294,7 +296,9 @@ class AccountMethods(ListMethods):
         """Yield the period locks, newest first. The first is in force."""
         index, before = await self.read_barrier(timeout_s=timeout_s), None
         while True:
-            locks, before = await self.books.locks(index, before=before, limit=STEP_ROWS)
+            locks, before = await self.books.locks(
+                index, before=before, limit=STEP_ROWS, scope=None
+            )
             for lock in locks:
                 yield lock
             if before is None:
@@ -323,7 +327,7 @@ class AccountMethods(ListMethods):
         if shape is Account:
             result = await self._existing(recorded.decision.operation.user_id)
         elif shape is PeriodLock:
-            result = lock_view(recorded)
+            result = lock_view(recorded, None)
         else:
             result = _decoded(transfer_view(recorded, None))
         assert isinstance(result, shape)

@@ -7,7 +7,13 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import asdict
 
 from bitnexus.consensus.accounts.operations import LockPeriod, Movement
-from bitnexus.node.books.account_views import Recorded, decline_error, kind_shown, transfer_view
+from bitnexus.node.books.account_views import (
+    Recorded,
+    author_shown,
+    decline_error,
+    kind_shown,
+    transfer_view,
+)
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
@@ -39,6 +45,7 @@ async def recorded_result(node: BooksNode, recorded: Recorded, scope: Scope) -> 
         position=receipt.position,
         block_hash=receipt.block_hash.hex(),
         timestamp=time_text(receipt.timestamp_us),
+        author=author_shown(decision, scope),
     )
 
 

@@ -8,7 +8,8 @@ import pytest
 from msgspec import structs
 
 from bitnexus.consensus.compiled import LIBRARY
-from bitnexus.consensus.decisions import is_decision
+from bitnexus.consensus.decisions import decode_stored, is_decision
+from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.api.account_reads import cached_account_reply
 from bitnexus.node.api.fast_responses import posted_bodies
 from bitnexus.node.books.account_views import Original, Recorded, account_view, transfer_view
@@ -41,21 +42,32 @@ def some_scope(random, outcomes):
     return random.choice([None, scope, scope])
 
 
+def with_some_author(random, raw):
+    stored, author = decode_stored(raw), random.choice([None, "a", "b" * 31, "c" * 63])
+    if author is None or stored.has_author:
+        return raw
+    parts = [*stored.parts, bytes(16) + ENCODER.encode(author)]
+    return ENCODER.encode(structs.replace(stored, parts=parts))
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_both_ways_build_the_same_response(seed):
     random = Random(seed)
     transactions = [
-        raw for _ in range(4) for raw in decided(make_requests(random), make_books(random))[0]
+        with_some_author(random, raw)
+        for _ in range(4)
+        for raw in filter(is_decision, decided(make_requests(random), make_books(random))[0])
     ]
     outcomes = [
         Decided(
             NodeReceipt(raw[3:19], at // 9, at % 9, bytes([at // 9]) * 32, at // 9 * 10**11), raw
         )
-        for at, raw in enumerate(filter(is_decision, transactions))
+        for at, raw in enumerate(transactions)
     ]
     scope = some_scope(random, outcomes)
     pairs = [pair for pair in zip(outcomes, posted_bodies(outcomes, scope), strict=True) if pair[1]]
     assert {b'"signers":[]' in body for _, body in pairs} == {True, False}
+    assert (scope is None) == any(json.loads(body)["author"] for _, body in pairs)
     for outcome, body in pairs:
         assert encode_exact(transfer_view(Recorded.of(outcome), scope)) == body
 
@@ -64,7 +76,8 @@ def test_both_ways_build_the_same_response(seed):
 def test_both_ways_describe_holds_and_captures_alike(seed):
     books, requests, _ = with_holds(Random(seed))
     stored = {raw[3:19]: raw for raw in filter(is_decision, decided(requests, books)[0])}
-    stored |= books.decisions
+    random = Random(seed)
+    stored = {one: with_some_author(random, raw) for one, raw in (stored | books.decisions).items()}
     outcomes = {one: Decided(NodeReceipt(one, 1, 2, bytes(32), 0), stored[one]) for one in stored}
     scope = some_scope(Random(seed), outcomes.values())
     for outcome in outcomes.values():
