@@ -3,9 +3,10 @@
 import { useRef } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
+import { FREEZES } from "./account_actions.js";
 import { InputError, readAmount } from "./amount_input.js";
 import { fetchJson } from "./api.js";
-import { Day, ErrorNote, Freshness, PageLink, useQuery } from "./components.js";
+import { Author, Day, ErrorNote, Freshness, PageLink, useQuery } from "./components.js";
 import { accountPath, fetchFresh, transferPath } from "./history.js";
 import { LiveList } from "./live_list.js";
 import { Money, isEqual, negate, signOf } from "./money.js";
@@ -110,14 +111,16 @@ function LatestEntries({ name, version, after }) {
       </nav>`}<//>`;
 }
 
+const changeText = ({ kind, freeze }) => (freeze === "none" ? "Unfrozen" : FREEZES.get(freeze)?.[0] ?? kindText(kind));
+
 const EntryTable = ({ entries }) => html`
   <table class="entries">
     <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">Counterparty</th><th scope="col">Reference</th>
       <th scope="col" class="n">Amount</th><th scope="col" class="n">Balance</th></tr></thead>
     <tbody>${entries.map((entry) => html`<tr key=${entry.version}>
       <td class="date"><${Day} date=${entry.date} /></td>
-      <td class="what">${entry.transfer ? html`<a href=${transferAddress(entry.transfer)} dir="auto">${entry.memo || kindText(entry.kind)}</a>` : kindText(entry.kind)}
-        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}</td>
+      <td class="what">${entry.transfer ? html`<a href=${transferAddress(entry.transfer)} dir="auto">${entry.memo || kindText(entry.kind)}</a>` : changeText(entry)}
+        ${entry.memo && entry.kind !== "transfer" && html` <span class="tag">${kindText(entry.kind)}</span>`}${entry.refund && html` <span class="tag refunded">${entry.refund}</span>`}<${Author} of=${entry.author} /></td>
       <td class="party"><${Names} names=${entry.counterparties} /></td>
       <td class="reference"><bdi>${entry.reference}</bdi></td>
       <td class="n amount">${signOf(entry.amount) === 0 ? html`<span class="soft">–</span>` : html`<${Money} amount=${entry.amount} isChange />`}</td>

@@ -4,7 +4,7 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
-import { AccountLink, QueryResult, Code, Day, Facts, Timestamp, PageLink, Title, TransactionLink, UserLink, useQuery } from "./components.js";
+import { AccountLink, Author, QueryResult, Code, Day, Facts, Timestamp, PageLink, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { StatementCells } from "./user.js";
 import { AccountTags, Limit } from "./account_actions.js";
 import { TransferTable } from "./transfers.js";
@@ -73,14 +73,14 @@ function BlockTransfers({ rows }) {
 function AccountTable({ rows }) {
   return html`<table>
     <thead><tr><th scope="col">Account</th><th scope="col">Currency</th><th scope="col" class="n">Floor</th><th scope="col" class="n">Ceiling</th></tr></thead>
-    <tbody>${rows.map((row) => html`<tr><td><${AccountLink} account=${row.account} /> <${AccountTags} account=${row} /></td><td>${row.currency}</td>
+    <tbody>${rows.map((row) => html`<tr><td><${AccountLink} account=${row.account} /> <${AccountTags} account=${row} /><${Author} of=${row.author} /></td><td>${row.currency}</td>
       <td class="n"><${Limit} amount=${row.floor} /></td><td class="n"><${Limit} amount=${row.ceiling} /></td></tr>`)}</tbody>
   </table>`;
 }
 
 function LockTable({ rows }) {
-  return html`<table><tbody>${rows.map(({ id, through }) => html`
-    <tr key=${id}><td>${through ? html`Locked the booking dates through <${Day} date=${through} />` : "Lifted the lock"}</td></tr>`)}</tbody></table>`;
+  return html`<table><tbody>${rows.map(({ id, through, author }) => html`
+    <tr key=${id}><td>${through ? html`Locked the booking dates through <${Day} date=${through} />` : "Lifted the lock"}<${Author} of=${author} /></td></tr>`)}</tbody></table>`;
 }
 
 function RecordTable({ rows }) {

@@ -144,6 +144,9 @@ export const Code = ({ text, what, isWhole = false }) => html`
 /** Public keys, each on its own line. */
 export const Keys = ({ keys }) => keys.map((key) => html`<p key=${key}><${Code} text=${key} what="the key" isWhole /></p>`);
 
+/** The name of the token that made a table's row, on its own line. */
+export const Author = ({ of }) => of && html`<small class="author">by ${of}</small>`;
+
 /** A description list of `[name, value]` rows. Rows without a value are omitted. */
 export const Facts = ({ rows }) => html`
   <dl class="facts">${rows.filter(([, value]) => value !== null && value !== undefined).map(([name, value]) => html`

@@ -27,7 +27,7 @@ export function RecordProof({ transaction, receipt, cluster }) {
     const proved = plain ?? (decision?.outcome === "recorded" ? { id: decision.id, payload: null, ...decision.operation } : {});
     const ok = textOf(proved) === textOf(transaction) && isSameList(decision?.signed_by ?? [], transaction.signers ?? [], Object.is)
       && isSamePlace(block, receipt);
-    return comparison(ok, "user, kind, payload, signers, time and block", "this transaction is in the ledger, as shown above");
+    return comparison(ok, "user, kind, payload, signers, time and block", `this transaction is in the ledger, as shown above${transaction.author ? ". The proof does not cover the author" : ""}`);
   };
   return html`<${ProofCheck} noun="transaction" file="proof-${id}.json" read=${read} compare=${compare} cluster=${cluster} />`;
 }
@@ -35,6 +35,7 @@ export function RecordProof({ transaction, receipt, cluster }) {
 export function TransferProof({ transfer, cluster }) {
   const { id, kind, postings } = transfer;
   const [choice, setChoice] = useState("payer");
+  const [withAuthor, setWithAuthor] = useState(false);
   const accounts = [...new Set(postings.filter(({ balance }) => balance !== null).map(({ account }) => account))];
   const recordedAs = transfer.status === "declined" ? "declined" : { hold: "held", increase: "held", void: "voided", expire: "expired" }[kind] ?? "posted";
   const compare = ({ decision, block }) => {
@@ -50,26 +51,29 @@ export function TransferProof({ transfer, cluster }) {
     const ok = hasPostings && decision.id === id && (decision.outcome === "empty" ? "posted" : decision.outcome) === recordedAs && decision.reason === transfer.reason
       && operation.type === (kind === "hold" ? "transfer" : kind) && isSamePlace(block, transfer) && dateOf(operation, block.time) === transfer.date
       && [...texts, "original"].every((name) => (operation[name] ?? null) === transfer[name])
-      && jsonOf(operation.metadata ?? null) === jsonOf(transfer.metadata) && isSameList(decision.signed_by, transfer.signers, Object.is);
-    const compared = ["outcome", listed && "postings", isPartial && `posting to ${state?.account}`, ...texts, "metadata, signers, dates and block"];
+      && jsonOf(operation.metadata ?? null) === jsonOf(transfer.metadata) && isSameList(decision.signed_by, transfer.signers, Object.is)
+      && decision.author === (withAuthor ? transfer.author : null);
+    const compared = ["outcome", listed && "postings", isPartial && `posting to ${state?.account}`, ...texts, withAuthor && "author", "metadata, signers, dates and block"];
     const uncovered = [
       ...TEXTS.filter((name) => transfer[name] && !texts.includes(name)).map((name) => `the ${name} of the original transfer`),
       !listed && postings.length > 0 && (isPartial ? "the other postings" : "the postings"),
       transfer.released?.length > 0 && "the released amounts",
+      transfer.author && !withAuthor && "the author",
       "the balances, deadlines and remaining amounts on this page, or later changes of the status",
     ];
     return comparison(ok, listOf(compared), `this request was recorded as ${recordedAs}. The proof does not cover ${listOf(uncovered)}`);
   };
   const read = async (query) => {
-    const proof = await fetchFreshText(`${proofPath(id)}/decision`, { ...query, account: accounts[choice] });
+    const proof = await fetchFreshText(`${proofPath(id)}/decision`, { ...query, account: accounts[choice], ...(withAuthor && { author: true }) });
     return choice === "none" ? { ...proof, text: (await import("./account_proof.js")).withoutBalance(proof.text) } : proof;
   };
   const describe = async (text) => (await import("./account_proof.js")).disclosureOf(text);
-  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} describe=${describe} cluster=${cluster} variant=${choice}>
+  return html`<${ProofCheck} noun="transfer" file="proof-${id}.json" read=${read} compare=${compare} describe=${describe} cluster=${cluster} variant=${`${choice} ${withAuthor}`}>
     <p class="disclose"><label for="disclosed">Disclose the balance of</label>
       <select id="disclosed" value=${choice} onChange=${(event) => setChoice(event.target.value)}>
         <option value="payer">The payer</option><option value="none">No account</option>
-        ${accounts.map((name, place) => html`<option value=${place}>${name}</option>`)}</select></p><//>`;
+        ${accounts.map((name, place) => html`<option value=${place}>${name}</option>`)}</select>
+      ${transfer.author && html`<label><input type="checkbox" checked=${withAuthor} onChange=${(event) => setWithAuthor(event.target.checked)} /> Disclose the author</label>`}</p><//>`;
 }
 
 /** Return the postings that a proof binds and that a page shows for its transfer, or null. */

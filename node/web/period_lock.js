@@ -39,7 +39,7 @@ function History() {
   const change = ({ through }, earlier) => (!through ? "Lifted" : `${through < (earlier?.through ?? "") ? "Moved back to" : "Locked through"} ${day(through)}`);
   return html`
     <ol class="locks">${rows.map((lock, place) => html`<li key=${lock.id}><b>${change(lock, rows[place + 1])}</b>
-      <span class="soft"><${Timestamp} at=${lock.timestamp} />, block <${BlockLink} index=${lock.index} /></span></li>`)}</ol>
+      <span class="soft"><${Timestamp} at=${lock.timestamp} />, block <${BlockLink} index=${lock.index} />${lock.author && `, by ${lock.author}`}</span></li>`)}</ol>
     ${problem && html`<${ErrorNote} problem=${problem} />`}
     ${resume && html`<button type="button" class="link" onClick=${resume}>Show older</button>`}`;
 }

@@ -2,7 +2,7 @@
 
 import { useState } from "./vendor/preact.js";
 import { html } from "./html.js";
-import { AccountLink, Day, QueryResult, useLiveQuery } from "./components.js";
+import { AccountLink, Author, Day, QueryResult, useLiveQuery } from "./components.js";
 import { declineText } from "./declines.js";
 import { fetchFresh, transferPath } from "./history.js";
 import { negated, padded, refundedOf, totalsOf } from "./remainders.js";
@@ -74,13 +74,13 @@ const Step = ({ step, first, isCurrent }) => html`
   <li aria-current=${isCurrent ? "true" : null}>
     <div><a href=${transferAddress(step.id)}>${kindText(step.kind)}</a>
       ${(step.reason || refundedOf(step).length > 0) && html` <${Status} transfer=${step} />`}
-      <small><${Day} date=${step.date} />${step.memo && (step === first || step.memo !== first.memo) && html` · <bdi>${step.memo}</bdi>`}${step.reason && ` · ${declineText(step)}`}</small></div>
+      <small><${Day} date=${step.date} />${step.author && ` · by ${step.author}`}${step.memo && (step === first || step.memo !== first.memo) && html` · <bdi>${step.memo}</bdi>`}${step.reason && ` · ${declineText(step)}`}</small></div>
     <div class="amount ${step.reason ? "declined" : ""}"><${TransferAmount} transfer=${step} isBrief />
       ${step.kind === "capture" && step.released?.length > 0 && html`<small><${Totals} of=${totalsOf(step.released)} /> released</small>`}</div>
   </li>`;
 
 function Group({ group: { members, size } }) {
-  const otherRow = ({ id, kind, account, reason }) => html`<tr key=${id}><td class="date"></td><td class="what">${kindText(kind)}</td>
+  const otherRow = ({ id, kind, account, reason, author }) => html`<tr key=${id}><td class="date"></td><td class="what">${kindText(kind)}<${Author} of=${author} /></td>
     <td class="party" colspan="2">${account && html`<${AccountLink} account=${account} />`}</td>
     <td class="status"><${Status} status=${reason ? "declined" : "accepted"} />${reason && html`<small>${declineText({ reason })}</small>`}</td><td></td></tr>`;
   const hidden = size - members.length;

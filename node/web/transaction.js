@@ -36,6 +36,7 @@ const Recorded = ({ transaction, receipt, clusterState }) => html`
     <${Facts} rows=${[
       ["User", html`<${UserLink} user=${transaction.user_id} />`],
       ["Kind", html`<bdi>${transaction.kind}</bdi>`],
+      ["Author", transaction.author],
       ["Signed by", transaction.signers && html`<${Keys} keys=${transaction.signers} />`],
       ["Recorded", html`<${Timestamp} at=${receipt.timestamp} />`],
       ["Block", html`<${BlockLink} index=${receipt.index} />, transaction ${number(receipt.position + 1)}`],

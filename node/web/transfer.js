@@ -100,6 +100,7 @@ const Details = ({ transfer }) => html`<${Facts} rows=${[
   ["Requested", transfer.requested && html`<${Requested} requested=${transfer.requested} />`],
   ["Released", transfer.released?.length > 0 ? transfer.released.map(({ account, amount, currency }) => html`
     <div><${Money} amount=${amount} currency=${currency} /> in <${AccountLink} account=${account} /></div>`) : null],
+  ["Author", transfer.author],
   ["Signed by", transfer.signers.length > 0 ? html`<${Keys} keys=${transfer.signers} />` : null],
   ["Booking date", html`<${Day} date=${transfer.date} />`],
   ["Recorded", html`<${Timestamp} at=${transfer.timestamp} show=${zonedMoment} />, in block <${BlockLink} index=${transfer.index} />`],
