@@ -93,8 +93,7 @@ def transaction_line(row: HistoryRow) -> bytes:
         fields = msgspec.structs.asdict(
             history_item(HistoryRow(row.place, record, row.timestamp_us))
         )
-        for name in ("signers", "author"):  # an export has them in `decision`
-            fields.pop(name, None)
+        del fields["signers"], fields["author"]  # an export has them in `decision`
     else:
         fields = {"id": uuid_text(decision.operation.id), **row.place._asdict()}
         fields["timestamp"] = time_text(row.timestamp_us)

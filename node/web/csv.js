@@ -10,6 +10,7 @@ const ACCOUNT_COLUMNS = [
 ];
 const TRANSFER_COLUMNS = [
   "date", "time_utc", "kind", "status", "account", "amount", "currency", "memo", "reference", "metadata", "transfer", "original", "unposted",
+  "author",
 ];
 const POSTING_KINDS = ["transfer", "capture", "reverse"];
 const TRIAL_BALANCE_COLUMNS = ["account", "currency", "opening", "money_in", "money_out", "balance", "from", "to", "block", "locked"];
@@ -43,6 +44,7 @@ export const transfersCsv = (rows) => csvOf([TRANSFER_COLUMNS, ...rows.flatMap((
   const isPosted = POSTING_KINDS.includes(row.kind) && row.status !== "declined";
   return postings.map(({ account, amount, currency }) => [
     row.date, timeCell(row.timestamp), row.kind, row.status, asText(account), isPosted ? amount : "0", currency, ...details, isPosted ? "" : amount,
+    asText(row.author ?? ""),
   ]);
 })]);
 

@@ -12,6 +12,12 @@ __all__ = ["balances", "served"]
 pytestmark = pytest.mark.cluster
 
 
+@pytest.fixture(scope="module", autouse=True)
+def with_authors(served):
+    with served.ledger() as ledger:
+        ledger.upgrade_chain()
+
+
 def test_the_files_of_the_explorer(served, balances, page):
     def rows(address):
         page.goto("about:blank")
@@ -25,6 +31,7 @@ def test_the_files_of_the_explorer(served, balances, page):
     found = rows(f"transfers?{period}")
     assert Counter(balances) == sums(found, "amount")
     assert {"hold", "increase", "transfer"} == {row["kind"] for row in found if row["unposted"]}
+    assert {"admin"} == {row["author"] for row in found if row["kind"] != "expire"}
     assert balances == sums(rows(f"month-end?{period}"), "balance")
     statement = rows(f"account-statement/market?{period}")
     assert {"EUR": balances["market"]} == sums(statement, "amount", "currency")
