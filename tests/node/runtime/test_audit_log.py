@@ -28,7 +28,7 @@ FIELD = re.compile(r'(\w+)=("(?:\\.|[^"\\])*"|\S+)')
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
-        await served.node.require_format(3, may_switch=True, timeout_s=60)
+        await served.node.require_format(4, may_switch=True, timeout_s=60)
         yield served
 
 
@@ -65,14 +65,17 @@ async def test_the_manual_finds_who_refunded_and_who_froze(books, logged, tmp_pa
     await books.send("PATCH", "accounts/ada", {"frozen": "all"}, token="manage")
     assert ["reverse", "reverse", "open", "update"] == logged("operation")[::2]
     url = str(books.http.base_url.join("/")).rstrip("/")
-    env = {"PATH": os.environ["PATH"], "NODE": url, "BITNEXUS_TOKEN": books.tokens["shop"]}
-    scripts = re.findall(r"(?s)```sh\n(.*?)```", PAGE)
-    for script, client in zip(scripts, ("shop", "manage"), strict=True):
-        command = ["sh", "-c", script]
-        out = await asyncio.to_thread(
-            subprocess.check_output, command, cwd=tmp_path, env=env, text=True
+    env = {"PATH": os.environ["PATH"], "NODE": url, "BITNEXUS_TOKEN": books.tokens["admin"]}
+    refunds, freezes = [
+        await asyncio.to_thread(
+            subprocess.check_output, ["sh", "-c", script], cwd=tmp_path, env=env, text=True
         )
-        assert [("asked", client), ("made", client)] == re.findall(r"write_(\w+) client=(\S+)", out)
+        for script in re.findall(r"(?s)```sh\n(.*?)```", PAGE)
+    ]
+    assert f"```json\n{refunds.replace('shop', 'desk-2')}```" in PAGE
+    assert [("asked", "manage"), ("made", "manage")] == re.findall(
+        r"write_(\w+) client=(\S+)", freezes
+    )
 
 
 async def test_only_the_first_sender_made_a_refund(books, logged):
