@@ -12,44 +12,67 @@ import sqlite3
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.bookkeeping.reports.audit_trail import recording_day
+from bitnexus.node.protocol.amounts import EXACT
+
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
     from decimal import Decimal
 
-    from bitnexus.cluster.bookkeeping.reports.authors import Authors
+    from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
     from bitnexus.node.protocol.account_types import Statement, StatementRow, TrialBalance
 
 _ALWAYS: Final = r"%(?=[0-9A-Fa-f]{2})|[^\S ]|[\x00-\x1f\x7f-\x9f]|^ | \Z"
 _IN_ACCOUNT: Final = re.compile(_ALWAYS + r"|;|(?<= ) |^[(\[*!#:]|:(?=:|\Z)")
 _IN_MEMO: Final = re.compile(_ALWAYS + r"|[;|]")
 _IN_TAG: Final = re.compile(_ALWAYS + r"|[,\[]")
+_IN_SPREADSHEET: Final = re.compile(r"^[=+\-@\uff1d\uff0b\uff0d\uff20]|;")
+"""Matches the start of a formula, and a separator. hledger copies both to a CSV file unchanged."""
 
 
 class Journal:
     """Collects the statements of all accounts, and writes their transfers by booking date."""
 
-    def __init__(self, balances: TrialBalance, authors: Authors | None = None) -> None:
+    def __init__(
+        self, balances: TrialBalance, trail: AuditTrail | None = None, *, is_mirrored: bool = False
+    ) -> None:
+        """With `is_mirrored`, money that leaves an account is positive: a debit in hledger."""
         self.count = 0
         """How many transfers `entries` has yielded."""
-        self._balances = balances
-        self._authors = authors
+        self._balances, self._trail, self._is_mirrored = balances, trail, is_mirrored
         self._postings = sqlite3.connect("")  # a temporary file
-        self._postings.execute("CREATE TABLE postings (date, block, position, heading, line)")
+        self._postings.execute(
+            "CREATE TABLE postings (date, block, position, heading, line, has_author)"
+        )
 
     def add(self, page: Statement) -> None:
         """Add a page of a statement by booking date. Holds move no money and are omitted."""
-        name = _escaped(_IN_ACCOUNT, page.account)
+        name = self._text(_IN_ACCOUNT, page.account)
         for one in page.rows:
             if one.amount:
-                line = _posting(name, f"{one.amount:f}", one.balance, one.currency)
-                row = one.date, one.index, one.position, _heading(one, self._authors), line
-                self._postings.execute("INSERT INTO postings VALUES (?, ?, ?, ?, ?)", row)
+                tags = self._trail.tags(one) if self._trail else []
+                amount, balance = self._signed(one.amount), self._signed(one.balance)
+                line = _posting(name, f"{amount:f}", balance, one.currency)
+                row = one.date, one.index, one.position, self._heading(one, tags), line
+                self._postings.execute(
+                    "INSERT INTO postings VALUES (?, ?, ?, ?, ?, ?)", (*row, "author" in dict(tags))
+                )
+
+    def count_without_author(self) -> int:
+        """Return how many transfers lack the tag `author`."""
+        transfers = "SELECT DISTINCT block, position FROM postings WHERE NOT has_author"
+        return sum(1 for _ in self._postings.execute(transfers))
 
     def entries(self) -> Iterator[str]:
         """Yield the text of the journal in pieces."""
         accounts = self._balances.accounts
-        names = [_escaped(_IN_ACCOUNT, one.account) for one in accounts]
-        yield f"; The ledger as of block {self._balances.read_index}\ndecimal-mark .\n\n"
+        names = [self._text(_IN_ACCOUNT, one.account) for one in accounts]
+        yield f"; The ledger as of block {self._balances.read_index}\n"
+        if self._is_mirrored:
+            yield "; A debit is money that left an account\n"
+        if self._trail:
+            yield f"; Transfers without an author: {self.count_without_author()}\n"
+        yield "decimal-mark .\n\n"
         decimals = dict(sorted((one.currency, one.decimals) for one in accounts))
         for currency, count in decimals.items():
             yield f"commodity 1000.{'0' * count} {_commodity(currency)}\n"
@@ -60,28 +83,37 @@ class Journal:
         )
         for (last, _, _, heading), lines in groupby(rows, key=lambda row: row[:4]):
             self.count += 1
-            yield f"\n{last} {heading}\n{''.join(row[4] for row in lines)}"
+            yield f"\n{last}{heading}\n{''.join(row[4] for row in lines)}"
         if last is not None:
             yield f"\n{last} * Balances as of block {self._balances.read_index}\n"
             for name, one in zip(names, accounts, strict=True):
-                yield _posting(name, "0", one.balance, one.currency)
+                yield _posting(name, "0", self._signed(one.balance), one.currency)
 
     def close(self) -> None:
         """Delete the temporary database."""
         self._postings.close()
 
+    def _heading(self, row: StatementRow, audit_tags: list[tuple[str, str]]) -> str:
+        """Format the first line after the date. After the id, any memo is plain text."""
+        tags = [
+            ("reference", row.reference),
+            ("kind", None if row.kind == "transfer" else row.kind),
+            ("reversed-by", row.ended_by),
+            *audit_tags,
+        ]
+        comment = ", ".join(f"{name}: {self._text(_IN_TAG, text)}" for name, text in tags if text)
+        second_date = f"={recording_day(row)}" if self._trail else ""
+        heading = (
+            f"{second_date} * ({row.transfer}) {self._text(_IN_MEMO, row.memo or '')}".rstrip()
+        )
+        return f"{heading}  ; {comment}" if comment else heading
 
-def _heading(row: StatementRow, authors: Authors | None) -> str:
-    """Format the first line after the date. After the id in parentheses, any memo is plain text."""
-    tags: Sequence[tuple[str, str | None]] = (
-        ("reference", row.reference),
-        ("kind", None if row.kind == "transfer" else row.kind),
-        ("reversed-by", row.ended_by),
-        *(() if authors is None else authors.tags(str(row.transfer), row.index)),
-    )
-    comment = ", ".join(f"{name}: {_escaped(_IN_TAG, text)}" for name, text in tags if text)
-    heading = f"* ({row.transfer}) {_escaped(_IN_MEMO, row.memo or '')}".rstrip()
-    return f"{heading}  ; {comment}" if comment else heading
+    def _text(self, special: re.Pattern[str], text: str) -> str:
+        text = _escaped(special, text)
+        return _escaped(_IN_SPREADSHEET, text) if self._trail else text
+
+    def _signed(self, amount: Decimal) -> Decimal:
+        return EXACT.minus(amount) if self._is_mirrored else amount
 
 
 def _posting(name: str, amount: str, balance: Decimal, currency: str) -> str:
