@@ -487,8 +487,8 @@ def settles_by_index(right):
 def refuses_what_fills(right):
     """The transaction that fills the queue is accepted, but reported as refused."""
 
-    def add(self, transaction_id, raw):
-        taken = right(self, transaction_id, raw)
+    def add(self, *given):
+        taken = right(self, *given)
         return bool(taken and len(self) < self._limits.transactions)
 
     return add
