@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from bitnexus.consensus.block import encode_transaction
+from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
@@ -60,6 +60,14 @@ class CallStage:
 def reasons(outcomes):
     """Return each outcome's refusal reason or type."""
     return [one.reason if isinstance(one, Refusal) else type(one) for one in outcomes]
+
+
+@pytest.mark.parametrize("author", ["a b", "a" * 64, "ann\n", "é"])
+async def test_an_invalid_author_is_rejected_before_anything_is_offered(author):
+    desk = CallStage()
+    with pytest.raises(InvalidTransactionError, match=r"author: .* must have 1 to 63"):
+        desk.calls.begin([transaction(1)], wait=Wait.COMMITTED, timeout_s=LONG_S, author=author)
+    assert [] == desk.offered
 
 
 async def test_expired_call_is_unknown_and_no_longer_offered():
