@@ -43,6 +43,7 @@ ACCOUNTS, CHAIN, PAYMENTS, PROOF, SHORT, SIGNATURES, TRANSACTIONS = (
     json.loads((ROOT / "tests" / "vectors" / f"{name}.json").read_text(encoding="utf-8"))
     for name in ("accounts", "chain", "payments", "proof", "short", "signatures", "transactions")
 )
+AUTHORS = json.loads((ROOT / "tests" / "vectors" / "authors.json").read_text(encoding="utf-8"))
 NODE_KEY = bytes.fromhex(CHAIN["genesis"]["members"][0]["public_key"])
 
 
@@ -82,7 +83,7 @@ def leaves():
 def test_every_example_is_made_by_the_product():
     cluster_id = bytes.fromhex(PROOF["proof"]["cluster_id"])
     known = vectors_in([ACCOUNTS, CHAIN, PAYMENTS, PROOF, SHORT, SIGNATURES, TRANSACTIONS])
-    known |= messages() | leaves()
+    known |= vectors_in(AUTHORS) | messages() | leaves()
     known |= {parse_key(curve_public_z85(NODE_KEY).decode()).hex()}
     known |= {sha256(bytes.fromhex(PROOF["proof"]["block"]["header"])).hexdigest()}
     signer = "3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29"
