@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 Names = tuple[str, ...]
 Pair = tuple[str, str]
 
+_POLL_S: Final = 0.02
 _SMALLEST_RING: Final = 4
 _SMALLEST_BRIDGE: Final = 3
 
@@ -47,6 +48,17 @@ class FaultContext:
             await asyncio.wait_for(self.healing.wait(), max(0.0, seconds))
         return not self.healing.is_set()
 
+    async def until(self, is_true: Callable[[], bool], limit_s: float) -> bool:
+        """Poll a condition for `limit_s` of effective time, also during healing, and return it."""
+        if is_true():
+            return True
+        until_s = self.observer.effective_s + limit_s
+        while not self.site.is_stopping and self.observer.effective_s <= until_s:
+            await asyncio.sleep(_POLL_S)
+            if is_true():
+                return True
+        return False
+
     async def turns(self, every_s: float, for_s: float) -> AsyncIterator[None]:
         """Yield at once and every `every_s` seconds, until `for_s` passes or healing begins."""
         yield
@@ -58,11 +70,18 @@ class FaultContext:
 
 @dataclass(slots=True)
 class Effect:
-    """The targets of an active fault, and its effect on availability."""
+    """The targets of an active fault, and its measured effect."""
 
     targets: tuple[str, ...] = ()
     down: tuple[str, ...] = ()
     cuts: tuple[Pair, ...] = ()
+    counts: dict[str, int] = field(default_factory=dict)
+    """The measured effect, read after the fault has ended. If all counts are 0, it had none."""
+    measure: Callable[[], dict[str, int]] | None = None
+    """Returns the current counts of a fault whose effect depends on what the nodes or clients do.
+
+    A scheduled fault then lasts longer, up to a limit, until a count is above 0.
+    """
     notes: dict[str, object] = field(default_factory=dict)
     during: Callable[[], Awaitable[None]] | None = None
     """Work to run while the fault lasts. If None, the fault just waits for its duration."""

@@ -272,6 +272,23 @@ class FaultRecord(Line, tag="fault", frozen=True, kw_only=True, gc=False):
     """The blocked links as (from, to). The name `clients` represents all clients."""
     leader: str | None = None
     """The leader when the fault began, if known."""
+    effect: dict[str, int] = {}
+    """The measured effect, such as `responses_dropped`. Empty if it was not measured."""
+    is_scheduled: bool = False
+    """True if the scenario or the test asked for this fault, and False if a mix drew it."""
+
+    @property
+    def had_no_effect(self) -> bool:
+        return bool(self.effect) and not any(self.effect.values())
+
+
+class SkippedFault(Line, tag="skipped", frozen=True, kw_only=True, gc=False):
+    """A fault that could not be injected."""
+
+    kind: str
+    at_us: int
+    reason: str
+    is_scheduled: bool = False
 
 
 class Observation(Line, tag="observation", frozen=True, kw_only=True, gc=False):
@@ -362,6 +379,7 @@ AnyLine = (
     | AnyOperation
     | Members
     | FaultRecord
+    | SkippedFault
     | Observation
     | Machine
     | ChainBlock

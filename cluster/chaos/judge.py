@@ -14,6 +14,7 @@ from bitnexus.cluster.bench.timings import no_collection
 from bitnexus.cluster.chaos.accounts import check_accounts, unrecorded_ids
 from bitnexus.cluster.chaos.case import Numbered, RunRule, rule_title, sort_lines
 from bitnexus.cluster.chaos.chains import check_chains, check_events, check_money
+from bitnexus.cluster.chaos.effects import FaultTotals, missed_faults, total_effects
 from bitnexus.cluster.chaos.growth import Trend, check_growth
 from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, Header, HistoryReader, Operation
 from bitnexus.cluster.chaos.service import Availability, check_service
@@ -60,13 +61,15 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     is_sound: bool
     """True if no rule was violated."""
     is_complete: bool
-    """True if the run finished and its chain was recorded, so every rule could be checked."""
+    """True if the run finished, its chain was recorded, and each scheduled fault had an effect."""
     sentence: str
     notes: tuple[str, ...]
     operations: int
     outcomes: dict[str, dict[str, int]]
     """Counts by operation type and outcome."""
     faults: dict[str, int]
+    effects: dict[str, FaultTotals]
+    """What the faults of each kind did, including the kinds that were only skipped."""
     blocks: int
     transactions: int
     rules: tuple[RuleVerdict, ...]
@@ -118,6 +121,7 @@ def _judge(lines: Iterable[AnyLine]) -> Verdict:
         operations=case.operations_read,
         outcomes=_by_kind(case),
         faults=dict(sorted(Counter(fault.kind for _, fault in case.every(FaultRecord)).items())),
+        effects=total_effects(case),
         blocks=len(case.every(ChainBlock)),
         transactions=len(case.chain),
         rules=rules,
@@ -151,7 +155,7 @@ def _notes(case: Case, tally: checker.Tally, *, has_chain: bool, is_torn: bool) 
         notes.append("the run was interrupted, so nodes with an incomplete chain are not reported")
     if not has_chain:
         notes.append("the history has no chain, so the clients' results were not checked")
-    return tuple(notes)
+    return (*notes, *missed_faults(case))
 
 
 def _verdicts(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.chaos.case import rule_title
 from bitnexus.cluster.chaos.service import heals_of
 from bitnexus.cluster.chaos.timeline import PERCENTILES, draw_timeline, percentiles
-from bitnexus.cluster.chaos.words import excerpt_lines, facts_of, length, spread
+from bitnexus.cluster.chaos.words import excerpt_lines, facts_of, fault_rows, length, spread
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -51,7 +51,7 @@ def write_report(verdict: Verdict, figures: Figures) -> str:
             ("operation", "condition", "count", *(f"{100 * share:g} %" for share in PERCENTILES)),
             _latencies(figures),
         ),
-        _table("Faults", ("kind", "count", "time to the next commit"), _faults(verdict)),
+        _table("Faults", ("kind", "count", "effect", "time to the next commit"), _faults(verdict)),
         _table("Rules", ("rule", "checked", "violations", ""), map(_rule, verdict.rules)),
         _table("Resource growth", ("node", "metric", "period", "growth"), _growth(verdict)),
         _table("Machine and versions", (), machine.items()),
@@ -80,9 +80,9 @@ def _latencies(figures: Figures) -> Iterator[Sequence[str]]:
 
 
 def _faults(verdict: Verdict) -> Iterator[Sequence[str]]:
-    for kind, times in verdict.faults.items():
+    for kind, times, effect in fault_rows(verdict):
         recoveries = [one for one in verdict.availability.recoveries if one.kind == kind]
-        yield kind, f"{times:,}", spread(heals_of(recoveries))
+        yield kind, times, effect, spread(heals_of(recoveries))
 
 
 def _rule(rule: RuleVerdict) -> Sequence[str]:

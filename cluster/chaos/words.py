@@ -215,10 +215,21 @@ def facts_of(verdict: Verdict) -> list[tuple[str, str]]:
     ]
 
 
+def fault_rows(verdict: Verdict) -> list[tuple[str, str, str]]:
+    """Return each kind of fault, how often it was injected, and its total effect."""
+    return [
+        (kind, f"{verdict.faults.get(kind, 0):,}", totals.describe())
+        for kind, totals in verdict.effects.items()
+    ]
+
+
 def print_verdict(verdict: Verdict) -> None:
     """Print the summary, the rules, the smallest excerpt of each violated rule, and the result."""
     print_fields(facts_of(verdict))
     print_line("")
+    if verdict.effects:
+        print_table(("fault", "count", "effect"), fault_rows(verdict), right="count")
+        print_line("")
     rows = [
         (
             rule_title(each.rule),

@@ -224,7 +224,8 @@ def check(history: HistoryArgument, *, as_json: JsonOption = False) -> None:
     """Check a history for consistency, and show a minimal counterexample for each violation.
 
     Exit codes: 0 if all checks pass, 1 if there is a violation, 22 if the file is not a history or
-    is truncated and could not be checked completely.
+    the check is incomplete. It is incomplete if the history is truncated, or if a scheduled fault
+    was skipped or had no effect.
     """
     verdict = _judge(history)
     if as_json:
