@@ -55,11 +55,12 @@ class Distribution:
             for target, content in self._contents.items()
         }
 
-    def copy(self, *, may_revoke: bool, reinstate: Sequence[str] = ()) -> None:
+    def copy(self, *, may_drop: bool, reinstate: Sequence[str] = ()) -> None:
         """Give each target the local clients, except for revoked clients not in `reinstate`.
 
-        A token that the local file lacks is revoked if `may_revoke` is true. Otherwise its target
-        is refused, unless another target has revoked that token.
+        A token that the local file lacks is dropped if `may_drop` is true. It is not revoked,
+        because the local file may be outdated. Otherwise its target is refused, unless another
+        target has revoked that token.
 
         Raises:
             NoClientError: the local file lacks a client to reinstate. Nothing was changed.
@@ -74,9 +75,7 @@ class Distribution:
         revoked = (on_targets | revocations(self._local)) - reinstated
         kept = set(local.values()) - revoked
         for target, text in self._texts.items():
-            if may_revoke:
-                revoked |= _tokens(text).keys() - kept
-            elif unknown := _tokens(text).keys() - kept - on_targets:
+            if not may_drop and (unknown := _tokens(text).keys() - kept - on_targets):
                 names = ", ".join(name for key, name in _tokens(text).items() if key in unknown)
                 self.errors[target] = f"it has tokens that the local file lacks: {names}"
                 self.lacks_tokens = True

@@ -224,10 +224,11 @@ def copy(
 ) -> None:
     """Copy the access file to the nodes, after an edit or a failed copy.
 
-    This revokes every token that the file does not contain. A revoked token stays revoked.
+    This drops every token that the file does not contain, without revoking it. A revoked token
+    stays revoked.
     """
     nodes = Distribution(file, _targets(file, copy_to))
-    nodes.copy(may_revoke=True, reinstate=reinstate or ())
+    nodes.copy(may_drop=True, reinstate=reinstate or ())
     retry = " --reinstate ".join([_COPY_AGAIN, *(reinstate or ())])
     _report(file, nodes, {}, [], retry=retry, as_json=as_json)
 
@@ -258,7 +259,7 @@ def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
     """Check --copy-to before the access file changes, and return the target of each node."""
     if not copy_to:
         return []
-    # The file must exist. A new file in the wrong directory would revoke every other token.
+    # The file must exist. A new file in the wrong directory would drop every other token.
     with naming(file, code=ExitCode.CONFIG):
         load_clients(file)
     return expand_targets(file, copy_to)
@@ -267,7 +268,7 @@ def _targets(file: Path, copy_to: list[str] | None) -> list[str]:
 def _distribute_new(file: Path, targets: list[str], name: str) -> Distribution:
     """Copy the file with the new client `name`, and warn if that changes any other client."""
     nodes = Distribution(file, targets)
-    nodes.copy(may_revoke=False)
+    nodes.copy(may_drop=False)
     others = {one for changes in nodes.changes.values() for one in changes} - {f"added {name}"}
     if others:
         warn(f"check that {file} is current, because the copy also {'; '.join(sorted(others))}")
@@ -296,7 +297,7 @@ def _report(
         if nodes.lacks_tokens:
             advice = (
                 f"To keep the listed tokens, replace {file} with a node's access file, and create "
-                "the token again. To revoke them,"
+                "the token again. To drop them,"
             )
         detail = (
             f"{file} was not copied to {failed}. These nodes still accept their old tokens. "

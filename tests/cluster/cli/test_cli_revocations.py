@@ -95,9 +95,28 @@ def test_token_that_was_created_earlier_is_distributed_too():
     assert (0, "ops till first charts") == (token("ada", NEW).code, names("node1"))
 
 
-def test_token_that_an_older_copy_has_revoked_can_be_reinstated():
+@pytest.mark.parametrize("reached", [NODES, NODES[1:]])
+def test_current_file_repairs_the_copy_of_an_older_file(reached):
     token("ada", NEW)
-    assert "node1: removed charts" in token("bob", "copy").stdout
+    assert "node2: removed charts" in token("bob", "copy", to=reached).stdout
+    repair = token("ada", "copy")
+    assert (0, "", ["ops till charts"] * 2) == (repair.code, repair.stderr, list(map(names, NODES)))
+    assert not any(revocations(Path(one).read_text()) for one in ("ada", "bob", *NODES))
+
+
+@pytest.mark.parametrize("line", [NEW, "copy"])
+def test_revocation_that_only_the_local_file_records_is_not_undone(line):
+    token("ada", "remove till", to=NODES[:1])
+    token("bob", "copy", to=NODES[:1])  # bob's file records the revocation, and keeps the entry
+    shutil.copy("ada", "node2")
+    edit("node2", "# revoked", "# deleted")
+    assert 0 == token("bob", line, to=NODES[1:]).code
+    assert ("till" in names("node2"), len(revocations(Path("node2").read_text()))) == (False, 1)
+
+
+def test_revoked_token_can_be_reinstated():
+    token("ada", NEW)
+    assert "node1: removed charts" in token("bob", "remove charts --if-needed").stdout
     assert "--reinstate charts" in token("ada", "copy").stderr
     assert ExitCode.NOT_FOUND == token("bob", "copy --reinstate charts").code
     assert "node1: added charts" in token("ada", "copy --reinstate charts").stdout
@@ -147,7 +166,7 @@ def test_revocations_survive_an_editor_and_a_repeated_target(encoding):
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 10))]
 )
-def test_token_that_has_left_a_node_never_returns(seed):
+def test_token_that_was_removed_from_a_node_never_returns(seed):
     choose = random.Random(seed).choice
     gone = {node: set() for node in NODES}
     for _ in range(60):
@@ -162,7 +181,7 @@ def test_token_that_has_left_a_node_never_returns(seed):
         for node in targets:
             after = load_clients(Path(node)).keys()
             assert not after & gone[node], line
-            gone[node] |= before[node] - after
             if line.startswith("remove"):
+                gone[node] |= before[node] - after
                 assert (True, False) == (after <= before[node], name in names(node))
     assert all(gone.values())
