@@ -2,7 +2,8 @@
 
 An earlier release may have recorded a user id or a number that is invalid today. A retry with the
 same id must still get its receipt. Such a transaction is therefore rejected only if a linearizable
-read does not find its id.
+read does not find its id. A pending id does not count, because its transaction can still be lost,
+and the invalid transaction would then take its place.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ async def check_deferred_errors(
 
 
 async def is_new(node: ReceiptReader, transaction_id: bytes, *, timeout_s: float) -> bool:
-    """Return whether no transaction with this id is committed or pending."""
+    """Return whether no transaction with this id is committed."""
     status = await node.lookup(transaction_id)
-    if status.state is TransactionState.UNKNOWN:
+    if status.state is not TransactionState.COMMITTED:
         # This node may be behind.
         await node.read_barrier(timeout_s=timeout_s)
         status = await node.lookup(transaction_id)
-    return status.state is TransactionState.UNKNOWN
+    return status.state is not TransactionState.COMMITTED
