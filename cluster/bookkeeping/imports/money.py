@@ -20,7 +20,7 @@ from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import is_money
 from bitnexus.cluster.bookkeeping.imports.names import CREDIT_WORDS, DEBIT_WORDS, sign_word
-from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN
+from bitnexus.cluster.bookkeeping.imports.options import EMPTY_CELL, NO_COLUMN
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, NumberCell
 from bitnexus.consensus.currencies import DECIMALS
 from bitnexus.node.protocol.amounts import EXACT, Amount
@@ -50,7 +50,10 @@ class MoneyColumns:
         self._roles = [role for role in AMOUNT_ROLES if role in columns.roles | columns.constants]
         self._marks: set[DecimalMark] = set()
         self._signs: dict[str, set[str]] = {role: set() for role in AMOUNT_ROLES}
-        self._debit_values = {sign_word(word) for word in (options.debit_values or "").split(",")}
+        self.debit_values = {sign_word(word) for word in (options.debit_values or "").split(",")}
+        """The normalized values of `--debit-values`."""
+        if EMPTY_CELL in self.debit_values:
+            self.debit_values.add("")
 
     @property
     def mark(self) -> DecimalMark | None:
@@ -61,6 +64,11 @@ class MoneyColumns:
     def marks_credits(self) -> bool:
         """Whether an amount is explicitly marked as money in or money out, as in `+5` or `5 DR`."""
         return not self._signs["amount"].isdisjoint({"+", "CR", "DR"})
+
+    @property
+    def has_signs(self) -> bool:
+        """Whether any amount has a sign or a mark such as `CR`."""
+        return bool(self._signs["amount"] - {""})
 
     def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
         """Return the role and the cell of each non-empty amount column in a row."""
@@ -128,8 +136,8 @@ class MoneyColumns:
                 raise CellError(
                     f"{self._columns.name('sign')}: {self._columns.value('sign', cells)!r} is "
                     "neither debit nor credit. List the values that mean money out in "
-                    "`--debit-values A,B`, skip the row with `--skip-rows`, or pass "
-                    "`--sign-column none`"
+                    f"`--debit-values A,B` (`{EMPTY_CELL}` matches an empty cell), skip the row "
+                    "with `--skip-rows`, or pass `--sign-column none`"
                 )
             total = (EXACT.subtract if self._is_out(side, sign) else EXACT.add)(total, value)
             codes.add(symbol)
@@ -196,7 +204,7 @@ class MoneyColumns:
             return role
         word = sign_word(self._columns.value("sign", cells))
         if self._options.debit_values:
-            return "debit" if word in self._debit_values else "credit"
+            return "debit" if word in self.debit_values else "credit"
         return "debit" if word in DEBIT_WORDS else "credit" if word in CREDIT_WORDS else None
 
     def _is_out(self, side: str | None, sign: str) -> bool:

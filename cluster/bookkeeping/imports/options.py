@@ -20,6 +20,8 @@ CONSTANT: Final = "="
 """The prefix of an option value that applies to every row and does not name a column."""
 NO_COLUMN: Final = "none"
 """The option value that leaves a role unassigned."""
+EMPTY_CELL: Final = "empty"
+"""The value in `--debit-values` that matches an empty cell."""
 
 DecimalMark = Literal["comma", "point"]
 Dates = Literal["day-first", "month-first", "year-first", "as-written"]

@@ -17,6 +17,7 @@ from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, rounded
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, is_serial_number, split_unit
+from bitnexus.cluster.bookkeeping.imports.marks import MarkReview
 from bitnexus.cluster.bookkeeping.imports.money import fee_sign
 from bitnexus.cluster.bookkeeping.imports.names import (
     CREDIT_WORDS,
@@ -29,7 +30,7 @@ from bitnexus.cluster.bookkeeping.imports.names import (
     sign_word,
     summary_labels,
 )
-from bitnexus.cluster.bookkeeping.imports.options import NO_COLUMN
+from bitnexus.cluster.bookkeeping.imports.options import EMPTY_CELL, NO_COLUMN
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow, NumberCell
 from bitnexus.cluster.bookkeeping.imports.selection import HIDDEN, RowFilter
 from bitnexus.consensus.currencies import DECIMALS
@@ -145,6 +146,7 @@ class Review:
             if self._options.moves_money:
                 return  # The other questions depend on the selected rows.
         self._review_sign_values()
+        self._review_marks()
         self._review_direction()
         self._review_units()
         self._review_status()
@@ -248,10 +250,16 @@ class Review:
     def _review_sign_values(self) -> None:
         """Ask if `--debit-values` leaves values that may not mean money in."""
         columns, options = self._columns, self._options
-        if "sign" not in columns.roles or not options.debit_values or options.unsigned:
+        if "sign" not in columns.roles:
             return
-        words = {sign_word(one): one for one in self._distinct(columns.roles["sign"])}
-        others = words.keys() - listed(options.debit_values)
+        rows = zip(self._rows, self._values, strict=True)
+        cells = [columns.value("sign", cells).strip() for cells, value in rows if value]
+        words = {sign_word(one): one or EMPTY_CELL for one in cells}
+        if not options.debit_values:
+            self._review_dash(words)
+        if not options.debit_values or options.unsigned:
+            return
+        others = words.keys() - self._money.debit_values
         is_unused = len(others) == len(words) > 1
         if is_unused or (others & CREDIT_WORDS and others - CREDIT_WORDS and not self._checked):
             unclear = [words[word] for word in sorted(others - CREDIT_WORDS)]
@@ -261,6 +269,26 @@ class Review:
                 "with `--skip-rows`, or pass `--unsigned credit` if they are money in.",
                 unsigned="credit",
             )
+
+    def _review_dash(self, words: dict[str, str]) -> None:
+        """Ask if the sign column has a dash and a word for money out, but no word for money in."""
+        debits = ",".join(text for word, text in words.items() if word != "-")
+        if "-" in words and debits and CREDIT_WORDS.isdisjoint(words):
+            self._ask(
+                f"In column {self._columns.name('sign')!r}, '-' can be a minus sign or an empty "
+                f"cell. Pass `--debit-values {shlex.quote(debits)}` if its rows are money in, or "
+                f"`--debit-values {shlex.quote(f'{debits},-')}` if they are money out.",
+                debit_values=debits,
+            )
+
+    def _review_marks(self) -> None:
+        columns, options, checked = self._columns, self._options, set(self._checked)
+        is_decided = options.sign is not None or "sign" in columns.roles
+        if is_decided or not columns.is_statement or "amount" not in columns.roles:
+            return
+        rows = [(self._rows[at], value, at in checked) for at, value in enumerate(self._values)]
+        review = MarkReview(columns, options, rows, has_signs=self._money.has_signs)
+        self.questions += filter(None, [review.question()])
 
     def _review_direction(self) -> None:
         columns, options = self._columns, self._options

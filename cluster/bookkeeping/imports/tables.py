@@ -198,14 +198,20 @@ class Table:
         fields = {name: getattr(self.options, name) for name in FileOptions.__struct_fields__}
         fields |= {"balance": NO_COLUMN, "unsettled": "record", "ignore_columns": None}
         seen = [_reading(self.columns, self.options)]
-        for size in range(1, len(_ANSWERS) + 1):
-            for groups in combinations(_ANSWERS, size):
-                options = FileOptions(**fields | dict.fromkeys(sum(groups, ())))
-                with suppress(TableError):  # Version 0.3 also refused this reading.
-                    reading = _reading(Columns(self.header, self._sample, options), options)
-                    if reading not in seen:
-                        seen.append(reading)
-                        yield Table(self._rows, options)
+        changes: list[dict[str, Any]] = [
+            dict.fromkeys(sum(groups, ()))
+            for size in range(1, len(_ANSWERS) + 1)
+            for groups in combinations(_ANSWERS, size)
+        ]
+        if self.options.debit_values:  # Version 0.8 ignored a column that marks only money in.
+            changes.append({"sign": None, "debit_values": None, "unsigned": "debit"})
+        for change in changes:
+            options = FileOptions(**fields | change)
+            with suppress(TableError):  # The earlier version also refused this reading.
+                reading = _reading(Columns(self.header, self._sample, options), options)
+                if reading not in seen:
+                    seen.append(reading)
+                    yield Table(self._rows, options)
 
     def uncorrected(self) -> Table | None:
         """Return the table as an earlier version read it with the same options, if that differs."""

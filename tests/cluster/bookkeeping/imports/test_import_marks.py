@@ -1,0 +1,157 @@
+"""A column that marks only one direction is never ignored without an option."""
+
+import random
+import re
+import shlex
+from decimal import Decimal
+
+import pytest
+
+from bitnexus.node.process.errors import ExitCode
+from tests.node.books_thread import command, served
+from tests.node.cli_stage import run
+from tests.node.nowhere import NOWHERE
+
+__all__ = ["command", "served"]
+
+OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
+CARD = "Date,Text,Amount,Type\n2026-03-02,Paper,140.25,\n2026-03-15,Thank you,900.00,CR\n"
+
+
+@pytest.fixture
+def preview(tmp_path):
+    def preview(header, rows, options=""):
+        dated = "".join(f"2026-03-15,{row}\n" for row in rows)
+        (file := tmp_path / "card.csv").write_text(f"Date,{header}\n{dated}", encoding="utf-8")
+        words = shlex.split(f"--account card --counter-account other {options}")
+        return run("import", file, *words, *OFFLINE)
+
+    return preview
+
+
+def amounts(result):
+    assert 0 == result.code, result.stderr
+    return " ".join("-" * (one["from"] == "card") + one["amount"] for one in result.documents)
+
+
+def first_advice(result):
+    assert ExitCode.INPUT == result.code, result.stdout
+    return re.search(r"`(--[^`]+)`", result.stderr)[1]
+
+
+MARKED = {
+    "CR": ("Amount,Type", ["8,", "9,CR"], "-8 9"),
+    "no heading": ("Amount,", ["8,", "9, cr. "], "-8 9"),
+    "plus": ("Amount,Amount sign", ["8,", "9,+"], "-8 9"),
+    "German": ("Betrag,Art", ["8,", "9,Gutschrift"], "-8 9"),
+    "unknown words": ("Amount,Type", ["8,", "9,Payment", "1,Refund"], "-8 9 1"),
+    "dash for an empty cell": ("Amount,Type", ["8,-", "9,Payment"], "-8 9"),
+    "reversed charge": ("Amount,Type", ["8,", "-8,", "-1,", "9,CR"], "-8 8 1 9"),
+    "asterisk": ("Amount,Type", ["8,", "9,*"], "-8 9"),
+    "repeated amount": ("Amount,Credit", ["8.00,", "9.00,9.00"], "-8.00 9.00"),
+    "omitted trailing cells": ("Amount,Type", ["8", "1", "9,CR"], "-8 -1 9"),
+    "last of many rows": ("Amount,Type", [*["8,"] * 1_200, "9,CR"], "-8 " * 1_200 + "9"),
+}
+
+
+@pytest.mark.parametrize("given", ["", "--unsigned debit", "--unsigned credit"])
+@pytest.mark.parametrize(("header", "rows", "expected"), MARKED.values(), ids=MARKED)
+def test_advice_for_a_marked_credit_gives_the_right_amounts(header, rows, expected, given, preview):
+    advice = first_advice(preview(header, rows, given))
+    if any(row.startswith("-") for row in rows):  # Negative debits need a second option.
+        given = "--unsigned debit"
+    assert expected == amounts(preview(header, rows, f"{given} {advice}"))
+
+
+CONTRADICTED = {
+    "only a payment": ("Amount,Type", ["9,CR"], "9"),
+    "labeled charges": ("Amount,Type", ["8,Sale", "9,Credit", "1,Fee"], "-8 9 -1"),
+    "mark in the memo": ("Amount,Note", ["8,", "9,CR"], "-8 9"),
+    "oldest row": ("Amount,Type,Balance", ["9,CR,1", "8,,9", "2,,11", "3,,14"], "9 -8 -2 -3"),
+}
+
+
+@pytest.mark.parametrize(("header", "rows", "expected"), CONTRADICTED.values(), ids=CONTRADICTED)
+def test_unsigned_debit_does_not_override_a_credit_mark(header, rows, expected, preview):
+    advice = first_advice(preview(header, rows, "--unsigned debit"))
+    assert expected == amounts(preview(header, rows, f"--unsigned debit {advice}"))
+
+
+@pytest.mark.parametrize(
+    ("header", "rows", "given", "answer"),
+    [
+        (
+            "Amount,Note",
+            ["8,DR", "9,"],
+            "--unsigned credit",
+            "--sign-column Note --debit-values dr",
+        ),
+        (
+            "Amount,Art",
+            ["8,Belastung", "9,"],
+            "--unsigned credit",
+            "--sign-column Art --debit-values belastung",
+        ),
+        ("Amount,Type", ["8,-", "9,"], "--unsigned credit", "--sign-column Type --debit-values -"),
+        ("Amount,Type", ["8,", "-9,CR"], "", "--unsigned debit"),
+        ("Amount,Sign", ["8,", "9,CR"], "--unsigned debit", "--debit-values empty"),
+        ("Amount,Sign", ["8,DR", "9,-"], "", "--debit-values DR"),
+        ("Amount,Sign", ["8,", "9,CR"], "--debit-values DR", "--debit-values DR,empty"),
+    ],
+)
+def test_other_one_sided_column_is_asked_about(header, rows, given, answer, preview):
+    asked = preview(header, rows, given)
+    assert (ExitCode.INPUT, True) == (asked.code, repr(header.split(",")[1])[1:-1] in asked.stderr)
+    assert "-8 9" == amounts(preview(header, rows, f"{given} {answer}"))
+
+
+@pytest.mark.parametrize(
+    ("header", "rows", "given", "expected"),
+    [
+        ("Amount,Type", ["-8,", "9,CR"], "", "-8 9"),
+        ("Amount,Type", ["8,", "-9,CR"], "--unsigned debit", "-8 9"),
+        ("Amount,Funding", ["-8,Credit", "-9,Credit"], "", "-8 -9"),
+        ("Amount,Tag", ["8,", "1,Travel", "-9,"], "--unsigned debit", "-8 -1 9"),
+        ("Amount,Text", ["8,Hotel", "9,Deposit"], "--unsigned debit", "-8 -9"),
+        ("Amount,Tag,Balance", ["8,,8", "1,x,9", "3,,12"], "--unsigned debit", "-8 -1 -3"),
+        ("Amount,Tag", ["8,", "9,x"], "--unsigned debit --sign-column none", "-8 -9"),
+        ("Amount,Tag", ["8,", "9,x"], "--unsigned debit --ignore-columns Tag", "-8 -9"),
+        ("Amount,Type", ["8,", "9,"], "--sign-column Type --debit-values empty", "-8 -9"),
+    ],
+)
+def test_column_that_cannot_change_the_direction_is_not_asked_about(
+    header, rows, given, expected, preview
+):
+    assert expected == amounts(preview(header, rows, given))
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_generated_statement_with_one_mark_is_never_misread(seed, preview):
+    choose = random.Random(seed).choice
+    mark = choose(["CR", "C", "H", "+", "DR", "D", "-", "Af", "Payment", "x", "Y", "1", "返金"])
+    is_credit = mark not in {"DR", "D", "-", "Af"}
+    header = f"Amount,{choose(['Type', '', 'Sign', 'D/C', 'Credit', 'Flag', 'Info'])}"
+    marked = [True, False, *(choose([True, False]) for _ in range(choose(range(5))))]
+    rows = [f"{3**at}.50,{mark * one}" for at, one in enumerate(marked)]
+    expected = " ".join(f"{'-' * (one != is_credit)}{3**at}.50" for at, one in enumerate(marked))
+    for given in ("", "--unsigned debit", "--unsigned credit"):
+        assert ExitCode.INPUT == preview(header, rows, given).code, (header, rows, given)
+    answer = f"--sign-column 3 --debit-values {'empty' if is_credit else mark}"
+    assert expected == amounts(preview(header, rows, answer))
+
+
+@pytest.mark.cluster
+def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(served, command, tmp_path):
+    (file := tmp_path / "card.csv").write_text(CARD)
+    line = f"import {file} --account card --counter-account other --open-accounts --currency =EUR"
+    wrong = "--unsigned debit --sign-column none"  # the reading of version 0.8.0
+    right = "--sign-column Type --debit-values empty"
+    reconcile = f"reconcile {file} --account card --closing-balance 759.75"
+    command(f"{line} {wrong}")
+    assert f"`{right}`" in command(f"{reconcile} --unsigned debit", ExitCode.INPUT).stderr
+    assert "row 3: " in command(f"{line} {right}", ExitCode.REFUSED).stderr
+    command(f"{line} {wrong} --undo --yes")
+    command(f"{line} {right}")
+    command(f"{reconcile} {right}")
+    with served.ledger() as ledger:
+        assert Decimal("759.75") == ledger.account("card").balance
