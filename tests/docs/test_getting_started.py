@@ -79,7 +79,6 @@ def test_the_readmes_and_the_accounts_page(terminal):
     for _, program in blocks("README.md", "python") + blocks("tools/client/README.md", "python"):
         terminal.run_program(program)
 
-    terminal.run("rm payment.json")
     for _, text in blocks("docs/accounts.md", "sh"):
         terminal.run("set -e\n" + text.replace("HEX", "$CLUSTER_ID"))
 

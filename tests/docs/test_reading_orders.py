@@ -1,0 +1,75 @@
+"""A reader can follow the tutorial and then a role's pages, in their order, on one ledger.
+
+Each page's own test compares the output of its commands on a new ledger. An operator deploys a new
+cluster, so that role has no case here.
+"""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.house_rules import ROOT
+from tests.node.books_thread import _serve, command
+
+__all__ = ["command"]
+
+SECTIONS = {
+    "tutorial.md": r"## Move money.*?## Use HTTP",
+    "reconciliation.md": r".*?## A nightly run",
+    "proofs.md": r".*?## What proofs show",
+}
+"""The part of a page to run. The other parts need a shell, other programs or other payments."""
+NOT_RUN = {
+    *("typescript.md", "http.md", "django.md", "webhooks.md", "testing.md"),
+    *("closing.md", "audit-log.md", "postgresql.md"),
+}
+"""Pages whose examples need other programs, or ask for a new ledger."""
+
+
+@pytest.fixture
+def served(tmp_path_factory):
+    yield from _serve(tmp_path_factory)
+
+
+def read(name):
+    text = (ROOT / "docs" / name).read_text("utf-8")
+    return re.search(SECTIONS.get(name, ".*"), text, re.DOTALL)[0]
+
+
+def pages_of(role):
+    (steps,) = re.findall(rf"\*\*An? {role}\*\*.*\n\n((?:\d\. .*\n)+)", read("README.md"))
+    steps = steps.replace("(bookkeeping.md)", "(importing.md) (bookkeeping.md)")  # its accounts
+    names = re.findall(r"\(([\w-]+\.md)\)", steps)
+    return [read(name) for name in ("tutorial.md", *names) if name not in NOT_RUN]
+
+
+def run_commands(text, command, cluster_id):
+    for line, shown in re.findall(r"(?m)^(?:\$ )?bitnexus (.*)\n(?=(declined)?)", text):
+        code = int(line.partition("# exit code")[2] or (29 if shown else 0))
+        arguments, _, saved = line.partition("#")[0].partition(" > ")
+        output = command(re.sub(r"\bHEX\b|\$CLUSTER_ID", cluster_id, arguments), code).stdout
+        if saved:
+            Path(saved.split()[-1]).write_text(output)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("role", ["developer", "controller", "auditor"])
+def test_the_examples_work_in_order(role, served, command, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    printed, expected = [], []
+    with served.ledger() as ledger:
+        variables = {
+            "shared": ledger,
+            "print": lambda *all_: printed.append(" ".join(map(str, all_))),
+        }
+        for page in pages_of(role):
+            for name, text in re.findall(r"(?s)`(\w+\.csv)`:\n\n```csv\n(.*?)```", page):
+                Path(name).write_text(text)
+            for language, text in re.findall(r"(?s)```(sh|console|python)\n(.*?)```", page):
+                if language == "python":
+                    exec(re.sub(r'Ledger\("http.*?"\)', "shared", text), variables)  # noqa: S102 - our own page
+                    expected += re.findall(r"print\(.*  # (.*)", text)
+                else:
+                    run_commands(text, command, ledger.cluster().cluster_id)
+    assert expected == printed
