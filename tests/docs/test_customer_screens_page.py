@@ -4,9 +4,19 @@ import json
 import re
 import subprocess
 import sys
+from contextlib import suppress
+from decimal import Decimal
+from random import Random
 
+import pytest
+
+from bitnexus import DeclinedError
 from tests.house_rules import ROOT
 
+EXAMPLES = re.findall(
+    r"(?s)```python\n(.*?)```", (ROOT / "docs/customer-screens.md").read_text(encoding="utf-8")
+)
+WALLET, BONUS = "customers:ada:wallet", "customers:ada:bonus"
 BEFORE = """
 from bitnexus.testing import MemoryLedger
 ledger, current_customer = MemoryLedger(), lambda: "ada"
@@ -27,8 +37,7 @@ for cursor, status in [("", 200), ("null", 400)]:
 
 
 def test_the_examples_print_their_comments_and_serve_only_the_customers_postings():
-    page = (ROOT / "docs/customer-screens.md").read_text(encoding="utf-8")
-    program = "".join(re.findall(r"(?s)```python\n(.*?)```", page))
+    program = "".join(EXAMPLES)
     command = [sys.executable, "-c", BEFORE + program + AFTER]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
     assert 0 == done.returncode, done.stderr
@@ -38,3 +47,51 @@ def test_the_examples_print_their_comments_and_serve_only_the_customers_postings
     assert fastapi == django
     amounts = [one["amount"] for item in json.loads(django)["items"] for one in item["postings"]]
     assert ["-12.50", "5.00", "50.00"] == amounts
+
+
+@pytest.fixture
+def feed(memory_ledger):
+    """Return a function that reads all pages of Ada's feed, as memos, flags and amounts."""
+    page = {"ledger": memory_ledger}
+    (function,) = (one for one in EXAMPLES if "def activity_json" in one)
+    exec(EXAMPLES[0] + function, page)  # noqa: S102 - our own page
+
+    def read(after=None):
+        body = json.loads(page["activity_json"]("ada", after)[0])
+        return [
+            (one["memo"], one["pending"], sum(Decimal(p["amount"]) for p in one["postings"]))
+            for one in body["items"]
+        ] + (read(body["next"]) if body["next"] else [])
+
+    return read
+
+
+def test_the_feed_shows_a_paid_hold_once_and_omits_a_voided_hold(memory_ledger, feed):
+    before = feed()
+    for name in ("paid", "failed", "pending"):
+        memory_ledger.transfer(WALLET, "bank", "10", "EUR", hold_s=600, memo=name, id=name)
+    memory_ledger.capture("paid")
+    memory_ledger.void("failed")
+    assert [("paid", False, -10), ("pending", True, -10), *before] == feed()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_feed_adds_up_to_the_balance_and_to_the_available_amount(memory_ledger, feed, seed):
+    ledger, random, ids = memory_ledger, Random(seed), ["usage-1"]
+    routes = [("bank", WALLET), (WALLET, "bank"), (WALLET, BONUS), ([BONUS, WALLET], "revenue")]
+    steps = [
+        lambda _, __: ledger.transfer(*random.choice(routes), "9", "EUR"),
+        *[lambda _, __: ledger.transfer(*random.choice(routes), "5", "EUR", hold_s=600)] * 2,
+        lambda original, part: ledger.capture(original, amount=part, final=random.random() < 0.5),
+        lambda original, part: ledger.void(original, amount=part),
+        lambda original, part: ledger.reverse(original, amount=part),
+        lambda original, _: ledger.increase(original, amount="3"),
+    ]
+    for _ in range(80):
+        with suppress(DeclinedError):
+            ids.append(random.choice(steps)(random.choice(ids[-3:]), random.choice([None, "2"])).id)
+        ledger.advance(seconds=50)
+        items, accounts = feed(), list(ledger.accounts("customers:ada:"))
+        assert sum(one.available for one in accounts) == sum(amount for *_, amount in items)
+        posted = sum(amount for _, is_pending, amount in items if not is_pending)
+        assert sum(one.balance for one in accounts) == posted
