@@ -171,6 +171,17 @@ def test_interest_uses_the_cut_off_and_keeps_fractions(app, capsys):
     assert f"customers:abe:EUR on {days[0]}: account_closed" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("status", ["paid", "failed", "returned"])
+def test_a_closing_waits_for_a_payout_that_a_grant_covers(app, status):
+    app.grant("bob", "spring", "20", "EUR", app.clock() + timedelta(days=1))
+    app.pay("credit", "5")
+    assert (2000, 0, False) == books(app.ledger)[CASH]
+    assert "account_not_empty" == reason_of(app.close_customer, "bob", "closing-a")
+    app.on_bank_status("credit", "bank-1", status)
+    app.close_customer("bob", "closing-b")
+    assert (0, 0, True) == books(app.ledger)[CASH]
+
+
 def test_a_closing_waits_for_held_cash_and_survives_a_return(app):
     app.pay("cash", "100")
     app.grant("bob", "spring", "20", "EUR", app.clock() + timedelta(days=1))
@@ -178,8 +189,8 @@ def test_a_closing_waits_for_held_cash_and_survives_a_return(app):
     assert "account_not_empty" == reason_of(app.close_customer, "bob", "closing-a")
     app.on_bank_status("cash", "bank-1", "paid")
     assert "not_held" == reason_of(app.on_bank_status, "cash", "bank-1", "failed")
-    app.close_customer("bob", "closing-b")
     app.on_bank_status("credit", "bank-2", "paid")
+    app.close_customer("bob", "closing-b")
     assert "account_closed" == reason_of(app.pay, "closed", "5")
     for _ in range(2):
         app.on_bank_status("cash", "bank-1", "returned")
