@@ -173,7 +173,9 @@ def wakeup(timeout_s: float | None = None) -> Iterator[Wakeup]:
         lock.acquire()
 
         def wait() -> None:
-            while not lock.acquire(timeout=timeout_s or _SIGNAL_CHECK_S) and not timeout_s:
+            handles_signals = threading.get_ident() == threading.main_thread().ident
+            slice_s = timeout_s or (_SIGNAL_CHECK_S if handles_signals else -1)
+            while not lock.acquire(timeout=slice_s) and not timeout_s:
                 pass
 
         yield Wakeup(lock.release, wait)

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -26,6 +27,7 @@ from bitnexus import (
     UsageError,
 )
 from bitnexus.node.client import blocking as client_blocking
+from bitnexus.node.client import threads
 from bitnexus.node.client.threads import wakeup
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
@@ -146,6 +148,20 @@ def test_a_signal_just_before_a_wait_ends_the_wait():
             done.wait()
         handled.set()
     assert was_handled.result()
+
+
+def test_only_the_main_thread_wakes_to_check_for_signals(monkeypatch):
+    def timeout_of_wait():
+        lock = Mock()
+        with monkeypatch.context() as patch:
+            patch.setattr(threads, "threading", Mock(wraps=threading, Lock=lambda: lock))
+            with wakeup() as done:
+                done.wait()
+        return lock.acquire.call_args.kwargs["timeout"]
+
+    with ThreadPoolExecutor(1) as pool:
+        assert -1 == pool.submit(timeout_of_wait).result()
+    assert 0.25 == timeout_of_wait()
 
 
 def test_closing_ends_what_another_thread_follows(url):
