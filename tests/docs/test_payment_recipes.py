@@ -1,10 +1,12 @@
 """The recipes of docs/payment-recipes.md are safe if repeated, declined, interrupted or raced."""
 
 import re
+import time
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache, partial
 from itertools import count
+from random import Random
 from unittest.mock import Mock
 
 import pytest
@@ -29,6 +31,7 @@ FREEZES = {
     "Currency exchange": ("ada:wallet", "debits"),
     "Capture with a tip": ("hotel", "all"),
     "Capture after expiry": ("hotel", "all"),
+    "Budget for tiny charges": ("bank", "debits"),
 }
 """For each recipe, a freeze that declines it."""
 NAMES = list(FREEZES)
@@ -301,6 +304,52 @@ def test_a_conditional_update_of_a_busy_account_is_declined(memory_ledger):
     with memory_ledger.client(may=["read", "pay", "manage"]) as variables["ledger"]:
         assert "condition_failed" == reason_of(variables["change_account"], "shop", "busy", change)
     assert memory_ledger.account("shop").frozen is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_budgets_bill_exactly_the_charges_that_they_allowed(memory_ledger, seed):
+    budget_type = Application(memory_ledger, "Budget for tiny charges").run()["Budget"]
+    random, before = Random(seed), memory_ledger.account("ada:credit").balance
+    budgets = [budget_type(f"gateway-{number}", "ada:credit", "1.50") for number in range(3)]
+    assert "insufficient_funds" == reason_of(budget_type, "gateway-3", "ada:credit", "1.50")
+    prices = (Decimal(random.randrange(10**7)).scaleb(-8) for _ in range(200))
+    allowed = sum(price for price in prices if random.choice(budgets).charge(price))
+    for budget in budgets:
+        memory_ledger.fail_next_write(recorded=random.random() < 0.5)
+        with pytest.raises(UnknownOutcomeError):
+            budget.close()
+        assert not budget.charge(Decimal("1e-8"))
+        budget.close()
+    account = memory_ledger.account("ada:credit")
+    assert (before - allowed, 0) == (account.balance, account.held)
+    assert 0 <= account.balance < Decimal("0.3")
+
+
+def test_a_budget_refuses_charges_that_it_could_not_capture(memory_ledger):
+    recipe = Application(memory_ledger, "Budget for tiny charges").run()
+    before = memory_ledger.account("ada:credit").available
+    unused, abandoned = (recipe["Budget"](name, "ada:credit", "1") for name in ("a", "b"))
+    for price in ("-1", "0.000000001"):
+        with pytest.raises(ValueError, match="negative or has more than 8 decimals"):
+            unused.charge(Decimal(price))
+    unused.close()
+    assert abandoned.charge(Decimal("0.5"))
+    recipe["time"] = Mock(monotonic=lambda: time.monotonic() + 240)
+    assert not abandoned.charge(Decimal("0.1"))
+    memory_ledger.advance(seconds=300)
+    assert before == memory_ledger.account("ada:credit").available
+
+
+def test_only_another_currency_keeps_test_money_out_of_live_accounts(memory_ledger):
+    """The warning in the section "Scoped tokens" of docs/access.md."""
+    memory_ledger.open_account("live:ada", currency="USD")
+    for currency in ("USD", "TEST_USD"):
+        memory_ledger.open_account(f"test:{currency}", currency=currency, decimals=2, floor=None)
+    with memory_ledger.client(may=["pay"], users=["test:*"]) as client:
+        assert "posted" == client.transfer("test:USD", "live:ada", "5", "USD").status
+        for currency in ("USD", "TEST_USD"):
+            route = "test:TEST_USD", "live:ada", "5", currency
+            assert "currency_mismatch" == reason_of(client.transfer, *route)
 
 
 @pytest.mark.cluster
