@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.cluster.chaos.history import CLIENTS
 from bitnexus.cluster.chaos.kinds import FaultKind
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
     from random import Random
 
+    from psycopg import AsyncConnection
+
     from bitnexus.cluster.chaos.journal import Journal
     from bitnexus.cluster.chaos.observer import Observer
     from bitnexus.cluster.chaos.scenario import Injection
@@ -27,6 +30,10 @@ if TYPE_CHECKING:
 Names = tuple[str, ...]
 Pair = tuple[str, str]
 
+UNTIL_HEALED_S: Final = 1_000_000.0
+"""The duration of a test's fault without `for_s`, which lasts until the test heals it."""
+_PROLONG_S: Final = 5.0
+"""How much longer, in effective time, a scheduled fault may last while it has had no effect."""
 _POLL_S: Final = 0.02
 _SMALLEST_RING: Final = 4
 _SMALLEST_BRIDGE: Final = 3
@@ -41,6 +48,12 @@ class FaultContext:
     """Set when all faults must end."""
     changing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held during a membership change."""
+    impaired: Counter[str] = field(default_factory=Counter)
+    """How many faults impair each node or PostgreSQL, without those that are already healing."""
+    table_locks: list[AsyncConnection[Any]] = field(default_factory=list)
+    """The connection that locks the tables, once for each fault that needs the lock."""
+    locking: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while that connection is opened."""
 
     async def wait(self, seconds: float) -> bool:
         """Sleep for `seconds`. Return False early if healing begins."""
@@ -59,13 +72,19 @@ class FaultContext:
                 return True
         return False
 
+    async def prolong(self, injection: Injection, has_effect: Callable[[], bool]) -> None:
+        """Give a scheduled fault more time if it has had no effect yet."""
+        if injection.is_scheduled:
+            await self.until(has_effect, _PROLONG_S)
+
     async def turns(self, every_s: float, for_s: float) -> AsyncIterator[None]:
         """Yield at once and every `every_s` seconds, until `for_s` passes or healing begins."""
+        now = asyncio.get_running_loop().time
+        end_s = now() + for_s
         yield
-        while for_s > every_s and await self.wait(every_s):
-            for_s -= every_s
+        while end_s - now() > every_s and await self.wait(every_s):
             yield
-        await self.wait(for_s)
+        await self.wait(end_s - now())
 
 
 @dataclass(slots=True)
@@ -89,11 +108,18 @@ class Effect:
 
 def choose(context: FaultContext, injection: Injection, random: Random) -> tuple[str, ...]:
     """Select a fault's target nodes, given the current leader, or raise SkippedError."""
-    return pick(injection.target, context.site.names, context.observer.leader(), random)
+    leader = context.observer.leader()
+    if injection.target == "leader" and leader is None:
+        raise SkippedError("the cluster has no leader")
+    return pick(injection.target, context.site.names, leader, random)
 
 
 class SkippedError(Exception):
     """A fault cannot be injected now. The message gives the reason."""
+
+
+class NoEffectError(SkippedError):
+    """A test's fault ended without an effect, so the test did not exercise that failure."""
 
 
 def pick(wanted: str | list[str], names: Names, leader: str | None, random: Random) -> Names:

@@ -14,7 +14,6 @@ import os
 import secrets
 import signal
 import subprocess
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -121,12 +120,8 @@ class ExternalProcess:
         send_signal(pid, number)
 
 
-@dataclass(slots=True, kw_only=True)
 class ExternalNode(SiteNode):
     """A node of the existing cluster. It has no proxies."""
-
-    guards: list[subprocess.Popen[bytes]] = field(default_factory=list)
-    """The helper processes that resume the node if the harness dies while it is paused."""
 
 
 class JoinedSite(Site):
@@ -138,6 +133,8 @@ class JoinedSite(Site):
         self.realm = f"chaos-{secrets.token_hex(4)}-"
         self.is_shared = True
         self._where = where
+        self._guards: dict[str, list[subprocess.Popen[bytes]]] = {}
+        """The helper processes that resume a paused node if the harness dies."""
         self._genesis: Genesis | None = None
 
     @property
@@ -185,10 +182,8 @@ class JoinedSite(Site):
 
     @contextlib.contextmanager
     def _own_alone(self) -> Iterator[None]:
-        """Resume the pre-existing nodes, and hide them from `nodes` inside the `with` block."""
+        """Hide the pre-existing nodes from `nodes` inside the `with` block."""
         others = self._others()
-        for name in others:
-            self._signal(name, signal.SIGCONT)
         every = self.nodes
         self.nodes = {name: node for name, node in every.items() if name not in others}
         try:
@@ -199,20 +194,14 @@ class JoinedSite(Site):
     def _others(self) -> dict[str, ExternalNode]:
         return {name: node for name, node in self.nodes.items() if isinstance(node, ExternalNode)}
 
-    def _signal(self, name: str, number: signal.Signals) -> None:
-        """Signal a node. Before pausing an external node, start a guard that will resume it."""
-        node, pid = self.nodes.get(name), self.pid(name)
-        if not isinstance(node, ExternalNode):
-            super()._signal(name, number)
-            return
-        if pid is not None:
-            with contextlib.suppress(ProcessLookupError):  # it has just exited
-                if number is signal.SIGSTOP:
-                    node.guards.append(_guard(pid))
-                os.kill(_group_of(pid), number)
-        if number is signal.SIGCONT:
-            while node.guards:
-                node.guards.pop().communicate()
+    def _stop_process(self, name: str, pid: int) -> None:
+        self._guards.setdefault(name, []).append(_guard(pid))
+        super()._stop_process(name, pid)
+
+    def _wake(self, name: str) -> None:
+        super()._wake(name)
+        for guard in self._guards.pop(name, ()):
+            guard.communicate()
 
 
 async def _until(is_so: Callable[[], bool]) -> None:
@@ -233,14 +222,9 @@ def _is_file(opened: str, file: Path) -> bool:
         return False
 
 
-def _group_of(pid: int) -> int:
-    """Return the `kill` target: the process group if `pid` leads one, otherwise `pid`."""
-    return -pid if os.getpgid(pid) == pid else pid
-
-
 def _guard(pid: int) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
-        ["/bin/sh", "-c", _GUARD, "guard", str(_group_of(pid))],
+        ["/bin/sh", "-c", _GUARD, "guard", str(pid)],
         stdin=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         start_new_session=True,

@@ -52,6 +52,9 @@ ADMINISTRATOR: Final = 900_000
 _CHANGE_S: Final = 3.0
 _ALL_S: Final = 60.0
 """The time, in `Observer.effective_s`, within which a membership change must complete."""
+_TRANSFER_S: Final = 15.0
+_IMPOSTOR_S: Final = 30.0
+"""How long an impostor may take, in effective time, to connect to a member."""
 _ASK_S: Final = 2.0
 _PAUSE_S: Final = 0.2
 _REFUSAL_S: Final = 120.0
@@ -61,16 +64,30 @@ _SMALLEST: Final = 3
 
 @asynccontextmanager
 async def transfer(context: FaultContext, injection: Injection) -> AsyncIterator[Effect]:
-    """Request a leadership transfer. A rejection is recorded and is not an error."""
+    """Transfer leadership. A scheduled transfer is retried until the leader has changed."""
+    observer = context.observer
+    if len(context.site.names) == 1:
+        raise SkippedError("a single-node cluster cannot transfer leadership")
     (target, *_) = choose(context, injection, injection.random)
     named = isinstance(injection.target, list) or injection.target in context.site.names
-    await _change(
-        context,
-        "transfer leadership",
-        target if named else "",
-        lambda ledger: ledger.transfer_leadership(target if named else None),
-    )
-    yield Effect((target,) if named else ())
+    to, old = target if named else None, observer.leader()
+    if old == to and named:
+        yield Effect((target,), counts={"targets_already_leading": 1})
+        return
+
+    def has_moved() -> bool:
+        return observer.leader() == to if named else observer.leader() not in {None, old}
+
+    until_s = observer.effective_s + (_TRANSFER_S if injection.is_scheduled else 0)
+    while True:
+        outcome = await _change(
+            context, "transfer leadership", to or "", lambda one: one.transfer_leadership(to)
+        )
+        await observer.look()
+        is_done = await context.until(has_moved, _PAUSE_S if outcome is Outcome.REFUSED else _ASK_S)
+        if is_done or observer.effective_s >= until_s or context.site.is_stopping:
+            break
+    yield Effect((target,) if named else (), counts={"leaders_changed": int(is_done)})
 
 
 @asynccontextmanager
@@ -80,7 +97,7 @@ async def member_change(context: FaultContext, _: Injection) -> AsyncIterator[Ef
         try:
             member = await _new_node(context, name, keeps=None)
             await _join(context, member)
-            yield Effect((name,))
+            yield Effect((name,), counts={"members_added": 1})
         finally:
             await _remove(context, name)
             if name in context.site.nodes:
@@ -110,7 +127,8 @@ async def wipe(context: FaultContext, injection: Injection) -> AsyncIterator[Eff
         member = await _new_node(context, target, keeps=target)
         await site.release(target)
         await _join(context, member)
-        yield Effect((target,), down=(target,), notes={"old_identity_ended_with": code})
+        notes: dict[str, object] = {"old_identity_ended_with": code}
+        yield Effect((target,), down=(target,), counts={"members_replaced": 1}, notes=notes)
     finally:
         context.changing.release()
 
@@ -133,8 +151,8 @@ async def wrong_cluster(context: FaultContext, injection: Injection) -> AsyncIte
     # Mark the key as unused, because a node refuses to start with a used key and no chain.
     unused = unused_text(context.site.nodes[target].public_key)
     unused_file(directory / IDENTITY_FILE).write_bytes(unused)
-    async with _impostor(context, target, directory):
-        yield Effect((target,))
+    async with _impostor(context, injection, target, directory) as effect:
+        yield effect
 
 
 @asynccontextmanager
@@ -157,8 +175,8 @@ async def duplicate(context: FaultContext, injection: Injection) -> AsyncIterato
         raise SkippedError(f"cannot copy the data directory of {target}: {error}") from error
     finally:
         context.site.resume(target)
-    async with _impostor(context, target, directory):
-        yield Effect((target,))
+    async with _impostor(context, injection, target, directory) as effect:
+        yield effect
 
 
 async def _begin_change(context: FaultContext) -> str:
@@ -274,7 +292,7 @@ async def _again(context: FaultContext, deadline_s: float, what: str) -> None:
 
 async def _change(
     context: FaultContext, what: str, target: str, work: Callable[[LedgerClient], Awaitable[object]]
-) -> None:
+) -> Outcome:
     """Send one administrative request, bypassing the proxies, and record its outcome."""
     journal = context.journal
     start_us = journal.now_us
@@ -300,6 +318,7 @@ async def _change(
             target=target,
         )
     )
+    return outcome
 
 
 async def _expect_start_failure(context: FaultContext, target: str) -> int | None:
@@ -324,14 +343,23 @@ def _impostor_directory(context: FaultContext, target: str, injection: Injection
 
 
 @asynccontextmanager
-async def _impostor(context: FaultContext, target: str, directory: Path) -> AsyncIterator[None]:
-    """Run a non-member node from the directory, on its own ports, inside the `with` block."""
+async def _impostor(
+    context: FaultContext, injection: Injection, target: str, directory: Path
+) -> AsyncIterator[Effect]:
+    """Run a non-member node on its own ports. The fault starts when it connects to a member."""
+    site, name = context.site, directory.name
+
+    def has_started() -> bool:
+        is_too_late = context.healing.is_set() and not injection.is_scheduled
+        return site.peer_connections[name] > 0 or site.is_lost(name) or is_too_late
+
     peer, http = context.site.two_ports()
     document = {"name": target, "http_port": http, "peer_bind": f"{LOOPBACK}:{peer}"}
     write_atomically(directory / NODE_FILE, dump_toml(document))
     await context.site.run_impostor(directory.name, directory)
     try:
-        yield
+        await context.until(has_started, _IMPOSTOR_S)
+        yield Effect((target,), measure=lambda: {"connections_made": site.peer_connections[name]})
     finally:
         await context.site.end_impostor(directory.name)
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)

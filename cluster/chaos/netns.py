@@ -5,17 +5,20 @@ namespace. The namespaces are anonymous, so they disappear with their last proce
 network is never modified.
 
 A cut link drops every packet, and TCP has to detect the failure. Delay faults require the proxy
-network, because not every kernel can delay packets. Requires Linux, root, `ip`, `nft`, `nsenter`
-and `unshare`.
+network, because not every kernel can delay packets. Clients still connect through proxies, which
+drop responses, because TCP would retransmit a dropped packet. Requires Linux, root, `ip`, `nft`,
+`nsenter` and `unshare`.
 """
 
 from __future__ import annotations
 
 import ctypes
 import os
+import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -32,7 +35,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.cluster.chaos.fault_context import Pair
-    from bitnexus.cluster.chaos.proxy import Condition, Proxy
+    from bitnexus.cluster.chaos.proxy import Condition, Links, Proxy
     from bitnexus.cluster.chaos.site import SiteNode, SiteOptions
     from bitnexus.cluster.chaos.world import World
     from bitnexus.cluster.local.directory import ClusterDirectory
@@ -58,10 +61,12 @@ _WATCH: Final = "10.77.1"
 _HUB: Final = 254
 _RULES: Final = """
 table inet chaos {
-  set cuts { type ipv4_addr . ipv4_addr; }
+  set cuts { type ipv4_addr . ipv4_addr; counter; }
   chain arriving { type filter hook input priority 0; ip saddr . ip daddr @cuts drop; }
 }
 """
+_COUNTER: Final = re.compile(r"([\d.]+) \. [\d.]+ counter packets (\d+)")
+"""The source address and the number of dropped packets of an element of `cuts`."""
 _HOLDER: Final = "echo; read -r _"
 """A shell script that keeps a namespace alive until its stdin is closed."""
 _PORT: Final = 7001
@@ -101,7 +106,13 @@ def enter() -> None:
 class NamespaceLinks:
     """The nodes' network namespaces, and the links that are cut between them."""
 
-    def __init__(self) -> None:
+    def __init__(self, proxied: Links) -> None:
+        """`proxied` has the links of the clients' proxies."""
+        self._proxied = proxied
+        self._proxied_faults: set[int] = set()
+        self._dropped: Counter[int] = Counter()
+        self._counted: Counter[Pair] = Counter()
+        """The packets of each cut link that `_dropped` already includes."""
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
         self._cuts: dict[Pair, set[int]] = {}
 
@@ -131,6 +142,8 @@ class NamespaceLinks:
             holder.communicate()
 
     def inside(self, name: str) -> tuple[str, ...]:
+        if name == CLIENTS:
+            return ()
         return str(shutil.which("nsenter")), f"--net=/proc/{self._holders[name].pid}/ns/net"
 
     def host(self, name: str, network: str = _NODES) -> str:
@@ -145,33 +158,57 @@ class NamespaceLinks:
 
     def put(self, fault: int, pairs: Iterable[Pair], condition: Condition) -> None:
         """Cut these links. A black hole is also implemented as a cut."""
+        if condition.drops_responses:
+            self._proxied_faults.add(fault)
+            self._proxied.put(fault, pairs, condition)
+            return
         assert condition.cut or condition.swallow, "namespaces support only cutting links"
         self._change({pair: self._cuts.get(pair, set()) | {fault} for pair in pairs})
 
     def lift(self, fault: int, pairs: Iterable[Pair] | None = None) -> None:
         """Remove a fault's cuts from these links, or from all links."""
         chosen = tuple(self._cuts) if pairs is None else tuple(pairs)
+        self._proxied.lift(fault)
         self._change({pair: self._cuts.get(pair, set()) - {fault} for pair in chosen})
 
-    def reset(self, pairs: Iterable[Pair]) -> None:
+    def reset(self, pairs: Iterable[Pair]) -> int:
         """Always fail, because only proxies can reset connections."""
         raise AssertionError(f"namespaces cannot reset connections: {pairs}")
 
+    def effect_of(self, fault: int) -> dict[str, int]:
+        if fault in self._proxied_faults:
+            return self._proxied.effect_of(fault)
+        self._count([pair for pair, faults in self._cuts.items() if fault in faults])
+        return {"packets_dropped": self._dropped[fault]}
+
+    def _count(self, pairs: Sequence[Pair]) -> None:
+        """Add the packets that these cut links have newly dropped to the counts of their faults."""
+        for name in {target for _, target in pairs}:
+            listing = _run(*self.inside(name), "nft", "list", "set", "inet", "chaos", "cuts")
+            packets = dict(_COUNTER.findall(listing))
+            for pair in (pair for pair in pairs if pair[1] == name):
+                new = int(packets[self.host(pair[0])]) - self._counted[pair]
+                self._counted[pair] += new
+                self._dropped.update(dict.fromkeys(self._cuts[pair], new))
+
     def _change(self, wanted: dict[Pair, set[int]]) -> None:
         """Update the nftables set at the receiving end of each link that opens or closes."""
+        self._count(
+            [pair for pair in wanted if self._cuts.get(pair) not in (None, set(), wanted[pair])]
+        )
         orders: dict[str, list[str]] = {}
         for pair, faults in wanted.items():
             was_cut = bool(self._cuts.get(pair))
             self._cuts[pair] = faults
             if was_cut is not bool(faults):
+                del self._counted[pair]
                 ways = " . ".join(self.host(name) for name in pair)
                 verb = "add" if faults else "delete"
                 orders.setdefault(pair[1], []).append(
                     f"{verb} element inet chaos cuts {{ {ways} }}"
                 )
         for name, lines in orders.items():
-            inside = () if name == CLIENTS else self.inside(name)
-            _run(*inside, "nft", "-f", "-", text="\n".join(lines))
+            _run(*self.inside(name), "nft", "-f", "-", text="\n".join(lines))
 
 
 def _bring_up(device: str, number: int, inside: tuple[str, ...] = ()) -> None:
@@ -181,12 +218,13 @@ def _bring_up(device: str, number: int, inside: tuple[str, ...] = ()) -> None:
     _run(*inside, "nft", "-f", "-", text=_RULES)
 
 
-def _run(*command: str, text: str = "") -> None:
-    """Run a short command. Raise ClusterError with its stderr if it fails."""
+def _run(*command: str, text: str = "") -> str:
+    """Run a short command and return its output. Raise ClusterError with its stderr if it fails."""
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         detail = f"{' '.join(command)}: {done.stderr.strip() or done.returncode}"
         raise ClusterError(detail, ExitCode.FAILED)
+    return done.stdout
 
 
 class NetnsSite(Site):
@@ -194,7 +232,7 @@ class NetnsSite(Site):
 
     def __init__(self, options: SiteOptions, *, report: Callable[[str], None]) -> None:
         super().__init__(replace(options, settings=_SETTINGS | options.settings), report=report)
-        self.links: NamespaceLinks = NamespaceLinks()
+        self.links: NamespaceLinks = NamespaceLinks(self._proxied)
 
     async def stop(self) -> None:
         await super().stop()
@@ -227,5 +265,5 @@ class NetnsSite(Site):
     def _command(self, name: str, data_dir: Path, world: World) -> Sequence[str]:
         return *self.links.inside(name), *super()._command(name, data_dir, world)
 
-    async def _proxies(self, _: SiteNode) -> tuple[Proxy, ...]:
+    def _peer_proxies(self, _: SiteNode) -> tuple[Proxy, ...]:
         return ()

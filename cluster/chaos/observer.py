@@ -107,9 +107,9 @@ class Observer:
 
     def _note_machine(self) -> None:
         """Record the longest time that any process has waited for a CPU since the last poll."""
-        pids = [os.getpid(), *(node.process.pid for node in self._site.nodes.values())]
+        pids = [os.getpid(), *self._site.names_by_pid()]
         before, now_us = self._waited_ns, self._journal.now_us
-        found = {pid: waited_of(pid) for pid in pids if pid is not None}
+        found = {pid: waited_of(pid) for pid in pids}
         self._waited_ns = {pid: waited for pid, waited in found.items() if waited is not None}
         waits_ns = [ns - before.get(pid, 0) for pid, ns in self._waited_ns.items()]
         longest_ns = max(waits_ns, default=0)  # empty if the kernel has no scheduler statistics

@@ -131,7 +131,7 @@ def history(ledger_cluster: LedgerCluster) -> ClusterHistory:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Fail an otherwise passing test if its history violates a rule."""
+    """Fail an otherwise passing test if its history violates a rule, or a fault had no effect."""
     result = yield
     cluster = item.stash.get(CLUSTER, None)
     if cluster is not None:
@@ -174,6 +174,8 @@ def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
 
             print_verdict(verdict)
         pytest.fail(f"{verdict.sentence}\n{output.getvalue()}", pytrace=False)
+    if missed := cluster.missed_faults():
+        pytest.fail(f"The fault test is incomplete: {'; '.join(missed)}.", pytrace=False)
 
 
 def _keep(cluster: LedgerCluster, verdict: Any, directory: Path) -> None:  # noqa: ANN401 - imported late

@@ -69,7 +69,7 @@ CUTS = """
 import subprocess, sys
 from bitnexus.cluster.chaos import netns
 from bitnexus.cluster.chaos.history import CLIENTS
-from bitnexus.cluster.chaos.proxy import Condition
+from bitnexus.cluster.chaos.proxy import Condition, Links
 
 LISTEN = "import socket; s = socket.create_server(('0.0.0.0', 5000)); print(flush=True); s.accept()"
 LISTEN += "\\nwhile True: s.accept()"
@@ -81,7 +81,7 @@ def hears(inside, host, timeout_s):
     return subprocess.run(command, stderr=subprocess.DEVNULL).returncode == 0
 
 netns.enter()
-cables = netns.NamespaceLinks()
+cables = netns.NamespaceLinks(Links(None))
 for name in ("a", "b", "c"):
     cables.plug(name)
 a, c, b = cables.inside("a"), cables.inside("c"), cables.host("b")
@@ -97,6 +97,7 @@ try:
     assert not hears((), b, BRIEFLY)
     assert hears(c, b, LONG)
     assert hears((), cables.watched_host("b"), LONG)
+    assert cables.effect_of(1)["packets_dropped"] > cables.effect_of(2)["packets_dropped"] > 0
     cables.lift(1)
     assert not hears(a, b, BRIEFLY)
     assert hears((), b, LONG)

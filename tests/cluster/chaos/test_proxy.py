@@ -17,6 +17,7 @@ import pytest
 import uvloop
 
 from bitnexus.cluster.chaos.proxy import Condition, Links, Proxy, _Flow
+from bitnexus.cluster.chaos.responses import HttpResponses, PortResponses
 from bitnexus.cluster.chaos.sockets import descriptors_of, memory_of, owner_of
 from tests.stream_server import stream_server
 
@@ -206,6 +207,71 @@ async def test_black_hole_discards_bytes_and_ends_with_a_reset():
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_dropped_response_never_arrives_although_the_request_does(is_new):
+    """Its connection is reset at the end, and a connection that lost nothing continues."""
+    async with proxied_echo() as scene, asyncio.timeout(TIMEOUT_S):
+        scene.proxy.responses = lambda: HttpResponses([])
+        idle = await scene.connect()
+        old = None if is_new else await scene.connect()
+        scene.links.put(1, [("b", "a")], Condition(drops_responses=True))
+        reader, writer = old or await scene.connect()
+        while {"responses_dropped": 1} != scene.links.effect_of(1):
+            assert await ask(reader, writer, b"ping") is None
+        scene.links.lift(1)
+        with pytest.raises(ConnectionResetError):
+            await reader.read()
+        assert b"x" * 100 == await ask(*idle, b"x" * 100)
+        writer.close()
+        idle[1].close()
+
+
+@pytest.mark.asyncio
+async def test_cut_counts_only_the_connections_that_it_blocks():
+    async with proxied_echo() as scene:
+        reader, writer = await scene.connect()
+        assert b"x" * 100 == await ask(reader, writer, b"x" * 100)
+        scene.links.put(1, [("a", "b")], CUT)
+        assert {"connections_blocked": 0} == scene.links.effect_of(1)
+        assert await ask(reader, writer, b"two") is None
+        assert not await scene.echo()
+        scene.links.lift(1)
+        assert {"connections_blocked": 2} == scene.links.effect_of(1)
+        writer.close()
+
+
+def test_ids_of_dropped_responses_are_listed_once_without_those_in_user_data():
+    ids = []
+    responses = HttpResponses(ids)
+    for body in (
+        b'{"id":"a","metadata":{"id":"mine"}}',
+        b'{"results":[{"id":"a"},{"id":"b"},{"status":"failed"}]}',
+        b'{"receipts":[{"id":"c"}]}',
+        b"bitnexus_voters 3",
+    ):
+        raw = b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body)
+        taken = [responses.take(part, is_dropping=True) for part in (raw[:-5], raw[-5:])]
+        assert [(b"", 1), (b"", 0)] == taken
+    assert ["a", "b", "c"] == ids
+
+
+@pytest.mark.parametrize("size", [1, 7, 64, 1_000])
+def test_client_port_forwards_its_handshake_and_drops_its_messages(size):
+    handshake = bytes(64) + b"\x04\xa8" + bytes(168) + b"\x04\x34" + bytes(52)
+    pong, short, long = (
+        b"\x00\x26" + bytes(38),
+        b"\x00\x29" + bytes(41),
+        b"\x02" + (300).to_bytes(8) + bytes(300),
+    )
+    stream, responses = handshake + pong + short + long, PortResponses()
+    taken = [
+        responses.take(stream[at : at + size], is_dropping=True)
+        for at in range(0, len(stream), size)
+    ]
+    assert (handshake, 2) == (b"".join(data for data, _ in taken), sum(n for _, n in taken))
+
+
+@pytest.mark.asyncio
 async def test_abandoned_connection_is_not_made_after_a_heal():
     async with proxied_echo() as scene:
         scene.there.put(1, CUT)
@@ -287,7 +353,7 @@ async def test_bytes_for_a_closed_connection_are_no_error():
     """The bytes arrive in the loop iteration that closes the other end."""
     connection = SimpleNamespace(finish=lambda _sink: None)
     flow = _Flow(connection, Links(Random(1)).link("a", "b"))
-    flow.sink = ClosedSink()
+    flow.sink, connection.move = ClosedSink(), flow.move
     flow.take(b"late")
     flow.end()
     assert not flow.is_finished

@@ -1,0 +1,94 @@
+"""Recognizes the responses that a proxy drops, on HTTP connections and on the client port."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Final, Protocol
+
+import httptools
+import msgspec
+
+_STATUS_LINE: Final = b"HTTP/1."
+_GREETING_BYTES: Final = 64
+_HANDSHAKE_PARTS: Final = 3
+"""A CURVE server's handshake: the greeting, and the frames WELCOME and READY (RFC 23, RFC 26)."""
+_LONG_FRAME: Final = 0x02
+_HEARTBEAT_BYTES: Final = 40
+"""The size of an encrypted PING. A PONG is shorter, and every response is longer."""
+
+
+class Responses(Protocol):
+    """Reads the bytes that a node sends on one client connection."""
+
+    def take(self, data: bytes, *, is_dropping: bool) -> tuple[bytes, int]:
+        """Return the part of `data` to forward, and the number of responses that were dropped."""
+
+
+class _Identified(msgspec.Struct):
+    id: str | None = None
+
+
+class _Body(_Identified):
+    """The fields in which a response has the ids of a write, a batch or a group."""
+
+    results: tuple[_Identified, ...] = ()
+    receipts: tuple[_Identified, ...] = ()
+
+
+class HttpResponses:
+    """Drops HTTP responses, and appends the transaction ids in them to `ids`."""
+
+    def __init__(self, ids: list[str]) -> None:
+        self._ids = ids
+        self._parser: httptools.HttpResponseParser | None = None
+        self._body = b""
+
+    def take(self, data: bytes, *, is_dropping: bool) -> tuple[bytes, int]:
+        if not is_dropping:
+            return data, 0
+        is_new = self._parser is None or data.startswith(_STATUS_LINE)
+        if self._parser is None or is_new:
+            self._parser, self._body = httptools.HttpResponseParser(self), b""
+        # The fault can begin in the middle of a response, such as an event stream.
+        with contextlib.suppress(httptools.HttpParserError):
+            self._parser.feed_data(data)
+        return b"", int(is_new)
+
+    def on_body(self, part: bytes) -> None:
+        self._body += part
+
+    def on_message_complete(self) -> None:
+        raw, self._body = self._body, b""
+        with contextlib.suppress(msgspec.DecodeError):  # such as metrics or a page of the explorer
+            body = msgspec.json.decode(raw, type=_Body)
+            for one in (body, *body.results, *body.receipts):
+                if one.id is not None and one.id not in self._ids:
+                    self._ids.append(one.id)
+
+
+class PortResponses:
+    """Drops ZeroMQ messages. It forwards the handshake, because no request is sent without it."""
+
+    def __init__(self) -> None:
+        self._parts = 1
+        self._left = _GREETING_BYTES
+        """The missing bytes of the current greeting or frame."""
+        self._header = b""
+
+    def take(self, data: bytes, *, is_dropping: bool) -> tuple[bytes, int]:
+        at = handshake_bytes = responses = 0
+        while at < len(data):
+            is_handshake = self._parts + (self._left == 0) <= _HANDSHAKE_PARTS
+            if self._left:
+                step = min(self._left, len(data) - at)
+                self._left -= step
+            else:
+                step = 1
+                self._header += data[at : at + 1]
+                if len(self._header) == (9 if self._header[0] & _LONG_FRAME else 2):
+                    self._left, self._header = int.from_bytes(self._header[1:]), b""
+                    self._parts += 1
+                    responses += not is_handshake and self._left > _HEARTBEAT_BYTES
+            at += step
+            handshake_bytes += step * is_handshake
+        return (data[:handshake_bytes], responses) if is_dropping else (data, 0)
