@@ -6,6 +6,7 @@ The plugin is loaded with `-p`, so it need not be installed.
 import asyncio
 import json
 import multiprocessing
+import re
 import subprocess
 import sys
 import tomllib
@@ -94,6 +95,26 @@ def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
     assert "error" not in told.splitlines()[-1]
     assert "Check failed: " in told
     assert "never" in told
+
+
+@pytest.mark.cluster
+@pytest.mark.thorough
+def test_a_fault_without_an_effect_fails_the_test(tmp_path):
+    test = "def test_it(nemesis):\n    nemesis.lose_answers().now()\n"
+    code, output = run_pytest(tmp_path, "--ledger-nodes", "1", code=test)
+    assert 1 == code, output
+    assert "The fault test is incomplete: lost-answers of node1" in output
+
+
+@pytest.mark.cluster
+def test_the_shop_of_the_manual_fails_if_it_retries_with_a_new_id(tmp_path):
+    """`tests/docs/test_python_page.py` checks that the unchanged example passes."""
+    page = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
+    example = re.findall(r"(?s)```python\n(.*?)```", page)[-1]
+    right, wrong = re.search(r"Now replace `(.*?)` with `(.*?)`", page).groups()
+    code, output = run_pytest(tmp_path, "--ledger-nodes", "1", code=example.replace(right, wrong))
+    assert 1 == code, output
+    assert int(re.search(r"assert Decimal\('(\d+)\.00'\) == 30", output)[1]) >= 60, output
 
 
 NOTHING = f"""
