@@ -95,6 +95,8 @@ async def follow_streams(context: FaultContext, *, timeout_s: float) -> None:
     try:
         async with asyncio.TaskGroup() as group:
             for place, name in enumerate(context.site.names):
+                if context.journal.breaches and context.observer.latest.get(name) is None:
+                    continue  # the run has failed, and this node would only time out again
                 listener = caller.session(FIRST_LISTENER + place)
                 group.create_task(_follow(context, listener, name, timeout_s))
     finally:

@@ -24,11 +24,11 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from bitnexus.cluster.chaos import netns
+from bitnexus.cluster.chaos import disk, netns
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader, Outcome
 from bitnexus.cluster.chaos.joined import faults_at
 from bitnexus.cluster.chaos.judge import judge
-from bitnexus.cluster.chaos.kinds import FaultKind
+from bitnexus.cluster.chaos.kinds import PRELOAD_FAULTS, FaultKind
 from bitnexus.cluster.chaos.report import write_report
 from bitnexus.cluster.chaos.run import Network, Run, RunOptions
 from bitnexus.cluster.chaos.scenario import (
@@ -45,6 +45,7 @@ from bitnexus.cluster.chaos.scenario import (
     fitting,
     library,
     names,
+    plan,
 )
 from bitnexus.cluster.chaos.timeline import gather
 from bitnexus.cluster.chaos.words import print_verdict
@@ -305,9 +306,21 @@ def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
         scenario = msgspec.structs.replace(scenario, postgres=False, workload=plain)
         where = "to a cluster that this command did not start"
         return fitting(scenario, faults_at(options.join), where)
+    if disk.LIBRARY is None:
+        scenario = _without_preload(scenario)
     if options.network == "netns":
         possible = frozenset(FaultKind) - netns.IMPOSSIBLE
         return fitting(scenario, possible, "with --network netns")
+    return scenario
+
+
+def _without_preload(scenario: Scenario) -> Scenario:
+    """Omit the faults that need the missing library from the mix, and report them on stderr."""
+    omitted = sorted(PRELOAD_FAULTS & {fault.kind for fault in plan(scenario)})
+    possible = frozenset(FaultKind) - PRELOAD_FAULTS
+    scenario = fitting(scenario, possible, f"because {disk.NO_LIBRARY}")
+    if omitted:
+        sys.stderr.write(f"The mix omits {' and '.join(omitted)}, because {disk.NO_LIBRARY}.\n")
     return scenario
 
 

@@ -112,13 +112,14 @@ def simulate_command(*, options: SimulateOptions) -> None:
     The same seed produces the same run. If a run violates an invariant, the command minimizes the
     first failing run, writes its trace, prints a replay command and exits with code 1. KIND is a
     fault name as shown in the summary. A scenario sets the nodes, clients, duration and fault
-    schedule. --profile can add random faults to it.
+    schedule. --profile can add random faults to it. If a scheduled fault is skipped or has no
+    effect, the run is incomplete and the command exits with code 22.
     """
     raise typer.Exit(run_simulate(options))
 
 
 def run_simulate(options: SimulateOptions) -> ExitCode:
-    """Run the simulations. Return FAILED if any run violated an invariant."""
+    """Run the simulations. Return FAILED after a violation, or INPUT if a run is incomplete."""
     seeds = [options.replay] if options.replay is not None else parse_seeds(options.seeds)
     with progress_bar("simulating", total=len(seeds)) as move:
         scenarios = [_run_of(options, seed) for seed in seeds]
@@ -130,8 +131,11 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
         write_json(_document(summary, shrunk, trace))
     else:
         _print_summary(summary)
+        _print_incomplete(summary)
         _print_failures(summary.failed, shrunk, trace)
-    return ExitCode.FAILED if summary.failed else ExitCode.OK
+    if summary.failed:
+        return ExitCode.FAILED
+    return ExitCode.INPUT if summary.incomplete else ExitCode.OK
 
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
@@ -214,6 +218,18 @@ def _print_summary(summary: Summary) -> None:
             print_table((title, "times"), rows, right="times")
 
 
+def _print_incomplete(summary: Summary) -> None:
+    if summary.incomplete:
+        seed = min(summary.incomplete)
+        print_line("")
+        print_line(
+            f"Check incomplete: in {len(summary.incomplete):,} of {counted(summary.runs, 'run')}, "
+            "a scheduled fault was skipped or had no effect."
+        )
+        for fault in summary.incomplete[seed]:
+            print_line(f"seed {seed}: {fault}")
+
+
 def _print_failures(failed: Iterable[Result], shrunk: Result | None, trace: Path | None) -> None:
     for result in failed:
         print_line(f"seed {result.scenario.seed}: {result.violation}")
@@ -248,6 +264,9 @@ def _document(summary: Summary, shrunk: Result | None, trace: Path | None) -> di
         "faults": dict(sorted(summary.faults.items())),
         "coverage": dict(sorted(summary.coverage.items())),
         "violations": [_violation(result) for result in summary.failed],
+        "incomplete": [
+            {"seed": seed, "faults": faults} for seed, faults in sorted(summary.incomplete.items())
+        ],
         "shrunk": None if shrunk is None else _violation(shrunk),
         "traces": [] if trace is None else [str(trace)],
     }

@@ -13,6 +13,7 @@ from multiprocessing import get_context
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario
+from bitnexus.cluster.simulation.nemesis import missed_faults
 from bitnexus.cluster.simulation.world import Result, simulate
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ class Summary:
     faults: Counter[str] = field(default_factory=Counter)
     coverage: Counter[str] = field(default_factory=Counter)
     failed: list[Result] = field(default_factory=list)
+    incomplete: dict[int, list[str]] = field(default_factory=dict)
+    """The scheduled faults that were skipped or had no effect, by seed."""
 
     @property
     def speed(self) -> float:
@@ -58,6 +61,8 @@ class Summary:
         self.coverage.update(result.coverage)
         if result.violation is not None:
             self.failed.append(result)
+        elif missed := missed_faults(result.coverage):
+            self.incomplete[result.scenario.seed] = missed
 
 
 def run_campaign(

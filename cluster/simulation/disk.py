@@ -119,7 +119,11 @@ class Disk:
         self.index = SimulatedIndex(self)
         self.save_us = SAVE_US
         self.stalled_until_us = 0
+        self.sync_delay_us = 0
+        """The time that `slow-disk` faults add to each save."""
         self.room = DiskFullness.PLENTY
+        self.space_errors = self.saves_delayed = 0
+        self._fillings: list[DiskFullness] = []
         self._name = name
         self._queue = queue
         self._random = random
@@ -140,7 +144,8 @@ class Disk:
             )
         self._in_flight = _InFlight(save, pending)
         takes_us = self.save_us // 2 + self._random.randrange(max(1, self.save_us))
-        durable_us = max(self._queue.now_us, self.stalled_until_us) + takes_us
+        self.saves_delayed += self.sync_delay_us > 0
+        durable_us = max(self._queue.now_us, self.stalled_until_us) + takes_us + self.sync_delay_us
         self._queue.at(durable_us, partial(self._end, self._in_flight))
         return durable_us
 
@@ -152,6 +157,15 @@ class Disk:
     def crash(self) -> None:
         self.chain.crash()
         self._in_flight = None
+
+    def fill(self, level: DiskFullness) -> None:
+        """Fill the disk until the matching `free`. The fullest of overlapping levels applies."""
+        self._fillings.append(level)
+        self.room = max(self._fillings)
+
+    def free(self, level: DiskFullness) -> None:
+        self._fillings.remove(level)
+        self.room = max(self._fillings, default=DiskFullness.PLENTY)
 
     def quicken(self) -> None:
         """Restore full speed, including for the save in progress."""
@@ -177,6 +191,7 @@ class Disk:
 
     def no_space(self) -> NoSpaceError:
         """Return the error that the real stores raise on a full disk."""
+        self.space_errors += 1
         return NoSpaceError(Path(self._name), free_bytes=0, needed_bytes=1)
 
     def _end(self, ended: _InFlight) -> None:

@@ -67,6 +67,8 @@ class Network:
         self._last_due: dict[tuple[int, int, Channel], int] = {}
         self._old: deque[tuple[int, int, bytes]] = deque(maxlen=REMEMBERED)
         self.repeated = False
+        self.delayed: Counter[Link] = Counter()
+        """The number of messages that slow links have delayed or dropped."""
         self.forge: Callable[[int, bytes], bytes | None] = lambda _source, _raw: None
 
     def calm(self) -> None:
@@ -110,6 +112,8 @@ class Network:
             self._trace.faults[SimulatedFault.FORGERY] += 1
             raw = forged
         late_us = self._late_us((source, target), len(raw)) if self._hindrances else 0
+        if late_us != 0:
+            self.delayed[source, target] += 1
         if late_us is None:
             self._trace.coverage["messages dropped by a full link queue"] += 1
             return

@@ -20,6 +20,8 @@ class Supervisor:
     def __init__(self, world: Cluster) -> None:
         self.mean_s = 1.0
         """The mean delay of a restart, in addition to `MIN_RESTART_US`."""
+        self.crashes: Counter[int] = Counter()
+        """The number of exits and failed boots, by machine."""
         self._random = world.scenario.stream("restarts")
         self._queue, self._network = world.queue, world.network
         self._machines = world.machines
@@ -29,6 +31,7 @@ class Supervisor:
 
     def crashed(self, machine: Machine) -> None:
         """Schedule the restart of a machine, and notify the peers that can reach it."""
+        self.crashes[machine.number] += 1
         delay_us = int(self._random.expovariate(1.0) * self.mean_s * MICROS_PER_SECOND)
         self._queue.after(delay_us + MIN_RESTART_US, partial(self.start, machine))
         for other in self.up():

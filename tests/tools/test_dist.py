@@ -1,5 +1,6 @@
 """The wheels of a release, and the workflow that builds them."""
 
+import json
 import platform
 import re
 import tarfile
@@ -14,6 +15,17 @@ from tests.tools.environments import new_environment, pip
 from tools import dist
 from tools.manual import copy_tracked_files
 from tools.packages import LAYERS, pay_with_c_library, run
+
+STORAGE_FAULTS = """
+name = "disk"
+story = "A sync fails, and then the power."
+nodes = 1
+duration_s = 2
+quiet_s = 1
+postgres = false
+workload = [{kind = "registers", clients = 1}]
+fault = [{kind = "failed-sync", at_s = 0, for_s = 0.2}, {kind = "power-cut", at_s = 1.5, for_s = 0}]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -36,12 +48,14 @@ def programs(built):
 
 
 @pytest.mark.parametrize(("processor", "elf_machine"), [("x86_64", 62), ("aarch64", 183)])
-def test_each_wheel_has_one_library_for_its_processor(built, processor, elf_machine):
+def test_each_wheel_has_the_libraries_for_its_processor(built, processor, elf_machine):
     (wheel,) = built.glob(f"*-py3-none-manylinux_2_17_{processor}.whl")
     with ZipFile(wheel) as archive:
         libraries = [name for name in archive.namelist() if name.endswith(".so")]
-        assert ["bitnexus/consensus/_compiled.so"] == libraries
-        assert elf_machine == archive.read(libraries[0])[18]
+        assert {"bitnexus/consensus/_compiled.so", "bitnexus/cluster/chaos/_disk.so"} == {
+            *libraries
+        }
+        assert {elf_machine} == {archive.read(library)[18] for library in libraries}
 
 
 def test_keys_below_docs_are_not_packaged(built):
@@ -52,6 +66,15 @@ def test_keys_below_docs_are_not_packaged(built):
 @pytest.mark.cluster
 def test_the_wheel_pays_with_its_c_library(programs, tmp_path):
     assert "posted with the C library" in pay_with_c_library(programs, tmp_path)
+
+
+@pytest.mark.cluster
+def test_the_wheel_injects_storage_faults(programs, tmp_path):
+    (tmp_path / "disk.toml").write_text(STORAGE_FAULTS)
+    command = (programs / "bitnexus", "chaos", "run", "disk.toml", "--json")
+    effects = json.loads(run(*command, directory=tmp_path))["verdict"]["effects"]
+    assert 1 == effects["failed-sync"]["effect"]["syncs_failed"]
+    assert 1 == effects["power-cut"]["effect"]["nodes_killed"]
 
 
 def test_help_names_a_directory_with_every_page_that_the_source_cites(programs, tmp_path):

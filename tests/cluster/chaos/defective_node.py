@@ -3,13 +3,12 @@
 Usage: python defective_node.py DEFECT --world FILE --data-dir DIR
 
 This program is under tests/ so that no defect is installed with the ledger. It exits at once if a
-name that it patches no longer exists. With `sync-off` and its healthy counterpart `power-cut`, a
-SIGKILL discards unsynced data as a power failure would. The kernel would otherwise keep it.
+name that it patches no longer exists.
 """
 
-import shutil
 import sys
 from collections import deque
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
@@ -17,13 +16,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 import lmdb
 
 from bitnexus.cluster.chaos import world
-from bitnexus.consensus.ready import Save
+from bitnexus.consensus.ready import Role, Save
+from bitnexus.storage.errors import StorageFailedError
 
 LATE_SAVES = 20
 """A count instead of a delay, so that a power cut loses these saves on a machine of any speed."""
 FATAL_BLOCK = 20
-_SHADOW = "chain.synced"
-_UNSYNCED = "chain.unsynced"
 
 
 def stale_reads():
@@ -103,14 +101,52 @@ def crash():
     _replace(replica.Replica, "_apply", apply_or_crash)
 
 
-def power_cut():
-    """Plants no defect, and only uses the disk that loses unsynced data."""
-    _use_disk(sync=True)
+def stale_leader():
+    """A leader confirms no reads, and continues to serve them until it learns of a new leader."""
+    from bitnexus.node.runtime import node as server  # noqa: PLC0415 - a node's own modules load under its own clock
+
+    confirm, has_led = server.Node.read_barrier, False
+
+    async def read_barrier(self, *, timeout_s):
+        nonlocal has_led
+        raft = self._parts.replica.raft
+        if raft.leader is not None:
+            has_led = raft.role is Role.LEADER
+        return self.applied_index if has_led else await confirm(self, timeout_s=timeout_s)
+
+    _replace(server.Node, "read_barrier", read_barrier)
 
 
 def sync_off():
-    """LMDB is opened without sync."""
-    _use_disk(sync=False)
+    """LMDB never syncs a store after it has created it."""
+    true_open = lmdb.open
+
+    def open_environment(path, **options):
+        return true_open(path, sync=options.get("create", True), **options)
+
+    _replace(lmdb, "open", open_environment)
+
+
+def meta_sync_off():
+    """LMDB syncs a transaction's pages, but not the meta page that commits them."""
+    _replace(lmdb, "open", partial(lmdb.open, metasync=False))
+
+
+def failed_sync_ignored():
+    """A write whose sync has failed counts as durable."""
+    from bitnexus.storage.lmdb.environment import Environment  # noqa: PLC0415 - a node's own modules load under its own clock
+
+    write = Environment.write
+
+    def write_or_ignore(self, work, **options):
+        results = []
+        try:
+            write(self, lambda transaction: results.append(work(transaction)), **options)
+        except StorageFailedError:
+            self._failure = None
+        return results[-1]
+
+    _replace(Environment, "write", write_or_ignore)
 
 
 def no_floors():
@@ -127,41 +163,15 @@ DEFECTS = {
     "no-dedup": no_dedup,
     "no-floors": no_floors,
     "crash": crash,
-    "power-cut": power_cut,
+    "stale-leader": stale_leader,
     "sync-off": sync_off,
+    "meta-sync-off": meta_sync_off,
+    "failed-sync-ignored": failed_sync_ignored,
 }
-
-
-def _use_disk(*, sync):
-    """Opens every LMDB environment with `sync`, and discards unsynced data at the next start."""
-    data_dir = _data_dir()
-    _lose_unsynced(data_dir)
-    true_open = lmdb.open
-
-    def open_environment(path, **options):
-        is_chain = Path(path) == data_dir / "chain" and not options.get("readonly")
-        if is_chain:
-            shutil.rmtree(data_dir / _SHADOW, ignore_errors=True)
-            shutil.copytree(path, data_dir / _SHADOW)
-        opened = true_open(path, **(options | {"sync": sync}))
-        if is_chain and not opened.flags()["sync"]:
-            (data_dir / _UNSYNCED).touch()
-        return opened
-
-    _replace(lmdb, "open", open_environment)
 
 
 def _data_dir():
     return Path(sys.argv[sys.argv.index("--data-dir") + 1])
-
-
-def _lose_unsynced(data_dir):
-    """Restores the last synced chain, and deletes the index so that it is rebuilt."""
-    if not (data_dir / _UNSYNCED).exists():
-        return
-    shutil.rmtree(data_dir / "chain")
-    shutil.copytree(data_dir / _SHADOW, data_dir / "chain")
-    shutil.rmtree(data_dir / "index", ignore_errors=True)
 
 
 def _replace(owner, name, new):

@@ -1,7 +1,9 @@
 """A test client that injects faults and waits for their effects instead of sleeping."""
 
 import asyncio
+import sys
 from contextlib import asynccontextmanager
+from pathlib import Path
 from uuid import UUID
 
 from bitnexus.cluster.chaos.caller import Caller, Offer
@@ -16,6 +18,13 @@ TIMEOUT_S = 60.0
 LONG_S = 600.0
 """The duration of a fault that the test ends explicitly."""
 PAUSE_S = 0.05
+
+
+def defective_command(defect, data_dir, world):
+    return (
+        *(sys.executable, str(Path(__file__).with_name("defective_node.py")), defect),
+        *("--world", str(world), "--data-dir", str(data_dir)),
+    )
 
 
 class Driver:
@@ -41,12 +50,12 @@ class Driver:
                         return
                 await asyncio.sleep(PAUSE_S)
 
-    async def strike(self, kind, target=None, *, for_s=LONG_S):
+    async def strike(self, kind, target=None, *, for_s=LONG_S, seed=0):
         """Starts a fault and waits until it is active. Returns the task that runs the fault."""
         self._faults += 1
         fault = FaultSpec(kind=kind, at_s=0.0, for_s=for_s, target=target)
         begun = asyncio.get_running_loop().create_future()
-        planned = injection(fault, number=self._faults, seed=0, last_s=LONG_S)
+        planned = injection(fault, number=self._faults, seed=seed, last_s=LONG_S)
         task = self.nemesis.begin(planned, begun=begun)
         await begun
         return task

@@ -94,12 +94,24 @@ def test_a_scenario_is_simulated_by_its_name(tmp_path):
     clean = CliRunner().invoke(app, shlex.split(campaign))
     document = json.loads(clean.stdout)
     assert ExitCode.OK == clean.exit_code
-    assert 24 < document["simulated_s"] < 34
-    assert document["faults"].items() >= {"disk-full": 6, "crash-loop": 2}.items()
+    assert 28 < document["simulated_s"] < 38
+    assert document["faults"].items() >= {"disk-full": 4, "crash-loop": 2}.items()
     defect = next(each for each in DEFECTS if each.name == "a full disk is acknowledged")
     assert "--scenario" in shrunk_replay_command(defect, campaign)
     (trace,) = {file.name for file in tmp_path.iterdir()}
     assert trace.startswith("simulation-ganesan-2017-")
+
+
+def test_a_skipped_fault_of_a_scenario_makes_the_check_incomplete():
+    command = shlex.split("simulate --scenario consul-13037 --minutes 0.03 --seeds 4")
+    shown, as_json = (CliRunner().invoke(app, [*command, *more]) for more in ([], ["--json"]))
+    assert (ExitCode.INPUT, ExitCode.INPUT) == (shown.exit_code, as_json.exit_code)
+    assert "Check incomplete: in 1 of 1 run" in shown.stdout
+    faults = [
+        "duplicate-identity: it needs real processes",
+        "wrong-cluster: the run ended before it could begin",
+    ]
+    assert [{"seed": 4, "faults": faults}] == json.loads(as_json.stdout)["incomplete"]
 
 
 def test_an_unknown_scenario_is_an_input_error(tmp_path):

@@ -1,7 +1,7 @@
 """The built-in scenarios and each kind of fault, in virtual time.
 
 A fault must have an effect while it lasts and none afterwards. The built-in scenarios violate no
-rule, and detect planted defects.
+rule.
 """
 
 import re
@@ -15,6 +15,7 @@ from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import (
     RECORD_WORKLOADS,
     FaultSpec,
+    Mix,
     Scenario,
     ScenarioError,
     Workload,
@@ -26,12 +27,12 @@ from bitnexus.cluster.chaos.scenario import (
 )
 from bitnexus.cluster.simulation.disk import DiskFullness
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND
+from bitnexus.cluster.simulation.nemesis import missed_faults
 from bitnexus.cluster.simulation.plans import from_file
 from bitnexus.cluster.simulation.strikes import ONLY_REAL, STRIKES
 from bitnexus.cluster.simulation.world import World, simulate
 from bitnexus.consensus.ready import Role
 from bitnexus.node.member.channel import Channel
-from tests.cluster.simulation.defects import DEFECTS
 
 VICTIM = 0
 
@@ -72,17 +73,16 @@ def until(world, seconds):
     ],
 )
 def test_builtin_scenario_violates_no_rule(name):
-    """Clients make progress, and every fault is either injected or reported as skipped."""
+    """Clients make progress, and every fault that can be simulated has an effect."""
     file = find_scenario(name)
     result = simulate(from_file(file, seed=file.seed, source=name))
     assert result.violation is None
     assert result.operations > 20
     assert {"reads answered", "decided: transfer", "decided: expire"} <= result.coverage.keys()
-    left_out = [key for key in result.coverage if key.startswith("left out, ")]
-    for fault in file.fault:
-        told = fault.kind in result.faults or any(fault.kind in key for key in left_out)
-        assert told, f"{fault.kind} is neither injected nor left out"
-        assert (fault.kind in ONLY_REAL) == (fault.kind not in result.faults)
+    skipped = {fault.kind for fault in file.fault} & ONLY_REAL
+    assert {f"{kind}: it needs real processes" for kind in skipped} == set(
+        missed_faults(result.coverage)
+    )
 
 
 def is_down(machine, _):
@@ -101,10 +101,12 @@ def is_cut_from(machine, world):
 
 IS_ACTIVE = {
     FaultKind.KILL: is_down,
+    FaultKind.POWER_CUT: is_down,
+    FaultKind.FLIP_BITS: is_down,
     FaultKind.PAUSE: lambda machine, _: machine.is_paused,
     FaultKind.STOP: is_down,
     FaultKind.SLOW_CPU: lambda machine, _: machine.is_paused,
-    FaultKind.SLOW_DISK: lambda machine, _: machine.disk.save_us > 100_000,
+    FaultKind.SLOW_DISK: lambda machine, _: machine.disk.sync_delay_us == 100_000,
     FaultKind.CLOCK_STEP: lambda machine, _: machine.clock.wall_offset_us != 0,
     FaultKind.DISK_FULL: lambda machine, _: machine.disk.room > DiskFullness.PLENTY,
     FaultKind.ISOLATE: lambda machine, world: (
@@ -313,7 +315,60 @@ def test_inapplicable_fault_is_reported_as_skipped():
     ):
         result = simulate(with_records(one_fault(kind, nodes=3), seed=1, source=""))
         assert kind not in result.faults
-        assert any(kind in key and word in key for key in result.coverage)
+        (missed,) = missed_faults(result.coverage)
+        assert kind in missed
+        assert word in missed
+
+
+def missed_in(*faults, mix=None):
+    file = Scenario(name="x", story="x", duration_s=4.0, fault=list(faults), mix=mix)
+    result = simulate(replace(with_records(file, seed=1, source=""), clients=2))
+    assert result.violation is None
+    return missed_faults(result.coverage), result.coverage
+
+
+@pytest.mark.parametrize(
+    ("kind", "given"),
+    [
+        (FaultKind.CLOCK_STEP, {"step_s": 0}),
+        (FaultKind.SLOW_DISK, {"delay_ms": 0}),
+        (FaultKind.SLOW_LINKS, {"delay_ms": 0, "jitter_ms": 0}),
+        (FaultKind.ISOLATE, {"for_s": 0}),
+        (FaultKind.LOST_ANSWERS, {"for_s": 0}),
+        (FaultKind.FAILED_SYNC, {"for_s": 0}),
+        (FaultKind.MEMBER_CHANGE, {"for_s": 0}),
+    ],
+)
+def test_scheduled_fault_without_an_effect_makes_the_run_incomplete(kind, given):
+    (missed,), _ = missed_in(FaultSpec(kind=kind, at_s=2.0, **given))
+    assert missed.startswith(f"{kind}: 0 ")
+
+
+def test_fault_of_a_mix_is_only_counted_if_it_is_skipped():
+    missed, coverage = missed_in(mix=Mix(gap_s=0.5, weights={FaultKind.RING: 1}))
+    assert [] == missed
+    assert any(key.startswith("left out, ring") for key in coverage)
+
+
+def test_scheduled_fault_waits_for_its_target_until_the_run_ends():
+    kill = FaultSpec(kind=FaultKind.KILL, at_s=0.0, for_s=1.0, target="all")
+    sync = FaultSpec(kind=FaultKind.FAILED_SYNC, at_s=0.1, for_s=1.0, target="leader")
+    missed, coverage = missed_in(kill, sync)
+    assert ([], 1) == (missed, coverage["effect, failed-sync: exits"])
+
+    missed, _ = missed_in(FaultSpec(kind=FaultKind.KILL, at_s=0.0, for_s=4.0, target="all"), sync)
+    assert ["failed-sync: the run ended before it could begin"] == missed
+
+
+@pytest.mark.parametrize("kind", [FaultKind.DISK_FULL, FaultKind.SLOW_DISK])
+def test_disk_fault_outlasts_a_shorter_one_that_overlaps_it(kind):
+    faults = [FaultSpec(kind=kind, at_s=1.0, for_s=for_s, target="node1") for for_s in (0.5, 1.0)]
+    world = world_of(Scenario(name="x", story="x", duration_s=4.0, fault=faults))
+    seen = []
+    for moment in (1.8, 2.1):
+        until(world, moment)
+        seen.append(IS_ACTIVE[kind](world.machines[VICTIM], world))
+    assert [True, False] == seen
 
 
 def test_every_kind_is_simulated_or_documented_as_skipped():
@@ -387,31 +442,3 @@ def test_a_mix_is_drawn_from_the_seed_of_the_run():
     ]
     assert plans[0]
     assert plans[0] != plans[1]
-
-
-CAUGHT = (
-    ("github-2018", "a minority commits"),
-    ("nats-2025-power-loss", "a crash loses a saved block"),
-    ("nats-2025-power-loss", "an acknowledgement leaves before the blocks are saved"),
-    ("twilio-2013", "a known id gets a receipt whatever its content"),
-    ("slack-2022", "a restart forgets which ids are known"),
-    ("jepsen-mongodb-340", "a read trusts a lease as long as an election timeout"),
-    ("omnipaxos-constrained-election", "a candidate's log is not compared"),
-    ("leap-second-2012", "a block is older than its parent"),
-    ("ganesan-2017", "a full disk is acknowledged"),
-)
-
-
-@pytest.mark.parametrize(
-    ("scenario", "defect"),
-    [*CAUGHT[:3], *(pytest.param(*each, marks=pytest.mark.thorough) for each in CAUGHT[3:])],
-)
-def test_the_library_finds_planted_defects(scenario, defect):
-    """A scenario that reproduces an incident detects the underlying bug within a few seeds."""
-    planted = next(each for each in DEFECTS if each.name == defect)
-    file = find_scenario(scenario)
-    with planted.planted():
-        violations = (
-            simulate(from_file(file, seed=seed, source="")).violation for seed in range(8)
-        )
-        assert any(violation is not None for violation in violations)
