@@ -38,7 +38,7 @@ from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption
 from bitnexus.cluster.cli.output import write_json
 from bitnexus.cluster.local.process import raise_file_limit
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -80,6 +80,7 @@ PicturesOption = Annotated[
 
 
 @bench_app.callback(invoke_without_command=True)
+@cleaning_up()
 def bench(
     context: typer.Context,
     *,
@@ -137,6 +138,7 @@ def compare_command(
 
 
 @bench_app.command()
+@cleaning_up()
 def growth(
     *,
     transactions: Annotated[
@@ -178,6 +180,7 @@ def growth(
 
 
 @bench_app.command()
+@cleaning_up()
 def accounts(
     *,
     count: Annotated[

@@ -23,6 +23,7 @@ from bitnexus.cluster.relay.webhooks import (
 )
 from bitnexus.node.client.errors import PositionError
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
 
 if TYPE_CHECKING:
@@ -98,6 +99,7 @@ async def _run(relay: Relay, options: ClientOptions) -> None:
     )
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, tasks[0].cancel)
+    on_hangup(tasks[0].cancel)
     try:
         with suppress(asyncio.CancelledError):
             await asyncio.gather(*tasks)

@@ -28,6 +28,7 @@ from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import LOG_FILE, NO_MEMBER, ClusterOptions, LocalCluster
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.storage.postgres.connection import (
     ConnectionStringError,
     parameters_of,
@@ -269,14 +270,16 @@ async def _run_demo_until(
 
 
 def catch_signals(on_signal: Callable[[int], None]) -> None:
-    """Call `on_signal` with 1 for the first termination signal, 2 for the second, and so on.
+    """Call `on_signal` with 1 for the first SIGINT or SIGTERM, 2 for the second, and so on.
 
-    A signal that was ignored when the process started stays ignored.
+    SIGHUP always counts as a first signal. A signal that was ignored when the process started stays
+    ignored.
     """
     loop, numbers = asyncio.get_running_loop(), count(1)
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
             loop.add_signal_handler(number, lambda: on_signal(next(numbers)))
+    on_hangup(lambda: on_signal(1))
 
 
 def _document(cluster: LocalCluster, view: ClusterView) -> dict[str, object]:

@@ -29,6 +29,7 @@ from bitnexus.node.proofs.witness.client import shared_signer
 from bitnexus.node.proofs.witness.protocol import MAX_FORK_BYTES, parse_fork
 from bitnexus.node.proofs.witness.server import WitnessServer
 from bitnexus.node.proofs.witness.witness import KEY_FILE, SETTINGS_FILE, Witness
+from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.node.system.files.directory_sync import sync_directory
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.staged import staged_directory
@@ -194,6 +195,7 @@ async def _serve(witness: Witness, bound: socket.socket, url: str, *, as_json: b
     serving = asyncio.create_task(WitnessServer(witness).run(bound))
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, serving.cancel)
+    on_hangup(serving.cancel)
     facts = {"url": url, "vkey": str(witness.key)}
     print_result(facts, f"The witness {witness.key} is listening on {url}", as_json=as_json)
     with suppress(asyncio.CancelledError):

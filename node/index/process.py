@@ -1,8 +1,8 @@
 """The index process: indexes committed blocks and scrubs the chain.
 
 It is a child of the node; `node.index.messages` describes the protocol. It exits when its
-standard input closes, so it never outlives the node. It ignores SIGINT and SIGTERM, which can be
-sent to a whole process group, because the node controls its shutdown. An unusable index is deleted
+standard input closes, so it never outlives the node. It ignores SIGINT, SIGTERM and SIGHUP, which
+can be sent to a whole service, because the node controls its shutdown. An unusable index is deleted
 and rebuilt at startup. A failure prints one line to standard error and exits with a non-zero code.
 
 It must not import asyncio, which would slow every node start. Usage: `python -m
@@ -66,7 +66,7 @@ _REQUESTS: Final = msgspec.json.Decoder(IndexRequest)
 
 def main(data_dir: Path, reserve_bytes: int, filter_bytes: int, pace: ScrubPace = NO_SCRUB) -> int:
     """Run the index process and return its exit code."""
-    for number in (signal.SIGINT, signal.SIGTERM):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     index_dir = data_dir / INDEX_DIRECTORY
     try:

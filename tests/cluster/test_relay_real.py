@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -114,6 +115,10 @@ def test_delivery_survives_kills_of_relay_receiver_and_leader(ledger_cluster, ne
         assert received[-1] == run.receive()
         assert json.loads(relay.stdout.readline())["lag_blocks"] is not None
         relay.terminate()
+        assert 0 == relay.wait()
+        relay = run.start_relay()
+        assert relay.stdout.readline()
+        relay.send_signal(signal.SIGHUP)
         assert 0 == relay.wait()
 
         saved = json.loads(run.position_file.read_text())

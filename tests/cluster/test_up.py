@@ -106,6 +106,8 @@ def test_a_second_signal_forces_the_end(tmp_path):
         running_up.process.send_signal(signal.SIGINT)
         running_up.next_line()
         wait_for_ends(pidfds[:1])
+        running_up.process.send_signal(signal.SIGHUP)  # a closed terminal forces nothing
+        assert running_up.next_line() == {"event": "stopping (press Ctrl-C again to kill)"}
         running_up.process.send_signal(signal.SIGINT)
         assert running_up.process.wait(DEADLINE_S) == ExitCode.INTERRUPTED
         wait_for_ends(pidfds[1:])

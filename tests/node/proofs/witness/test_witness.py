@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
@@ -239,4 +240,7 @@ def test_process_accepts_one_of_concurrent_requests_and_remembers_it_after_a_kil
         assert size == parse_head(httpx.get(url + monitor).text).head.size
         assert f"{size}\n" == httpx.post(f"{url}/add-checkpoint", content=request(5, 39)).text
         process.terminate()
+        assert 0 == process.wait()
+    with witness_process(directory) as (_, process):
+        process.send_signal(signal.SIGHUP)
         assert 0 == process.wait()
