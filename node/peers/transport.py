@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -64,12 +65,12 @@ class TransportError(Exception):
 
 
 _CHANNEL_SETTINGS: Final = {
-    Channel.CONTROL: LinkSettings(
-        high_water_mark=256, heartbeat_ms=1_000, heartbeat_timeout_ms=1_000
-    ),
+    Channel.CONTROL: LinkSettings(high_water_mark=256, heartbeat_ms=1_000),
     # A ping queues behind earlier blocks, which can take seconds on a slow network.
-    Channel.BULK: LinkSettings(high_water_mark=64, heartbeat_ms=5_000, heartbeat_timeout_ms=10_000),
+    Channel.BULK: LinkSettings(high_water_mark=64, heartbeat_ms=15_000),
 }
+_OUTAGE_S: Final = 8.0
+"""After a control outage of this length, TCP has backed off, so the bulk link reconnects too."""
 
 
 @dataclass(slots=True)
@@ -113,6 +114,8 @@ class _Peer:
     links: dict[Channel, Link] = field(init=False)
     is_logged: bool = False
     """True if `peer_unusable` has been logged since the last connection."""
+    outage_since_s: float | None = None
+    """The time at which the control connection broke, if the bulk connection has outlasted it."""
 
     @property
     def connected(self) -> bool:
@@ -414,12 +417,16 @@ class Transport:
             _log.warning("peer_unusable", address=peer.address, cause=cause)
 
     def _on_change(self, member: MemberId, peer: _Peer, channel: Channel, link: Link) -> None:
+        bulk, outage_since_s = peer.links[Channel.BULK], peer.outage_since_s
+        peer.outage_since_s = time.monotonic() if bulk.connected and not link.connected else None
         if not link.connected:
             self.counters.disconnects += 1
             if channel is Channel.CONTROL:
                 self._on_disconnect(member)
             return
         self.counters.connects += 1
+        if outage_since_s is not None and time.monotonic() - outage_since_s >= _OUTAGE_S:
+            bulk.reconnect()
         if peer.connected:
             peer.is_logged = False
             if peer is self._peers[member]:

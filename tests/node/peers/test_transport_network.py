@@ -12,6 +12,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.node.keys.identity import Identity
 from bitnexus.node.member.channel import Channel
+from bitnexus.node.peers import transport
 from bitnexus.node.system.aio.zmq_loop import SocketHub
 from tests.node.transport_members import (
     CLUSTER,
@@ -211,8 +212,8 @@ async def test_unresponsive_peer_is_disconnected(members):
 
 
 @pytest.mark.asyncio
-async def test_ping_ttl_tolerates_a_late_ping(members):
-    """The receiver drops the connection after the TTL, which must outlast the next ping."""
+async def test_ping_ttl_tolerates_a_late_ping_and_only_one_ping_is_outstanding(members):
+    """The TTL must outlast the next ping. A second outstanding ping can abort a frozen peer."""
     first, second = await members.open(), await members.open()
     second.meet(first)
     first.meet(second)
@@ -221,6 +222,24 @@ async def test_ping_ttl_tolerates_a_late_ping(members):
         options = (zmq.HEARTBEAT_TTL, zmq.HEARTBEAT_IVL, zmq.HEARTBEAT_TIMEOUT)
         told_ms, interval_ms, late_ms = map(link._push.getsockopt, options)
         assert told_ms >= interval_ms + late_ms
+        assert late_ms <= interval_ms
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("outage_s", "is_replaced"), [(0, True), (1_000, False)])
+async def test_only_a_long_control_outage_replaces_the_bulk_connection(
+    members, monkeypatch, outage_s, is_replaced
+):
+    monkeypatch.setattr(transport, "_OUTAGE_S", outage_s)
+    first, second = await members.pair()
+    links = first.transport._peers[second.id].links
+    before = links[Channel.BULK]._push
+    links[Channel.CONTROL].reconnect()
+    assert second.id == await soon(first.ups.get())
+    assert is_replaced == (links[Channel.BULK]._push is not before)
+    assert first.send(second, b"block", Channel.BULK)
+    assert (first.id, b"block") == await soon(second.inbox.get())
+    assert first.ups.empty()
 
 
 @pytest.mark.asyncio
