@@ -7,7 +7,7 @@ does not respond quickly is recorded as unresponsive.
 from __future__ import annotations
 
 import asyncio
-import os
+import threading
 from typing import TYPE_CHECKING, Final
 
 import httpx
@@ -107,7 +107,8 @@ class Observer:
 
     def _note_machine(self) -> None:
         """Record the longest time that any process has waited for a CPU since the last poll."""
-        pids = [os.getpid(), *self._site.names_by_pid()]
+        # In a pytest fixture, the proxies run on this thread, which is not the main thread.
+        pids = [threading.get_native_id(), *self._site.names_by_pid()]
         before, now_us = self._waited_ns, self._journal.now_us
         found = {pid: waited_of(pid) for pid in pids}
         self._waited_ns = {pid: waited for pid, waited in found.items() if waited is not None}

@@ -3,12 +3,13 @@
 import asyncio
 import subprocess
 import sys
+import threading
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.cluster.chaos import fault_context, nemesis
+from bitnexus.cluster.chaos import fault_context, nemesis, observer
 from bitnexus.cluster.chaos.fault_context import (
     Effect,
     FaultContext,
@@ -21,6 +22,7 @@ from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.scenario import FaultSpec, injection
+from bitnexus.cluster.chaos.site import Site, SiteOptions
 from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
 from tests.node.virtual_loop import VirtualLoop
 
@@ -121,6 +123,17 @@ def test_scheduled_fault_lasts_up_to_five_seconds_longer_for_its_effect(
 ):
     times, (line,) = carry_out(("node1", 1), effect_s=effect_s, is_scheduled=is_scheduled)
     assert ([(1, end_s)], {"things": count}) == (times, line.effect)
+
+
+def test_cpu_wait_is_read_for_the_thread_that_runs_the_proxies(tmp_path, monkeypatch):
+    asked = []
+    monkeypatch.setattr(observer, "waited_of", asked.append)
+    site = Site(SiteOptions(data_dir=tmp_path), report=print)
+    watcher = observer.Observer(site, Journal(SimpleNamespace(append=print)))
+    thread = threading.Thread(target=asyncio.run, args=[watcher.look()])
+    thread.start()
+    thread.join()
+    assert [thread.native_id] == asked
 
 
 @pytest.mark.cluster
