@@ -1,4 +1,5 @@
 # Prometheus alerts for conditions that need an operator; docs/metrics.md has the scrape configuration.
+# If you scrape several ledgers, give each ledger's targets their own label `ledger`, as the Helm chart does.
 groups:
   - name: bitnexus
     rules:
@@ -10,14 +11,26 @@ groups:
           summary: "{{ $labels.instance }} is not responding: check its log and exit code"
           runbook_url: docs/configuration.md#exit-codes
       - alert: LedgerAllNodesDown
-        expr: max by (job) (up{job="bitnexus"}) == 0
+        expr: max by (job, namespace, ledger) (up{job="bitnexus"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "No node responds to Prometheus: check the nodes, the network and the token of Prometheus"
           runbook_url: docs/site-loss.md
+      - alert: LedgerTargetsMissing
+        # A pod without an address is not a target, so it has no `up`. The comparison by instance
+        # ignores a change of the label `ledger`. After you delete a ledger, silence this alert for a day.
+        expr: >-
+          group by (job, namespace, ledger) (last_over_time(up{job="bitnexus"}[1d]))
+          unless on (job, namespace, ledger) (last_over_time(up{job="bitnexus"}[1d]) and on (job, namespace, instance) up)
+          or absent_over_time(up{job="bitnexus"}[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no node of a ledger: check that its pods have addresses, and that the job `bitnexus` selects them"
+          runbook_url: docs/kubernetes.md#prometheus
       - alert: LedgerWithoutLeader
-        expr: max by (job) (bitnexus_is_leader) == 0
+        expr: max by (job, namespace, ledger) (bitnexus_is_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -51,7 +64,7 @@ groups:
           runbook_url: docs/metrics.md#chain
       - alert: LedgerWithoutRedundancy
         # Remove this rule if you run fewer than three voters on purpose.
-        expr: max by (job) (bitnexus_voters and bitnexus_forced_recoveries > 0) < 3
+        expr: max by (job, namespace, ledger) (bitnexus_voters and bitnexus_forced_recoveries > 0) < 3
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -127,14 +140,16 @@ groups:
           summary: "{{ $labels.instance }} has round trips of {{ $value }} s to {{ $labels.peer }}, which can cause elections: check the network and the CPU load of both nodes"
           runbook_url: docs/metrics.md#key-metrics
       - alert: LedgerVersionsDiffer
-        expr: count by (job) (count by (job, version) (bitnexus_build_info)) > 1
+        expr: count by (job, namespace, ledger) (count by (job, namespace, ledger, version) (bitnexus_build_info)) > 1
         for: 1d
         labels: {severity: warning}
         annotations:
           summary: "The nodes run different versions: finish the upgrade"
           runbook_url: docs/compatibility.md#upgrade
       - alert: LedgerNodeBehind
-        expr: max by (job) (bitnexus_commit_index) - on (job) group_right () bitnexus_applied_index > 1000
+        expr: >-
+          max by (job, namespace, ledger) (bitnexus_commit_index)
+          - on (job, namespace, ledger) group_right () bitnexus_applied_index > 1000
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -138,7 +138,10 @@ def test_alerts_tell_an_outage_from_a_nuisance(tmp_path):
     tests = [
         {
             "interval": "1m",
-            "input_series": [{"series": one, "values": values} for one in series.split()],
+            "input_series": [
+                {"series": 'up{job="bitnexus"}', "values": "1x200"},
+                *({"series": one, "values": values} for one in series.split()),
+            ],
             "promql_expr_test": [
                 {
                     "expr": 'count by (alertname, severity) (ALERTS{alertstate="firing"})',

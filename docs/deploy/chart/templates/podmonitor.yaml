@@ -18,5 +18,6 @@ spec:
           secret: {name: {{ quote .Values.tlsSecret }}, key: ca.crt}
       relabelings:
         - {action: replace, targetLabel: job, replacement: bitnexus} # the job in docs/alerts.yml
+        - {action: replace, targetLabel: ledger, replacement: "{{ .Release.Namespace }}/{{ .Release.Name }}"}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
 {{- end }}
