@@ -2,12 +2,13 @@
 
 image: "" # required, with a digest or a tag other than `latest`
 imagePullSecrets: []
-recoveryPublicKey: "" # required: the output of `bitnexus key new recovery.key`
+recoveryPublicKey: "" # required: the output of `bitnexus key new recovery.key`. A change does not replace the key.
 
 replicas: 3 # 3 or 5. A further pod waits for `bitnexus kubernetes join`.
-zones: 3 # Pods stay Pending in a cluster with fewer zones. 0 ignores zones.
+zones: 3 # With 3, pods stay Pending unless each zone has a minority of them. 0 ignores zones.
 nodeSelector: {}
 tolerations: []
+podTemplate: {} # merged into the template of the pods, for example to add labels or a priority class
 
 cpu: 1 # the request. There is no limit, because throttling delays heartbeats.
 memory: 2Gi # both the request and the limit
@@ -28,6 +29,6 @@ podMonitor:
   tokenSecret: "" # If set, the Prometheus Operator scrapes with this Secret's key `token`.
   labels: {}
 
-hold: [] # pods that do not start their node when they are next created
-claimCheck: true # If false, pods need no API server, but a restored volume starts its old key.
+hold: [] # pods that wait when they are next created. Prefer `bitnexus kubernetes hold`.
+claimCheck: true # If false, pods need no API server, but ignore restored and held claims.
 dnsCacheSeconds: 35 # A new pod is unready for this long. It must exceed the cluster's DNS caching.

@@ -20,9 +20,9 @@ NOT_SETTINGS = {
 """The keys of node.toml that the chart sets, or that contradict it."""
 
 
-def render(*changes, values=""):
+def render(*changes, values="", name="books"):
     required = ("image=registry.example:5000/ledger:v1", f"recoveryPublicKey={'ab' * 32}")
-    command = [require_program("helm"), "template", "books", CHART, "--namespace=pay", "--values=-"]
+    command = [require_program("helm"), "template", name, CHART, "--namespace=pay", "--values=-"]
     command += [f"--set={one}" for one in (*required, *changes)]
     env = {"KUBECONFIG": os.devnull}
     return subprocess.run(
@@ -43,12 +43,37 @@ def render(*changes, values=""):
         ("settings.index_filter_byte=1", "index_filter_byte"),
         ("settings.backup_repository=/volume/backups", "backup_repository"),
         ("hold={ledger-1}", "such as books-0"),
+        ("podTemplate.labels.team=a", "labels"),
+        ("podTemplate.metadata.labels.app=a", "label `app`"),
+        ("podTemplate.metadata.annotations.port=8001", "port"),
+        ("podTemplate.spec.containers[0].name=sidecar", "spec.containers"),
     ],
 )
 def test_mistyped_value_is_refused(change, named):
     done = render(change)
     assert (1, "") == (done.returncode, done.stdout)
     assert named in done.stderr
+
+
+def test_release_name_must_fit_into_the_labels_of_its_pods():
+    assert 0 == render(name="n" * 52).returncode
+    assert "at most 52" in render(name="n" * 53).stderr
+
+
+def test_pod_template_is_merged_with_the_other_values():
+    changes = ("nodeSelector.disk=ssd", "podTemplate.spec.securityContext.fsGroup=1000680000")
+    text = render(*changes, values=page_blocks("Customize the pods", "yaml")[0]).stdout
+    template = " ".join(text.split("  template:")[1].split())
+    assert "labels: app: books team: treasury " in template
+    assert "nodeSelector: disk: ssd priorityClassName: ledger " in template
+    assert re.search(r'checksum/settings: \w+ karpenter\S+ "true"', template)
+    assert re.search("fsGroup: 1000680000 .* runAsNonRoot: true", template)
+    assert "10001" not in template
+
+
+def test_only_an_explicit_initial_format_overrides_the_format_that_init_records():
+    assert '"has_default_format": true' in render().stdout
+    assert '"has_default_format": false' in render("settings.initial_chain_format=3").stdout
 
 
 def test_schema_lists_the_keys_of_node_toml():
@@ -80,4 +105,5 @@ def test_certificate_covers_the_name_that_prometheus_verifies():
     blocks = page_blocks("Certificates", "yaml") + page_blocks("Prometheus", "yaml")
     text = render(values="".join(blocks)).stdout
     assert 'dnsNames:\n    - "*.books.pay.svc"\n    - "localhost"\n' in text
+    assert 'targetLabel: ledger, replacement: "pay/books"' in text
     assert "serverName: books-0.books.pay.svc " in text
