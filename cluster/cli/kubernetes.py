@@ -10,7 +10,7 @@ import typer
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
 from bitnexus.cluster.cli.output import print_line, print_result
-from bitnexus.cluster.kubernetes import operations
+from bitnexus.cluster.kubernetes import holding, operations
 from bitnexus.cluster.kubernetes.kubectl import Kubectl
 from bitnexus.cluster.kubernetes.messages import Join
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
@@ -91,7 +91,8 @@ def roll(*, options: ReleaseOptions) -> None:
     """Restart the outdated pods after `helm upgrade`, one at a time.
 
     Unready pods are evicted first, and the leader last. A ready pod is evicted only while every
-    voter is ready. BITNEXUS_TOKEN needs the `read` right.
+    voter is ready. Afterwards, the command exits with 3 if `recoveryPublicKey` is not the
+    registered key. BITNEXUS_TOKEN needs the `read` right.
     """
     evicted = []
     for pod in operations.roll(options.kubectl, token=_token(), timeout_s=options.timeout):
@@ -100,6 +101,28 @@ def roll(*, options: ReleaseOptions) -> None:
             print_line(f"evicted {pod}")
     document = {"evicted": evicted, "changed": bool(evicted)}
     print_result(document, "every pod is up to date and ready", as_json=options.as_json)
+
+
+@kubernetes_app.command("hold")
+@with_options()
+def hold(
+    pods: Annotated[
+        list[str], typer.Argument(metavar="POD...", help="The pods, such as ledger-1.")
+    ],
+    *,
+    options: ReleaseOptions,
+) -> None:
+    """Stop the pods' nodes, and keep them stopped until `join` or `trust`.
+
+    Run it before you revert a volume in place or force a recovery. The command annotates each
+    pod's claim, and deletes the pod regardless of the disruption budget.
+    """
+    changed = holding.hold(options.kubectl, pods, timeout_s=options.timeout)
+    print_result(
+        {"pods": pods, "changed": changed},
+        "next: release each pod with `join`, or with `trust` if its volume was not reverted",
+        as_json=options.as_json,
+    )
 
 
 @kubernetes_app.command("join")
@@ -125,8 +148,9 @@ def join(
 ) -> None:
     """Add a waiting pod to the ledger with a new key, and wait until it votes.
 
-    Use it for a further pod, a lost volume or a restored volume. A pod whose node runs is never
-    changed. BITNEXUS_TOKEN needs the rights `read` and `administer`.
+    Use it for a further pod, or for a lost, restored or reverted volume. It releases a hold on the
+    pod's claim. A pod whose node runs is never changed. BITNEXUS_TOKEN needs the rights `read` and
+    `administer`.
     """
     if save_tail is not None and not adopt:
         raise CommandError("--save-tail requires --adopt", ExitCode.USAGE)
@@ -145,7 +169,7 @@ def join(
 @kubernetes_app.command("trust")
 @with_options()
 def trust(pod: PodArgument, *, options: ReleaseOptions) -> None:
-    """Let a volume that was moved to a new claim start its key again.
+    """Let a volume that was held, or moved to a new claim, start its key again.
 
     Never trust a snapshot after which the node has run, because the ledger could then spend money
     twice. Use `join --replace --adopt` for a snapshot.
@@ -153,7 +177,7 @@ def trust(pod: PodArgument, *, options: ReleaseOptions) -> None:
     changed = operations.trust(options.kubectl, pod, timeout_s=options.timeout)
     print_result(
         {"pod": pod, "changed": changed},
-        f"the volume of {pod} {'now' if changed else 'already'} belongs to its current claim",
+        f"the claim of {pod} {'now' if changed else 'already'} allows the volume's key to start",
         as_json=options.as_json,
     )
 

@@ -20,6 +20,7 @@ from bitnexus.cluster.kubernetes.gate import run_gate, trust
 from bitnexus.cluster.kubernetes.joining import join
 from bitnexus.cluster.kubernetes.messages import (
     Describe,
+    GetHold,
     Join,
     MakeGenesis,
     Request,
@@ -27,6 +28,7 @@ from bitnexus.cluster.kubernetes.messages import (
     Trust,
 )
 from bitnexus.cluster.kubernetes.pod import Pod
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
 
 
@@ -52,11 +54,16 @@ def _execute(pod: Pod, request: Request) -> Response:
         case Describe():
             return describe(pod)
         case MakeGenesis():
-            return Response(genesis=make_genesis(pod, request))
+            return Response(genesis=make_genesis(pod, request), max_chain_format=MAX_CHAIN_FORMAT)
         case Join():
-            return Response(changed=join(pod, request), is_held=pod.is_held)
+            changed = join(pod, request)
+            return Response(
+                changed=changed, is_held=pod.is_held_by_values, claim_hold=pod.claim.hold
+            )
         case Trust():
             return Response(changed=trust(pod, request.claim))
+        case GetHold():
+            return Response(claim_hold=pod.claim.hold)
         case _:
             assert_never(request)
 

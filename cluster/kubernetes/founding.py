@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 def describe(pod: Pod) -> Response:
     """Return the volume's genesis, or its member if the volume is new. Raises CommandError."""
-    claim = pod.current_claim()
+    claim = pod.claim.uid
     reason = prepare_volume(pod, claim)
     for directory in (pod.data_dir, pod.joining_dir(claim)):
         if (file := directory / GENESIS_FILE).exists():

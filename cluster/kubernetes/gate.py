@@ -42,11 +42,18 @@ def check() -> str | None:
     try:
         with known_errors(includes_os_errors=True), Pod.load().locked():
             pod = Pod.load()  # the values may have changed during the wait for the lock
-            reason = prepare_volume(pod, pod.current_claim())
-            if pod.is_held:
+            reason = prepare_volume(pod, pod.claim.uid)
+            if pod.is_held_by_values:
                 return f"the chart's `hold` lists {pod.name}"
+            if pod.is_held:
+                join = pod.release.command(f"join {pod.name}")
+                return (
+                    f"the claim has a hold. After a revert, run `{join} --replace --adopt`. To "
+                    "release a volume that was not reverted, see docs/kubernetes.md"
+                )
             if reason is None:
                 with DirectoryLock(pod.data_dir / LOCK_FILE):  # fails during `node recover`
+                    pod.record_start()
                     return None
             return reason
     except CommandError as error:
@@ -67,7 +74,6 @@ def prepare_volume(pod: Pod, claim: str) -> str | None:
             "the volume was restored or cloned from another claim, so its key must not run. Run "
             f"`{join} --replace --adopt`. For a volume that was only moved, see docs/kubernetes.md"
         )
-    pod.record_claim(claim)
     if not (pod.data_dir / GENESIS_FILE).exists():
         if not (genesis := pod.config_dir / GENESIS_FILE).exists():
             init = pod.release.command("init")

@@ -39,7 +39,7 @@ TIMEOUT_S: Final = 30.0
 def join(pod: Pod, request: Join) -> bool:
     """Make the pod a member with a new key. Return False if it needs none. Raises CommandError."""
     os.environ.update({TOKEN_VARIABLE: request.token, "SSL_CERT_FILE": f"{pod.config_dir}/ca.crt"})
-    tail, claim = _tail_file(pod, request.save_tail), pod.current_claim()
+    tail, claim = _tail_file(pod, request.save_tail), pod.claim.uid
     may_start = prepare_volume(pod, claim) is None
     urls = _urls_with_leader_first(pod)
     cluster = introduce(urls[0], cluster_id=_expected_cluster_id(pod), timeout_s=TIMEOUT_S)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.cluster.kubernetes.messages import Response
+from bitnexus.cluster.kubernetes.messages import HOLD_ANNOTATION, Claim, Response
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -107,6 +107,35 @@ class Kubectl:
             owner["status"]["updateRevision"] if is_observed else None,
             {name: _pod_state(name, found.get(("Pod", name))) for name in names},
         )
+
+    def values(self) -> dict[str, Any]:
+        """Return the chart's `release.json`, or an empty dictionary for the plain manifest."""
+        data = self.get("configmap", self.release).get("data", {})
+        return dict(json.loads(data.get("release.json", "{}")))
+
+    def claim(self, pod: str) -> Claim | None:
+        """Return the claim of a pod's volume, or None if the claim does not exist."""
+        return Claim.from_object(found) if (found := self.get(f"pvc/volume-{pod}")) else None
+
+    def set_hold(self, pod: str, hold: str) -> None:
+        """Annotate the claim of a pod's volume."""
+        self.run("annotate", f"pvc/volume-{pod}", f"{HOLD_ANNOTATION}={hold}", "--overwrite")
+
+    def release_hold(self, pod: str, hold: str) -> None:
+        """Remove this hold from the claim of a pod's volume, but never a later hold."""
+        path = "/metadata/annotations/" + HOLD_ANNOTATION.replace("/", "~1")
+        patch = [{"op": "test", "path": path, "value": hold}, {"op": "remove", "path": path}]
+        try:
+            self.run("patch", f"pvc/volume-{pod}", "--type=json", f"--patch={json.dumps(patch)}")
+        except KubectlError as error:
+            if (claim := self.claim(pod)) is None or claim.hold == hold:
+                raise
+            if claim.hold is not None:  # otherwise a concurrent command has released it
+                raise CommandError(
+                    f"another command has held {pod} in the meantime, so the pod stays held. "
+                    "Repeat this command when that procedure has finished",
+                    ExitCode.REFUSED,
+                ) from error
 
     def execute(
         self, pod: str, container: str, *command: str, stdin: str = ""

@@ -5,14 +5,33 @@ The command and the image can have different versions, so only add fields that h
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
 from bitnexus.node.protocol.shapes import NewMember
 
 CLAIM_FILE: Final = "claim"
-"""The file of a volume with the UID of its claim, and that of the last pod that checked it."""
+"""The file of a volume with the UID of its claim, and that of the last pod that passed the gate."""
+FORMAT_FILE: Final = "initial-format"
+"""The key of the genesis ConfigMap with the newest chain format at the ledger's creation."""
+HOLD_ANNOTATION: Final = "bitnexus/hold"
+"""The annotation of a claim whose node must not start. Each `hold` command sets a new value."""
+
+
+class Claim(Struct, frozen=True):
+    """A PersistentVolumeClaim. `hold` is the value of its annotation, if the claim is held."""
+
+    uid: str
+    hold: str | None = None
+    is_terminating: bool = False
+
+    @classmethod
+    def from_object(cls, claim: dict[str, Any]) -> Claim:
+        """Convert an object of the API server."""
+        metadata = claim["metadata"]
+        hold = metadata.get("annotations", {}).get(HOLD_ANNOTATION)
+        return cls(metadata["uid"], hold, "deletionTimestamp" in metadata)
 
 
 class Describe(Struct, frozen=True, tag=True):
@@ -41,7 +60,11 @@ class Trust(Struct, frozen=True, tag=True):
     claim: str
 
 
-Request: TypeAlias = Describe | MakeGenesis | Join | Trust
+class GetHold(Struct, frozen=True, tag=True):
+    """Requests the hold on the claim that keeps the gate closed. Version 0.8 rejects it."""
+
+
+Request: TypeAlias = Describe | MakeGenesis | Join | Trust | GetHold
 
 
 class Response(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -51,5 +74,9 @@ class Response(Struct, frozen=True, kw_only=True, omit_defaults=True):
     error: str = ""
     changed: bool = False
     is_held: bool = False
+    """True if the chart's `hold` lists the pod."""
+    claim_hold: str | None = None
+    """The hold that the claim had when the request began."""
     genesis: str | None = None
+    max_chain_format: int | None = None
     member: NewMember | None = None

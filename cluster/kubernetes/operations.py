@@ -12,7 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.cluster.cli.output import print_note
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
-from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, Describe, MakeGenesis, Trust
+from bitnexus.cluster.kubernetes.messages import (
+    CLAIM_FILE,
+    FORMAT_FILE,
+    Describe,
+    MakeGenesis,
+    Trust,
+)
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -84,8 +90,11 @@ def _record_genesis(kubectl: Kubectl, backup: str | None, *, timeout_s: float) -
     if not (found := kubectl.get("configmap", name)):
         pods = _wait_for(kubectl, lambda pod: pod.container is not None, timeout_s=timeout_s)
         try:
-            genesis = _find_genesis(kubectl, pods, backup)
-            kubectl.run("create", "configmap", name, f"--from-literal={GENESIS_FILE}={genesis}")
+            genesis, chain_format = _find_genesis(kubectl, pods, backup)
+            files = [f"--from-literal={GENESIS_FILE}={genesis}"]
+            if chain_format is not None:
+                files.append(f"--from-literal={FORMAT_FILE}={chain_format}")
+            kubectl.run("create", "configmap", name, *files)
         except KubectlError:
             if not (found := kubectl.get("configmap", name)):  # a concurrent call may have won
                 raise
@@ -113,10 +122,15 @@ def roll(kubectl: Kubectl, *, token: str, timeout_s: float) -> Iterator[str]:
 
 
 def join(kubectl: Kubectl, name: str, request: Join, *, timeout_s: float) -> tuple[bool, bool]:
-    """Make a pod a member. Return whether it has a new key, and whether it is held."""
+    """Make a pod a member, and release its claim's hold.
+
+    Return whether the pod has a new key, and whether the chart's `hold` lists it.
+    """
     (pod,) = _wait_for(kubectl, lambda pod: pod.container is not None, name, timeout_s=timeout_s)
     if pod.container == GATE:
         response = kubectl.request(name, request)
+        if response.claim_hold is not None:
+            kubectl.release_hold(name, response.claim_hold)
         return response.changed, response.is_held
     if not isinstance(status := _strict_status(kubectl, pod, request.token), str):
         _check_members(status, [pod])
@@ -129,13 +143,27 @@ def join(kubectl: Kubectl, name: str, request: Join, *, timeout_s: float) -> tup
 
 
 def trust(kubectl: Kubectl, name: str, *, timeout_s: float) -> bool:
-    """Record a pod's current claim on its volume. Return whether the volume has changed."""
+    """Record a pod's claim on its volume, and release its hold. Return whether either is new."""
     (pod,) = _wait_for(kubectl, lambda pod: pod.container is not None, name, timeout_s=timeout_s)
-    claim = kubectl.run("get", f"pvc/volume-{name}", "--output=jsonpath={.metadata.uid}").stdout
+    if (claim := kubectl.claim(name)) is None:
+        raise CommandError(f"the claim volume-{name} does not exist", ExitCode.NOT_FOUND)
     if pod.container == GATE:
-        return kubectl.request(name, Trust(claim)).changed
-    script = ("sh", "-c", _RECORD_CLAIM, "sh", claim, f"{_VOLUME}/{CLAIM_FILE}")
-    return bool(kubectl.execute(name, NODE, *script).stdout)
+        changed = kubectl.request(name, Trust(claim.uid)).changed
+    else:
+        script = ("sh", "-c", _RECORD_CLAIM, "sh", claim.uid, f"{_VOLUME}/{CLAIM_FILE}")
+        changed = bool(kubectl.execute(name, NODE, *script).stdout)
+    if claim.hold is not None:
+        kubectl.release_hold(name, claim.hold)
+    return changed or claim.hold is not None
+
+
+def select_pods(kubectl: Kubectl, name: str | None) -> list[PodState]:
+    """Return the pod `name`, or all pods. Raises CommandError if the release has no such pod."""
+    known = kubectl.state().pods
+    if not (pods := [pod for pod in known.values() if name in {None, pod.name}]):
+        detail = f"{kubectl.release} has {len(known)} replicas, and no pod {name or 'at all'}"
+        raise CommandError(detail, ExitCode.NOT_FOUND)
+    return pods
 
 
 def _wait_for(
@@ -148,29 +176,29 @@ def _wait_for(
     """Return the pod `name`, or all pods, once they meet the condition."""
     waiter = Waiter(timeout_s)
     while True:
-        known = kubectl.state().pods
-        if not (pods := [pod for pod in known.values() if name in {None, pod.name}]):
-            detail = f"{kubectl.release} has {len(known)} replicas, and no pod {name or 'at all'}"
-            raise CommandError(detail, ExitCode.NOT_FOUND)
+        pods = select_pods(kubectl, name)
         if (late := next((pod for pod in pods if not condition(pod)), None)) is None:
             return pods
         waiter.pause(kubectl.explain(late))
 
 
-def _find_genesis(kubectl: Kubectl, pods: Sequence[PodState], backup: str | None) -> str:
-    """Return the genesis that a volume already has. Only if all volumes are new, make one."""
+def _find_genesis(
+    kubectl: Kubectl, pods: Sequence[PodState], backup: str | None
+) -> tuple[str, int | None]:
+    """Return a volume's genesis, or make one. For a new ledger, also return its chain format."""
     members = []
     for pod in pods:
         if pod.container == NODE:
-            return kubectl.execute(pod.name, NODE, "cat", f"{_VOLUME}/node/{GENESIS_FILE}").stdout
+            file = f"{_VOLUME}/node/{GENESIS_FILE}"
+            return kubectl.execute(pod.name, NODE, "cat", file).stdout, None
         volume = kubectl.request(pod.name, Describe())
         if volume.genesis is not None:
-            return volume.genesis
+            return volume.genesis, None
         assert volume.member is not None
         members.append(volume.member)
-    genesis = kubectl.request(pods[0].name, MakeGenesis(members, backup)).genesis
-    assert genesis is not None
-    return genesis
+    made = kubectl.request(pods[0].name, MakeGenesis(members, backup))
+    assert made.genesis is not None
+    return made.genesis, made.max_chain_format if backup is None else None
 
 
 def _next_eviction(kubectl: Kubectl, token: str) -> PodState | str | None:
@@ -190,6 +218,8 @@ def _next_eviction(kubectl: Kubectl, token: str) -> PodState | str | None:
             return status
         _check_members(status, pods)
         leader = status["leader"]
+        if not outdated:
+            _check_recovery_key(kubectl, status)
     return min(outdated, key=lambda pod: pod.name == leader, default=None)
 
 
@@ -203,6 +233,19 @@ def _check_members(status: dict[str, Any], pods: Sequence[PodState]) -> None:
                 "the pod, as for a lost volume in docs/kubernetes.md, or reduce `replicas`",
                 ExitCode.REFUSED,
             )
+
+
+def _check_recovery_key(kubectl: Kubectl, status: dict[str, Any]) -> None:
+    """Raise CommandError if the chain has another recovery key than the chart's values."""
+    configured = kubectl.values().get("settings", {}).get("initial_recovery_key")
+    if (registered := status["recovery_key"]) and configured not in {None, registered}:
+        raise CommandError(
+            f"every pod is up to date, but `recoveryPublicKey` is {configured}, and a restore "
+            f"needs the registered key {registered}. To replace the registered key, run `bitnexus "
+            "cluster recovery-key FILE --replace` as in docs/kubernetes.md. To keep it, set "
+            "`recoveryPublicKey` to it",
+            ExitCode.CONFIG,
+        )
 
 
 def _strict_status(kubectl: Kubectl, pod: PodState, token: str) -> dict[str, Any] | str:

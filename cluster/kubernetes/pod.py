@@ -10,6 +10,7 @@ import shutil
 import ssl
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.cluster.cli.init import NewNode, init_node
-from bitnexus.cluster.kubernetes.messages import CLAIM_FILE
+from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, FORMAT_FILE, Claim
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.directory_sync import sync_directory
@@ -45,6 +46,8 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     hold: list[str]
     claim_check: bool
     settings: dict[str, Any]
+    has_default_format: bool = False
+    """True if `initial_chain_format` in `settings` is only the chart's default."""
 
     def command(self, arguments: str) -> str:
         """Return a `bitnexus kubernetes` command line for this release, for use in a message."""
@@ -56,9 +59,9 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
         return f"{pod}.{self.name}.{self.namespace}.svc:{HTTP_PORT}"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Pod:
-    """The pod in which this process runs."""
+    """The pod in which this process runs, as one check of the gate or one request sees it."""
 
     name: str
     uid: str
@@ -96,10 +99,27 @@ class Pod:
         """The directory that the container `node` runs."""
         return self.volume / "node"
 
+    @cached_property
+    def claim(self) -> Claim:
+        """The volume's claim, whose UID is "" without the claim check. Raises CommandError.
+
+        A pod that has passed the gate needs no API server when it restarts, because a claim cannot
+        be replaced while a pod uses it, and `bitnexus kubernetes hold` deletes such a pod.
+        """
+        if not self.release.claim_check:
+            return Claim("")
+        recorded = self._recorded_uids()
+        return Claim(recorded[0]) if recorded[1:] == [self.uid] else self._request_claim()
+
     @property
-    def is_held(self) -> bool:
+    def is_held_by_values(self) -> bool:
         """True if the chart's `hold` lists this pod."""
         return self.name in self.release.hold
+
+    @property
+    def is_held(self) -> bool:
+        """True if the chart's values or the claim hold this pod. Raises CommandError."""
+        return self.is_held_by_values or self.claim.hold is not None
 
     def may_be_reverted(self, directory: Path) -> bool:
         """Return whether this pod is held, and an earlier pod created the directory's key.
@@ -123,23 +143,18 @@ class Pod:
         finally:
             os.close(descriptor)
 
-    def current_claim(self) -> str:
-        """Return the claim's UID, or "" without the claim check. Raises CommandError.
-
-        A claim cannot change while a pod uses it, so a pod that restarts needs no API server.
-        """
-        if not self.release.claim_check:
-            return ""
-        recorded = self._recorded_uids()
-        return recorded[0] if recorded[1:] == [self.uid] else self._request_claim()
-
     def is_trusted(self, claim: str) -> bool:
         """Return whether the volume's key may run under this claim."""
         return not claim or self._recorded_uids()[:1] == [claim]
 
     def record_claim(self, claim: str) -> None:
         """Durably record that the volume belongs to this claim."""
-        if claim and self._recorded_uids() != [claim, self.uid]:
+        if not self.is_trusted(claim):
+            write_atomically(self.volume / CLAIM_FILE, f"{claim}\n")
+
+    def record_start(self) -> None:
+        """Durably record that this pod has passed the gate, after which it ignores a new hold."""
+        if (claim := self.claim.uid) and self._recorded_uids() != [claim, self.uid]:
             write_atomically(self.volume / CLAIM_FILE, f"{claim} {self.uid}\n")
 
     def create_node(self, target: Path, cluster: Introduction | None = None) -> None:
@@ -175,6 +190,8 @@ class Pod:
             "tls_certificate": str(self.config_dir / "tls.crt"),
             "tls_key": str(self.config_dir / "tls.key"),
         }
+        if self.release.has_default_format and (newest := self.config_dir / FORMAT_FILE).exists():
+            settings["initial_chain_format"] = int(newest.read_bytes())
         file, text = directory / NODE_FILE, _HEADER + dump_toml(settings)
         if (before := file.read_text(encoding="utf-8")) == text:
             return
@@ -199,7 +216,7 @@ class Pod:
         file = self.volume / CLAIM_FILE
         return file.read_text(encoding="ascii", errors="replace").split() if file.exists() else []
 
-    def _request_claim(self) -> str:
+    def _request_claim(self) -> Claim:
         claim = f"volume-{self.name}"
         path = f"/api/v1/namespaces/{self.release.namespace}/persistentvolumeclaims/{claim}"
         token = (self.api_dir / "token").read_text(encoding="ascii").strip()
@@ -215,7 +232,7 @@ class Pod:
                 server.request("GET", path, headers={"Authorization": f"Bearer {token}"})
                 response = server.getresponse()
                 if response.status == HTTPStatus.OK:
-                    return str(json.load(response)["metadata"]["uid"])
+                    return Claim.from_object(json.load(response))
                 cause = f"{response.status} {response.reason}"
         except (OSError, http.client.HTTPException) as error:
             cause = str(error)

@@ -15,7 +15,7 @@ import pytest
 
 from bitnexus.cluster.cli.init import Introduction
 from bitnexus.cluster.kubernetes import founding, gate, joining
-from bitnexus.cluster.kubernetes.messages import Join, MakeGenesis
+from bitnexus.cluster.kubernetes.messages import Claim, Join, MakeGenesis
 from bitnexus.cluster.kubernetes.pod import Pod
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.consensus.membership.members import Member, load_genesis
@@ -38,11 +38,14 @@ class World:
     def __init__(self, base, monkeypatch):
         self.base, self.volume, self.node = base, base / "volume", base / "volume/node"
         self.claim, self.steps_left, self.runs, self.former = 0, -1, {}, set()
+        self.hold = None
         env = {"POD_NAME": NAME, "POD_VOLUME_DIR": str(self.volume), "POD_API_DIR": ""}
         env["POD_NAMESPACE"] = "pay"
         monkeypatch.setattr(os, "environ", os.environ | env | {"POD_CONFIG_DIR": str(base)})
         monkeypatch.setattr(os, "fsync", self.step)
-        monkeypatch.setattr(Pod, "_request_claim", lambda _: f"claim-{self.claim}")
+        monkeypatch.setattr(
+            Pod, "_request_claim", lambda _: Claim(f"claim-{self.claim}", self.hold)
+        )
         monkeypatch.setattr(joining, "_urls_with_leader_first", lambda _: ["unused"])
         monkeypatch.setattr(joining, "introduce", self.introduce)
         monkeypatch.setattr(joining, "call", lambda _, work, **__: asyncio.run(work(self)))
@@ -80,7 +83,7 @@ class World:
         self.step()
 
     def new_claim(self, snapshot):
-        self.claim += 1
+        self.claim, self.hold = self.claim + 1, None
         self.new_pod(snapshot)
 
     def new_pod(self, snapshot):
@@ -91,9 +94,10 @@ class World:
             shutil.copytree(snapshot, self.volume, dirs_exist_ok=True)
 
     def join(self, *, adopts=False):
-        return joining.join(
-            Pod.load(), Join(token="", replaces=True, adopts=adopts, save_tail=None)
-        )
+        request = Join(token="", replaces=True, adopts=adopts, save_tail=None)
+        changed = joining.join(Pod.load(), request)
+        self.hold = None
+        return changed
 
     def start(self):
         """Run the node if the gate allows it. Otherwise return the gate's reason."""
@@ -120,7 +124,7 @@ def world(tmp_path, monkeypatch):
 
 
 def walk(world, seed):
-    """Crash at random writes, take and restore snapshots, and lose the volume."""
+    """Crash at random writes, take, restore and revert to snapshots, and lose the volume."""
     chance, snapshots = random.Random(seed), [None]
     for number in range(80):
         world.steps_left = chance.randrange(1, 30)
@@ -130,6 +134,9 @@ def walk(world, seed):
             snapshots.append(shutil.copytree(world.volume, world.base / f"snapshot-{number}"))
         if chance.random() < 0.2:
             world.new_claim(chance.choice(snapshots))
+        if chance.random() < 0.2:
+            world.hold = "held"
+            world.new_pod(chance.choice(snapshots[-3:]))
     world.steps_left = -1
     world.join()
     assert not world.join()
@@ -147,6 +154,21 @@ def test_walk_fails_without_the_claim_check(world):
     world.set_values(claim_check=False)
     with pytest.raises(AssertionError, match="an unsafe key"):
         walk(world, 0)
+
+
+def test_walk_fails_if_the_gate_ignores_the_hold(world, monkeypatch):
+    monkeypatch.setattr(Pod, "is_held", False)
+    with pytest.raises(AssertionError, match="an unsafe key"):
+        walk(world, 1)
+
+
+def test_waiting_pod_follows_its_claim_but_a_started_pod_needs_no_api_server(world, monkeypatch):
+    world.hold = "held"
+    assert ["the claim has a hold"] * 2 == [world.start()[:20] for _ in range(2)]
+    world.hold = None
+    assert world.start() is None
+    monkeypatch.delattr(Pod, "_request_claim")
+    assert world.start() is None
 
 
 def test_refused_adoption_removes_no_member_and_trust_cancels_the_join(world, monkeypatch):
@@ -226,6 +248,17 @@ def test_adoption_of_an_empty_volume_starts_no_join(world):
     with pytest.raises(CommandError, match="omit --adopt"):
         world.join(adopts=True)
     assert "the volume is empty" in world.start()
+
+
+def test_only_a_ledger_with_a_recorded_format_overrides_the_default_format(world):
+    def started_format(**values):
+        world.set_values(settings={"initial_chain_format": 2}, **values)
+        assert world.start() is None
+        return load_config(world.node).initial_chain_format
+
+    assert 2 == started_format(has_default_format=True)
+    (world.base / "initial-format").write_text("3")
+    assert [3, 2] == [started_format(has_default_format=True), started_format()]
 
 
 def test_gate_waits_for_a_running_recovery(world):

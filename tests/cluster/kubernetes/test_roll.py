@@ -14,7 +14,8 @@ from bitnexus.node.process.errors import CommandError
 class FakeKubectl:
     """Three outdated pods, of which `a` leads."""
 
-    def __init__(self, *, unready="", fails_again="", status_code=0):
+    def __init__(self, *, unready="", fails_again="", status_code=0, key="old"):
+        self._key = key
         self.evicted, self._fails_again, self._status_code = "", fails_again, status_code
         self._pods = {
             name: PodState(name=name, uid=name, has_gate=True, is_ready=name not in unready)
@@ -24,6 +25,9 @@ class FakeKubectl:
     def state(self):
         return ReleaseState("new", self._pods)
 
+    def values(self):
+        return {"settings": {"initial_recovery_key": self._key}}
+
     def evict(self, pod):
         self.evicted += pod.name
         is_ready = pod.name not in self._fails_again
@@ -32,7 +36,11 @@ class FakeKubectl:
 
     def execute(self, *command, stdin):
         assert (True, "secret") == ("--strict" in command, stdin)
-        status = {"leader": "a", "nodes": [{"name": name} for name in self._pods]}
+        status = {
+            "leader": "a",
+            "recovery_key": "old",
+            "nodes": [{"name": name} for name in self._pods],
+        }
         done = CompletedProcess(command, self._status_code, json.dumps(status), "")
         if done.returncode:
             raise KubectlError("exec", done)
@@ -55,9 +63,12 @@ def test_unready_pod_is_first_and_the_leader_is_last(unready, order):
         ({"unready": "c", "fails_again": "c"}, "c", 15),
         ({"status_code": 15}, "", 15),
         ({"status_code": 28}, "", 28),
+        ({"key": "new"}, "bca", 3),
     ],
 )
-def test_ready_pod_stays_unless_every_voter_is_ready(conditions, evicted, exit_code):
+def test_roll_stops_at_an_unready_voter_and_reports_an_ignored_recovery_key(
+    conditions, evicted, exit_code
+):
     kubectl = FakeKubectl(**conditions)
     with pytest.raises(CommandError) as raised:
         list(roll(kubectl, token="secret", timeout_s=0))
