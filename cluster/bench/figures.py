@@ -115,6 +115,7 @@ class Measure(StrEnum):
     SERVER_CPU_S = "CPU of all servers, s"
     START_MS = "start until a leader, ms"
     MIB = "MiB"
+    DISK_BYTES = "disk of a node, bytes each"
 
     @property
     def is_better_higher(self) -> bool:

@@ -79,14 +79,14 @@ async def measure(plan: Plan, *, report: Callable[[str], None]) -> Result:
         machine = describe_machine(directory)
         for limit in _LIMITS:
             part = _only(plan, {limit})
-            await _try(part, partial(measure_limits, directory, part, recorder, wrk), recorder)
+            await try_part(part, partial(measure_limits, directory, part, recorder, wrk), recorder)
         part = _only(plan, set().union(*_ON_THREE_NODES))
-        await _try(
+        await try_part(
             part, partial(_measure_three, directory / "three", part, recorder, wrk), recorder
         )
         for workloads in _ON_CLUSTERS_OF_THEIR_OWN:
             part = _only(plan, workloads)
-            await _try(part, partial(_measure_alone, directory, part, recorder, wrk), recorder)
+            await try_part(part, partial(_measure_alone, directory, part, recorder, wrk), recorder)
     return result_of(plan, machine, recorder)
 
 
@@ -114,7 +114,7 @@ def _only(plan: Plan, workloads: AbstractSet[Workload]) -> Plan:
     return replace(plan, workloads=plan.workloads & workloads)
 
 
-async def _try(part: Plan, work: Callable[[], Awaitable[None]], recorder: Recorder) -> None:
+async def try_part(part: Plan, work: Callable[[], Awaitable[None]], recorder: Recorder) -> None:
     """Run part of the plan. If it fails, record its unmeasured workloads as skipped."""
     if not part.workloads:
         return
@@ -138,7 +138,7 @@ async def _measure_three(directory: Path, plan: Plan, recorder: Recorder, wrk: W
     async with running(options_for(directory, nodes=3, python=plan.python)) as stage:
         for workloads in _ON_THREE_NODES:
             part = _only(plan, workloads)
-            await _try(part, partial(_measure_stage, stage, part, recorder, wrk), recorder)
+            await try_part(part, partial(_measure_stage, stage, part, recorder, wrk), recorder)
 
 
 async def _measure_stage(stage: Stage, plan: Plan, recorder: Recorder, wrk: Wrk | None) -> None:
@@ -160,7 +160,7 @@ async def _measure_alone(directory: Path, plan: Plan, recorder: Recorder, wrk: W
     if plan.wants(Workload.PAYMENTS_SPREAD):
         options = options_for(directory / "spread", nodes=3, python=plan.python, hosts=SPREAD_HOSTS)
         async with running(options) as stage:
-            await measure_secure_loads(stage, plan, recorder)
+            await measure_secure_loads({LEDGER: stage}, plan, recorder)
     await measure_failovers(directory, plan, recorder)
     await measure_catch_up(directory / "catch-up", plan, recorder)
     await measure_archive(directory / "archive", plan, recorder)

@@ -167,22 +167,13 @@ def _sizes_of(ledger: _Ledger) -> dict[str, float]:
         (own_memory_mib([main]), own_memory_mib(children))
         for main, *children in (stage.processes(name) for name in stage.urls)
     ]
-    disk_bytes_each = _disk_bytes(stage) / _NODES / ledger.loader.recorded
+    disk_bytes_each = stage.disk_bytes() / ledger.loader.recorded
     return {
         "disk_bytes_each": disk_bytes_each,
         "disk_ratio": disk_bytes_each / raw_bytes(),
         "node_mib": max(main for main, _ in memory),
         "index_mib": max(index for _, index in memory),
     }
-
-
-def _disk_bytes(stage: Stage) -> int:
-    """Return the allocated size of all nodes' LMDB files, excluding holes."""
-    return sum(
-        file.stat().st_blocks * 512
-        for directory in stage.cluster.data_dirs.values()
-        for file in directory.rglob("*.mdb")
-    )
 
 
 def _look_up(*asked: tuple[str, Loader]) -> list[dict[str, Timings]]:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+import math
+from contextlib import AsyncExitStack, asynccontextmanager
 from operator import sub
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,7 +15,6 @@ from urllib.parse import urlsplit
 from bitnexus.cluster.bench import payments
 from bitnexus.cluster.bench.figures import Measure, Workload
 from bitnexus.cluster.bench.payments import Application
-from bitnexus.cluster.bench.plan import LEDGER
 from bitnexus.cluster.bench.processes import cpu_s
 from bitnexus.cluster.bench.stage import BATCH
 from bitnexus.cluster.new.authority import Authority
@@ -25,9 +25,9 @@ from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.rights import Right
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Mapping, Sequence
 
-    from bitnexus.cluster.bench.plan import Plan, Recorder
+    from bitnexus.cluster.bench.plan import Plan, Recorder, Trial
     from bitnexus.cluster.bench.stage import Stage
 
 MIXES: Final = {
@@ -48,35 +48,93 @@ SECURE_LOADS: Final = MIXES | {
 }
 SPREAD_HOSTS: Final = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 """Workers spread only over nodes with different addresses, as on separate machines."""
+_SHORT_TURN_S: Final = 0.2
+_LONG_TURN_S: Final = 1.0
+_SHORT_TURNS: Final = {Workload.PAYMENTS_SEQUENTIAL, Workload.PAYMENTS_8, Workload.ONE_FEE_8}
+"""A short turn of another workload would contain too few calls of each client."""
 _START_TIMEOUT_S: Final = 60.0
 _RECORDS: Final = MIN_CHAIN_BYTES // 80
 """Makes the chain so large that the date indexes start before the first round."""
 
 
-async def measure_secure_loads(stage: Stage, plan: Plan, recorder: Recorder) -> None:
-    """Measure the plan's workloads of `SECURE_LOADS` with the nodes' own release of the client."""
+async def measure_secure_loads(stages: Mapping[str, Stage], plan: Plan, recorder: Recorder) -> None:
+    """Measure the plan's workloads of `SECURE_LOADS` with the nodes' own release of the client.
+
+    `stages` maps subjects to clusters. Several clusters alternate in short turns, so that changes
+    in the machine's speed affect them equally.
+    """
     if plan.workloads.isdisjoint(SECURE_LOADS):
         return
+    for subject, stage in stages.items():
+        recorder.report(f"{subject} has chain format {await _prepare(stage)}")
+    async with AsyncExitStack() as stack:
+        settings = {one: await stack.enter_async_context(secured(one)) for one in stages.values()}
+        await asyncio.gather(*(stage.drain_date_indexes() for stage in settings))
+        for workload in recorder.wanted(plan, SECURE_LOADS):
+            application = SECURE_LOADS[workload]
+            turn_s = _SHORT_TURN_S if workload in _SHORT_TURNS else _LONG_TURN_S
+            turns = math.ceil(plan.seconds / turn_s) if len(stages) > 1 else 1
+            rounds = [
+                await _measure_round(application, settings, [plan.seconds / turns] * turns)
+                for _ in range(plan.rounds)
+            ]
+            for subject, *trials in zip(stages, *rounds, strict=True):
+                recorder.add_median(subject, workload, trials, application.note)
+
+
+async def _prepare(stage: Stage) -> int:
+    """Open the accounts, and switch to the newest chain format of the nodes. Return that format."""
     await payments.open_accounts(stage)
+    async with LedgerClient(list(stage.urls.values())) as client:
+        chain_format = await client.upgrade_chain()
     await stage.fill(_RECORDS)
     await stage.rest()
-    python, *_ = stage.cluster.options.command(stage.cluster.options.data_dir)
-    async with secured(stage) as settings:
-        await stage.drain_date_indexes()
-        for workload in recorder.wanted(plan, SECURE_LOADS):
-            application, trials = SECURE_LOADS[workload], []
-            for _ in range(plan.rounds):
-                used_s, loops_s = cpu_s(stage.all_processes()), stage.loops_cpu_s()
-                timings = await application.run(python, payments.__file__, plan.seconds, *settings)
-                used_s = cpu_s(stage.all_processes()) - used_s
-                busiest_s = max(map(sub, stage.loops_cpu_s(), loops_s))
-                deferred_s = await stage.drain_date_indexes()
-                timings = timings.sustained(deferred_s, nodes=len(stage.urls))
-                trial = timings.measures(batch=application.batch, used_s=used_s + deferred_s)
-                if application.per_s:
-                    del trial[Measure.PER_S]  # the rate is given
-                trials.append(trial | loop_measures(busiest_s, application.batch * timings.count))
-            recorder.add_median(LEDGER, workload, trials, application.note)
+    return chain_format
+
+
+async def _measure_round(
+    application: Application, settings: Mapping[Stage, Sequence[str]], turns_s: Sequence[float]
+) -> list[Trial]:
+    """Give each cluster these turns. Its CPU time includes its work during the others' turns."""
+    turns: dict[Stage, list[payments.Turn]] = {stage: [] for stage in settings}
+    async with AsyncExitStack() as stack:
+        take_turn = {}
+        for stage, arguments in settings.items():
+            python, *_ = stage.cluster.options.command(stage.cluster.options.data_dir)
+            started = application.started(python, payments.__file__, *arguments)
+            take_turn[stage] = await stack.enter_async_context(started)
+        if application.batch > 1:  # indexing the warm-up would add to the CPU time and the disk
+            await asyncio.gather(*(stage.drain_date_indexes() for stage in settings))
+        before = {
+            stage: (cpu_s(stage.all_processes()), stage.loops_cpu_s(), stage.disk_bytes())
+            for stage in settings
+        }
+        for seconds in turns_s:
+            for stage in settings:
+                turns[stage].append(await take_turn[stage](seconds))
+        return await asyncio.gather(
+            *(_trial_of(application, stage, turns[stage], before[stage]) for stage in settings)
+        )
+
+
+async def _trial_of(
+    application: Application,
+    stage: Stage,
+    turns: Sequence[payments.Turn],
+    before: tuple[float, list[float], float],
+) -> Trial:
+    used_s, loops_s, disk_bytes = before
+    used_s = cpu_s(stage.all_processes()) - used_s
+    busiest_s = max(map(sub, stage.loops_cpu_s(), loops_s))
+    deferred_s = await stage.drain_date_indexes()
+    timings = payments.timings_of(turns).sustained(deferred_s, nodes=len(stage.urls))
+    trial = timings.measures(batch=application.batch, used_s=used_s + deferred_s)
+    made = application.batch * timings.count
+    if application.per_s:
+        del trial[Measure.PER_S]  # the rate is given
+    if application.batch > 1:  # the other workloads write too little to measure
+        trial[Measure.DISK_BYTES] = (stage.disk_bytes() - disk_bytes) / made
+    return trial | loop_measures(busiest_s, made)
 
 
 def loop_measures(busiest_s: float, payments_made: int) -> dict[Measure, float]:
@@ -108,7 +166,7 @@ async def secured(stage: Stage) -> AsyncIterator[tuple[str, str, str]]:
         ca_file, key_pair = write_certificates(Path(name), *hosts)
         access = Path(name) / "access.toml"
         rights = frozenset({Right.PAY, Right.READ})
-        token = add_client(access, "service", rights, [f"{payments.SCOPE}*"])
+        token = add_client(access, "payments", rights, [f"{payments.SCOPE}*"])
         settings = {"access_file": access, "tls_certificate": key_pair}
         added = "".join(f"{key} = {json.dumps(str(path))}\n" for key, path in settings.items())
         try:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import shutil
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -86,6 +87,9 @@ def make_parser() -> argparse.ArgumentParser:
 
 def main() -> int:
     arguments = make_parser().parse_args()
+    if arguments.baseline and not shutil.which(arguments.baseline):
+        _say(f"tools.bench: --baseline {arguments.baseline} is not an executable file")
+        return 1
     if arguments.transfers:
         arguments.only = arguments.only or [LEDGER, DoubleEntry.name]
         arguments.workload = arguments.workload or TRANSFERS

@@ -16,8 +16,6 @@ from bitnexus.cluster.bench.figures import BenchError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from bitnexus.cluster.bench.timings import Timings
-
 _SCHEMA: Final = Path(__file__).with_suffix(".sql")
 OPTIONS: Final = "-c search_path=payments"
 _Result = TypeVar("_Result")
@@ -67,7 +65,7 @@ class SqlPayments(Generic[_Result]):
         return self._call(sql, f"{order.id}:refund", order.id, cents)
 
 
-async def _run_tasks(application: payments.Application, seconds: float, dsn: str) -> Timings:
+async def _run_tasks(application: payments.Application, dsn: str) -> None:
     async def call(cursor: psycopg.AsyncCursor, sql: LiteralString, *values: object) -> None:
         await cursor.execute(sql, values)
         _check(await cursor.fetchone(), values[0])
@@ -80,7 +78,7 @@ async def _run_tasks(application: payments.Application, seconds: float, dsn: str
             )
             await opened.enter_async_context(connection)
             ledgers.append(SqlPayments(partial(call, connection.cursor())))
-        return await payments.run_mix(ledgers, seconds, application.fee_accounts)
+        await payments.run_mix(ledgers, application.fee_accounts)
 
 
 def _worker_calls(application: payments.Application, dsn: str, number: int) -> Iterator[None]:

@@ -2,7 +2,8 @@
 
 The machine's speed drifts, so the subjects alternate and each figure is the median of the rounds.
 Each subject starts with fresh servers and runs alone. Workloads that are measured only once run
-first.
+first. For the payment workloads, a baseline release instead runs alongside this release, and the
+two clusters alternate in short turns.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -19,10 +21,12 @@ import psycopg
 
 from bitnexus.cluster.bench.commands import COMMANDS
 from bitnexus.cluster.bench.figures import BenchError, Result, Workload
-from bitnexus.cluster.bench.plan import Recorder, merge
+from bitnexus.cluster.bench.plan import LEDGER, Recorder, merge
 from bitnexus.cluster.bench.ratios import AS_PLAIN, AT_THE_PORT
 from bitnexus.cluster.bench.run import measure as measure_ledger
-from bitnexus.cluster.bench.secure_loads import SECURE_LOADS
+from bitnexus.cluster.bench.run import result_of, try_part
+from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, measure_secure_loads
+from bitnexus.cluster.bench.stage import options_for, running
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.etcd import Etcd
 from tools.bench.store import measure
@@ -70,6 +74,8 @@ TRANSFERS: Final = frozenset(
 )
 """The workloads that `--transfers` selects."""
 BASELINE: Final = "baseline release"
+PAIRED: Final = frozenset(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD}
+"""The workloads that alternate with a baseline in short turns. Spreading needs a steady load."""
 IN_TURNS: Final = ON_BASELINE | TRANSFERS - COMMANDS
 """The ledger's workloads that run in every round. Its other workloads run once."""
 STEP_TIMEOUT_S: Final = 900.0
@@ -97,15 +103,21 @@ async def run_all(
     for peer in peers:
         if peer not in present:
             recorder.skip(peer.name, peer.install)
+    paired = replace(plan, workloads=ours & PAIRED if baseline else frozenset(), rounds=1)
+    ours -= paired.workloads
     for number in range(1, plan.rounds + 1):
         recorder.report = _numbered(report, f"round {number} of {plan.rounds}")
+        pair = Recorder(recorder.report)
+        await try_part(paired, partial(_measure_pair, baseline, paired, pair), pair)
+        results = [result_of(paired, base.machine, pair)]
         if ours & IN_TURNS:
             turn = replace(plan, workloads=ours & IN_TURNS, rounds=1)
-            measured = await measure_ledger(turn, report=recorder.report)
+            results.append(await measure_ledger(turn, report=recorder.report))
+            await _measure_baseline(baseline, replace(turn, workloads=ours & ON_BASELINE), recorder)
+        for measured in results:
             recorder.subjects += measured.subjects
             recorder.figures += measured.figures
             recorder.skipped += measured.skipped
-            await _measure_baseline(baseline, replace(turn, workloads=ours & ON_BASELINE), recorder)
         for peer in tuple(present):
             if not await take_turn(peer, plan, recorder, is_last=number == plan.rounds):
                 present.remove(peer)
@@ -115,6 +127,15 @@ async def run_all(
         figures=tuple(merge(recorder.figures)),
         skipped=tuple(dict.fromkeys(recorder.skipped)),
     )
+
+
+async def _measure_pair(python: Path | None, plan: Plan, recorder: Recorder) -> None:
+    with tempfile.TemporaryDirectory(prefix="bitnexus-bench-") as name:
+        async with (
+            running(options_for(Path(name, "current"), nodes=3)) as ours,
+            running(options_for(Path(name, "baseline"), nodes=3, python=str(python))) as theirs,
+        ):
+            await measure_secure_loads({LEDGER: ours, BASELINE: theirs}, plan, recorder)
 
 
 async def _measure_baseline(python: Path | None, plan: Plan, recorder: Recorder) -> None:

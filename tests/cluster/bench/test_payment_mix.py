@@ -1,12 +1,14 @@
 """The variants of the payment mix: one fee account, and arrivals at a fixed rate."""
 
-from itertools import islice, repeat
-from threading import Barrier
+import sys
+from itertools import islice
 from unittest.mock import Mock
 
 import pytest
 
 from bitnexus.cluster.bench import payments
+from bitnexus.cluster.bench.figures import BenchError
+from bitnexus.cluster.bench.timings import Timings
 
 
 class Clock:
@@ -39,19 +41,34 @@ def test_a_slow_call_counts_toward_the_latency_of_later_arrivals(clock):
 
 
 @pytest.mark.usefixtures("clock")
-def test_the_workers_share_the_rate():
-    application = payments.Application(processes=4, per_s=200)
-    done = [payments._work(repeat, Barrier(1), application, 10, number) for number in range(4)]
-    assert pytest.approx(2_000, rel=0.1) == sum(len(latencies_s) for *_, latencies_s in done)
+def test_the_workers_share_the_rate_in_each_turn():
+    application, calls, pipe = payments.Application(processes=4, per_s=200), Mock(), Mock()
+    for number in range(4):
+        pipe.recv.side_effect = [5, 5, 0]
+        payments._work(pipe, calls, application, number)
+    assert pytest.approx(2_000, rel=0.1) == calls.call_count
 
 
-def calls_of_which_the_second_worker_fails(number):
-    if number:
-        raise ConnectionError("the cause")
-    return repeat(None)
+SCRIPT = """
+import itertools
+from bitnexus.cluster.bench import payments
+
+def calls_of(application, limit, number):
+    yield from itertools.repeat(None, int(limit) if number else 10**12)
+    raise ConnectionError("the cause")
+
+payments.main(None, calls_of)
+"""
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_failure_during_the_warm_up_is_reported_with_its_cause():
-    with pytest.raises(ConnectionError, match="the cause"):
-        payments._run_workers(payments.Application(2), 0.1, calls_of_which_the_second_worker_fails)
+@pytest.mark.asyncio
+@pytest.mark.parametrize("calls", [0, payments.CYCLE], ids=["warm-up", "turn"])
+async def test_the_failure_of_a_worker_is_reported_with_its_cause(tmp_path, calls):
+    (script := tmp_path / "script.py").write_text(SCRIPT)
+    with pytest.raises(BenchError, match="ConnectionError: the cause"):
+        await payments.Application(2).run(sys.executable, str(script), 0.01, str(calls))
+
+
+def test_turns_are_pooled_without_their_pauses():
+    timings = payments.timings_of([payments.Turn(1, [0.5, 0.5]), payments.Turn(4, [1, 1, 2])])
+    assert Timings(count=5, per_s=1, p50_ms=1_000, p99_ms=2_000) == timings

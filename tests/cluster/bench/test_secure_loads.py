@@ -16,7 +16,7 @@ async def test_tasks_workers_and_batches_are_measured_and_plain_http_returns(tmp
     recorder = Recorder(lambda _line: None)
     async with running(options_for(tmp_path, nodes=1)) as stage:
         plan = Plan(seconds=0.2, rounds=1, workloads=frozenset(workloads))
-        await measure_secure_loads(stage, plan, recorder)
+        await measure_secure_loads({"one": stage}, plan, recorder)
         assert await stage.is_ready("node1")
         assert 1 == sum(runs_module(pid, "date_process") for pid in stage.all_processes())
     rates = {one.workload: one.value for one in recorder.figures if one.measure is Measure.PER_S}

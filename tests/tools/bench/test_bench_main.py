@@ -73,10 +73,16 @@ def test_the_result_is_shown_kept_and_drawn(monkeypatch, capsys, tmp_path):
 
 
 def test_transfers_are_compared_with_sql_plain_records_and_a_baseline(monkeypatch):
-    _, measuring = run(monkeypatch, RESULT, "--transfers", "--baseline", "old/python")
+    _, measuring = run(monkeypatch, RESULT, "--transfers", "--baseline", sys.executable)
     assert [[LEDGER, "SQL double entry"]] == measuring.names
     assert {Workload.TRANSFER_HOT, Workload.SINGLE_64} < measuring.plans[0].workloads
-    assert "old/python" == str(measuring.baseline)
+    assert sys.executable == str(measuring.baseline)
+
+
+def test_a_missing_baseline_is_refused_before_any_measurement(monkeypatch, capsys):
+    status, measuring = run(monkeypatch, RESULT, "--baseline", "missing/python")
+    assert (1, []) == (status, measuring.plans)
+    assert "missing/python is not an executable file" in capsys.readouterr().err
 
 
 def test_workloads_are_chosen_by_their_names(monkeypatch):

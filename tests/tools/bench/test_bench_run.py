@@ -1,7 +1,10 @@
 """A benchmark run skips a missing store, reports a failing store, and measures the others."""
 
 import os
+import sys
+from contextlib import asynccontextmanager
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -16,8 +19,10 @@ from bitnexus.cluster.bench.figures import (
     Subject,
     Workload,
 )
-from bitnexus.cluster.bench.plan import QUICK
+from bitnexus.cluster.bench.payments import Application
+from bitnexus.cluster.bench.plan import LEDGER, QUICK
 from bitnexus.cluster.bench.timings import Timings
+from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from tools.bench import run
 from tools.bench.run import merge, run_all
 from tools.bench.store import Store, measure
@@ -116,6 +121,34 @@ async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
     compared = {Workload.SINGLE_64, Workload.PORT_64, Workload.BATCHED, Workload.PORT_READY}
     assert [True] * 3 == [compared <= workloads for workloads in rounds]
     assert frozenset(Workload) - rounds[0] == once
+
+
+@pytest.mark.cluster
+@pytest.mark.asyncio
+@pytest.mark.thorough
+async def test_a_baseline_alternates_with_the_ledger_in_short_turns(monkeypatch):
+    start, turns, lines = Application.started, [], []
+
+    @asynccontextmanager
+    async def started(application, python, script, urls, *settings):
+        async with start(application, python, script, urls, *settings) as take_turn:
+            yield lambda seconds: turns.append((urls, seconds)) or take_turn(seconds)
+
+    monkeypatch.setattr(Application, "started", started)
+    workloads = frozenset({Workload.PAYMENTS_SEQUENTIAL, Workload.PAYMENTS_BATCHED})
+    plan = replace(QUICK, workloads=workloads)
+    result = await run_all(
+        plan, [], with_ledger=True, report=lines.append, baseline=Path(sys.executable)
+    )
+
+    assert () == result.skipped
+    clusters = {urls: None for urls, _ in turns}
+    assert 2 == len(clusters)
+    assert [(urls, seconds) for seconds in [0.2] * 5 + [1] for urls in clusters] == turns
+    assert f"round 1 of 1: {LEDGER} has chain format {MAX_CHAIN_FORMAT}" in lines
+    disk = {one.subject: one.value for one in result.figures if one.measure is Measure.DISK_BYTES}
+    assert {LEDGER, run.BASELINE} == disk.keys()
+    assert min(disk.values()) > 100
 
 
 @pytest.mark.asyncio
