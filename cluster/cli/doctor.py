@@ -45,8 +45,10 @@ from bitnexus.node.keys.identity import IdentityError, is_unused
 from bitnexus.node.peers.disk_ids import saved_refusal
 from bitnexus.node.peers.http_place import is_unspecified
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import Cluster, Problem
+from bitnexus.node.protocol.token_types import TOKENS_PATH, ApiToken, TokenPage
 from bitnexus.node.recovery.bootstrap import load_bootstrap, lost_chain
 from bitnexus.node.runtime.monitors.certificate_alarm import (
     DAY_S,
@@ -74,6 +76,7 @@ PROBES: Final = 11
 SLOW_SYNC_US: Final = 20_000
 ENOUGH_FILES: Final = 4_096
 EXPIRY_WARNING_S: Final = 14 * DAY_S
+_SHOWN_TOKENS: Final = 10
 _GIB: Final = 1 << 30
 _MICROS_PER_MILLI: Final = 1_000
 _FILTER_BYTES_PER_GIB: Final = 300_000_000
@@ -277,6 +280,36 @@ def _tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
             yield CheckResult("tokens", Severity.ADVICE, text)
 
 
+def _chain_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> Iterator[CheckResult]:
+    """Summarize the chain's tokens that need attention, if the caller may list them."""
+    issued: list[ApiToken] = []
+    after: str | None = "chain-0"
+    with suppress(NoResponseError):
+        while after is not None and config.access_file is not None:
+            path = f"{TOKENS_PATH}?consistency=local&after={after}"
+            status, body = get(config, path, token=token, timeout_s=timeout_s)
+            if status != HTTPStatus.OK:
+                break
+            page = msgspec.json.decode(body, type=TokenPage)
+            issued += [one for one in page.tokens if one.status == "valid"]
+            after = page.next
+    soon = time_text(int((time.time() + EXPIRY_WARNING_S) * 1_000_000))
+    paying = [one for one in issued if one.users and {Right.PAY, Right.TRANSFER} & {*one.may}]
+    groups = {
+        "expire within 14 days": [one for one in issued if one.expires and one.expires <= soon],
+        "are scoped but have `transfer` instead of `pay`": [
+            one for one in paying if Right.TRANSFER in one.may
+        ],
+        "are scoped but have no booking days": [one for one in paying if one.booking_days is None],
+    }
+    for problem, found in groups.items():
+        if found:
+            names = ", ".join(str(one.name) for one in found[:_SHOWN_TOKENS])
+            more = f" and {len(found) - _SHOWN_TOKENS:,} more" * (len(found) > _SHOWN_TOKENS)
+            text = f"these tokens {problem}: {names}{more}. Issue replacements, and revoke them"
+            yield CheckResult("tokens", Severity.ADVICE, text)
+
+
 def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list[CheckResult]:
     """Query the node, and check its ports if it does not respond."""
     token = environment_token()
@@ -310,6 +343,7 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
                 *_chain(cluster),
                 *_settings(cluster),
                 *_address(config, cluster),
+                *_chain_tokens(config, token, timeout_s),
             ]
         other = f"the node {cluster.node}"
     text = f"HTTP port {config.http_port} is used by {other}: set another http_port in {NODE_FILE}"

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import time
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -13,10 +11,24 @@ import typer
 from bitnexus.cluster.cli.access_copy import expand_targets
 from bitnexus.cluster.cli.access_merge import Distribution, client_document
 from bitnexus.cluster.cli.files import CLIENT_KEY_VARIABLE, naming, write_new
-from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE, JsonOption
-from bitnexus.cluster.cli.output import print_result, print_table, warn, write_json
+from bitnexus.cluster.cli.live_tokens import issue, list_live, revoke
+from bitnexus.cluster.cli.node_options import (
+    TOKEN_VARIABLE,
+    ClientOptions,
+    JsonOption,
+    with_options,
+)
+from bitnexus.cluster.cli.output import print_note, print_result, print_table, warn, write_json
+from bitnexus.cluster.cli.token_options import (
+    AnyIdOption,
+    BookingDaysOption,
+    ExpiresOption,
+    MayOption,
+    UserOption,
+    parse_expiry,
+    scope_text,
+)
 from bitnexus.node.keys.access import (
-    MAX_BOOKING_DAYS,
     NoClientError,
     add_client,
     format_time,
@@ -27,10 +39,16 @@ from bitnexus.node.keys.access import (
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.client_keys import key_text
 from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.system.files.text import read_text
 
 token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
 
+_DEFAULT_FILE: Final = Path("access.toml")
+_ONLY_FILES: Final = (
+    "This command changes only files. In chain format 4, `bitnexus token revoke {}` revokes a "
+    "token permanently."
+)
 _COPY_AGAIN: Final = "token copy"
 
 ClientArgument = Annotated[str, typer.Argument(metavar="CLIENT", help="The client's name.")]
@@ -45,68 +63,36 @@ CopyToOption = Annotated[
         show_default=False,
     ),
 ]
-AnyIdOption = Annotated[
-    bool,
-    typer.Option(
-        "--any-id",
-        help="With --user: accept derived ids without an idempotency key, as version 0.2 "
-        "importers send them. The token can then probe and claim other users' transaction ids.",
-    ),
-]
-ExpiresOption = Annotated[
-    str | None,
-    typer.Option(
-        metavar="WHEN",
-        help="When the token stops working: 90d, 12h, 2027-03-01 (00:00 UTC) or an RFC 3339 "
-        "time. (default: never)",
-        show_default=False,
-    ),
-]
-BookingDaysOption = Annotated[
-    int | None,
-    typer.Option(
-        metavar="DAYS",
-        min=0,
-        max=MAX_BOOKING_DAYS,
-        help="Allow only booking dates within this many days of today in UTC. 1 covers today in "
-        "every time zone. (default: any date)",
-        show_default=False,
-    ),
-]
 client_key_app = typer.Typer(no_args_is_help=True, help="Manage keys for the ZeroMQ client port.")
+
+
+token_app.command()(issue)
+token_app.command()(revoke)
 
 
 @token_app.command()
 def new(
     name: ClientArgument,
     *,
-    may: Annotated[list[Right], typer.Option(help="A right to grant. May be repeated.")],
-    user: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="ID",
-            help="Scope the token to this account or user id, or to a prefix that ends with *. "
-            "May be repeated. (default: no restriction)",
-            show_default=False,
-        ),
-    ] = None,
+    may: MayOption,
+    user: UserOption = None,
     any_id: AnyIdOption = False,
     expires: ExpiresOption = None,
     booking_days: BookingDaysOption = None,
     file: Annotated[
         Path, typer.Option(help="The access file of the nodes. Created if missing.")
-    ] = Path("access.toml"),
+    ] = _DEFAULT_FILE,
     copy_to: CopyToOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Create a token, print it once, and add the client to the access file.
 
-    The right pay moves money, and the right manage opens and changes accounts. Together they can
-    create money. See docs/access.md for all rights.
+    Use this for the first administrator, in emergencies and before chain format 4. Otherwise use
+    `token issue`. See docs/access.md for the rights.
 
-    Example: `bitnexus token new shop --may read --may pay --user shop --booking-days 1`
+    Example: `bitnexus token new ops --may read --may administer --expires 12h`
     """
-    end = None if expires is None else _parse_expiry(expires)
+    end = None if expires is None else parse_expiry(expires)
     targets = _targets(file, copy_to)
     rights = frozenset(may)
     with naming(file, code=ExitCode.CONFIG):
@@ -137,8 +123,30 @@ def new(
 
 
 @token_app.command("list")
-def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption = False) -> None:
-    """List the clients in the access file, with their rights, users and expiry."""
+@with_options()
+def list_clients(
+    *,
+    live: Annotated[
+        bool,
+        typer.Option("--live", help="List the tokens of a running cluster, and who issued them."),
+    ] = False,
+    includes_ended: Annotated[
+        bool, typer.Option("--all", help="With --live: include expired and revoked tokens.")
+    ] = False,
+    local: Annotated[
+        bool, typer.Option("--local", help="With --live: needs no leader, but may be stale.")
+    ] = False,
+    file: FileOption = _DEFAULT_FILE,
+    nodes: ClientOptions,
+) -> None:
+    """List the clients in the access file or in a running cluster, with their rights and limits."""
+    if live:
+        if file != _DEFAULT_FILE:
+            raise CommandError("--live reads no file: omit --file", ExitCode.USAGE)
+        list_live(nodes, includes_ended=includes_ended, is_local=local)
+        return
+    if includes_ended or local or nodes.node:
+        raise CommandError("--all, --local and --node require --live", ExitCode.USAGE)
     with naming(file, code=ExitCode.CONFIG):
         clients = load_clients(file)
         revoked = revocations(read_text(file) if file.is_file() else "")  # a pipe is read once
@@ -153,25 +161,22 @@ def list_clients(*, file: FileOption = Path("access.toml"), as_json: JsonOption 
         users = None if client.users is None else client.users.patterns
         expires = None if client.expires is None else format_time(client.expires)
         documents.append(client_document(client))
-        scope = "all" if users is None else ", ".join(map(repr, users))
-        if client.strict_ids:
-            scope += " (strict ids)"
-        if client.booking_days is not None:
-            scope += f" (booking days: {client.booking_days})"
+        scope = scope_text(users, client.booking_days, strict_ids=client.strict_ids)
         if client.is_expired(time.time()):
             expires = f"{expires} (expired)"
         rows.append((client.name, ", ".join(may), scope, expires or "never"))
-    if as_json:
+    if nodes.as_json:
         write_json({"clients": documents})
     else:
         print_table(("client", "may", "users", "expires"), rows)
+        print_note("this is only the access file. Pass --live for the tokens of a running cluster")
 
 
 @token_app.command()
 def remove(
     name: ClientArgument,
     *,
-    file: FileOption = Path("access.toml"),
+    file: FileOption = _DEFAULT_FILE,
     copy_to: CopyToOption = None,
     if_needed: Annotated[
         bool,
@@ -183,7 +188,7 @@ def remove(
     ] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove a client from the access file. Its token is revoked once every node has the file.
+    """Remove a client from the access file. This changes only files, unlike `token revoke`.
 
     --copy-to removes the client from each target, and changes no other client there.
     """
@@ -195,7 +200,8 @@ def remove(
     except NoClientError as error:
         if not if_needed:
             advice = f". A node may still accept the token: run `bitnexus {retry}` with --copy-to"
-            raise CommandError(f"{error}{advice if targets else ''}", ExitCode.NOT_FOUND) from error
+            detail = f"{error}{advice if targets else ''}. {_ONLY_FILES.format(name)}"
+            raise CommandError(detail, ExitCode.NOT_FOUND) from error
     line = f"{file} has no client {name}." if digest is None else f"Removed {name} from {file}."
     if digest is not None and not targets:
         line += " Copy the file to every node to revoke the token."
@@ -204,14 +210,15 @@ def remove(
     document: dict[str, object] = {"client": name}
     if if_needed:
         document["changed"] = digest is not None or any(nodes.changes.values())
-    _report(file, nodes, document, [line], retry=retry, as_json=as_json)
+    advice = _ONLY_FILES.format(name if digest is None else f"{DIGEST_PREFIX}{digest.hex()}")
+    _report(file, nodes, document, [line, advice], retry=retry, as_json=as_json)
 
 
 @token_app.command()
 def copy(
     *,
     copy_to: CopyToOption,
-    file: FileOption = Path("access.toml"),
+    file: FileOption = _DEFAULT_FILE,
     reinstate: Annotated[
         list[str] | None,
         typer.Option(
@@ -231,28 +238,6 @@ def copy(
     nodes.copy(may_drop=True, reinstate=reinstate or ())
     retry = " --reinstate ".join([_COPY_AGAIN, *(reinstate or ())])
     _report(file, nodes, {}, [], retry=retry, as_json=as_json)
-
-
-def _parse_expiry(text: str) -> datetime:
-    """Parse the value of --expires. Raises CommandError if it is invalid or in the past."""
-    now = datetime.now(UTC)
-    try:
-        if duration := re.fullmatch(r"([0-9]+)([dh])", text):
-            end = now + timedelta(hours=int(duration[1]) * (24 if duration[2] == "d" else 1))
-        else:
-            is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", text)
-            end = datetime.fromisoformat(f"{text}T00:00Z" if is_date else text)
-        if end.tzinfo is not None:
-            if end.astimezone(UTC) <= now:
-                raise CommandError(f"--expires: {text!r} is in the past.", ExitCode.USAGE)
-            return end
-    except (ValueError, OverflowError):
-        pass
-    detail = (
-        f"--expires: {text!r} is not a valid duration or time. "
-        "Use a form such as 90d, 12h, 2027-03-01 or 2027-03-01T12:00:00Z."
-    )
-    raise CommandError(detail, ExitCode.USAGE)
 
 
 def _targets(file: Path, copy_to: list[str] | None) -> list[str]:

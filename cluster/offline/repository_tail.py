@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from bitnexus.cluster.offline.tail import Fork, Span
+from bitnexus.node.keys.chain_tokens import records_in
 from bitnexus.node.recovery.repository.divergence import first_difference
 from bitnexus.node.recovery.repository.errors import (
     DamagedRepositoryError,
@@ -83,12 +84,14 @@ class RepositoryTail:
     def span_from(self, first: int) -> Span:
         """Count the readable blocks from index `first` on."""
         blocks = transactions = 0
+        tokens = []
         for start in self._listing.starts_from(first):
             with suppress(DamagedRepositoryError):
                 for block in self._repository.blocks([start], expected=start):
                     if block.index >= first:
                         blocks, transactions = blocks + 1, transactions + len(block.transactions)
-        return Span(blocks, transactions)
+                        tokens += records_in(block)
+        return Span(blocks, transactions, tokens)
 
     def _is_readable(self, start: int) -> bool:
         try:

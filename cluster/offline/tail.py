@@ -7,7 +7,7 @@ copy has been compared and every other check has passed.
 from __future__ import annotations
 
 from array import array
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import IO, TYPE_CHECKING, Final
 
@@ -15,10 +15,11 @@ from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.consensus.block import HASH_BYTES, decode_block
 from bitnexus.consensus.membership.changes import change_kind, is_roster_change
 from bitnexus.consensus.ready import HardState
+from bitnexus.node.keys.chain_tokens import TokenRecord, records_in
 from bitnexus.storage.chain.sealers import is_signed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from bitnexus.cluster.offline.chain_auditor import ChainAuditor
     from bitnexus.consensus.block import Block
@@ -34,6 +35,8 @@ class Span:
 
     blocks: int = 0
     transactions: int = 0
+    tokens: Sequence[TokenRecord] = field(default=(), compare=False, repr=False)
+    """The token records among the transactions. Only a repository's span lists them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,8 @@ class Tail:
         """`audit` returns an auditor at the chain's end. It is called for the first new block."""
         self.cluster_id = chain.cluster_id
         self.first_index = chain.last_index + 1
+        self.tokens: list[TokenRecord] = []
+        """The token records of the tail."""
         self._chain = chain
         self._spool = spool
         self._audit = audit
@@ -103,6 +108,7 @@ class Tail:
         self._spool.write(len(raw).to_bytes(_LENGTH_BYTES) + raw)
         self._hashes += block.hash
         self._counts.append(len(block.transactions))
+        self.tokens += records_in(block)
         self._last = [block]
         if is_roster_change(block):
             self._changes.append(self._last.pop())

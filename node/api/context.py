@@ -21,6 +21,7 @@ from bitnexus.node.system.limits.step_limiter import StepLimiter
 if TYPE_CHECKING:
     from bitnexus.node.api.events import EventFeed
     from bitnexus.node.api.explorer import Explorer
+    from bitnexus.node.api.valid_tokens import ValidTokens
     from bitnexus.node.protocol.access_file import AccessFile
     from bitnexus.node.runtime.node import Node
 
@@ -37,6 +38,8 @@ class ApiContext:
     events: EventFeed
     more_metrics: Callable[[], Mapping[str, int]] = dict
     access_file: Callable[[], AccessFile | None] = lambda: None
+    tokens: ValidTokens | None = None
+    """The tokens that the server accepts, or None if it has no access file."""
     counts: Counter[int] = field(default_factory=Counter)
     """The number of responses by status code."""
     bodies: BodyDecodeLimiter = field(default_factory=BodyDecodeLimiter)

@@ -15,7 +15,12 @@ from msgspec.structs import asdict
 
 from bitnexus.consensus.accounts.operations import FollowUp, LockPeriod
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
-from bitnexus.consensus.transaction import MAX_KIND_BYTES, MAX_USER_ID_BYTES
+from bitnexus.consensus.transaction import (
+    CLUSTER_USER_ID,
+    MAX_KIND_BYTES,
+    MAX_USER_ID_BYTES,
+    TOKEN_KIND,
+)
 from bitnexus.node.api.problems import ProblemError, ProblemKind, fault_error, make_problem
 from bitnexus.node.api.query import TextParam
 from bitnexus.node.api.reply import encode_json
@@ -46,6 +51,8 @@ FILTER_PARAMETERS: Final = (
 EVENT_END: Final = b"]}\n\n"
 """The bytes that close the last list, the JSON object and the event."""
 _DECISION_LISTS: Final = ("transfers", "accounts", "locks")
+_TOKEN_RECORD: Final = (CLUSTER_USER_ID, TOKEN_KIND)
+"""Only a stream with the prefix `cluster` gets these records, which are no application's data."""
 _MAX_SEARCHES: Final = 64
 """A block's bytes are not searched for the patterns of a larger scope."""
 
@@ -98,6 +105,7 @@ class TransactionFilter:
                 row.user_id.startswith(prefixes)
                 and (not kinds or row.kind in kinds)
                 and (scope is None or row.user_id in scope)
+                and (CLUSTER_USER_ID in prefixes or (row.user_id, row.kind) != _TOKEN_RECORD)
             ):
                 yield separator + (row.data if scope is None else row.scoped_data)
                 separator = b","

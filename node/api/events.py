@@ -58,7 +58,7 @@ from bitnexus.node.system.limits.connection_limits import ConnectionLimit
 from bitnexus.node.system.limits.step_limiter import StepLimiter
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     import msgspec
 
@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from bitnexus.node.api.query import Parameter
     from bitnexus.node.api.reply import Write
     from bitnexus.node.api.request import ApiRequest
+    from bitnexus.node.keys.access import ApiClient
     from bitnexus.node.protocol.shapes import Problem
     from bitnexus.node.runtime.node import Node
     from bitnexus.node.system.limits.fair_scheduling import FairScheduler
@@ -167,9 +168,9 @@ class Stream:
         view: _View,
         *,
         opened_in_round: int,
-        abort: Callable[[], None],
+        request: ApiRequest,
     ) -> None:
-        """`abort` closes the connection immediately and discards unsent data."""
+        self.client, self.digest = request.client, request.digest
         self.next = position.first
         self.unverified: StreamPosition | None = position
         """The start position, kept until it is verified against the chain."""
@@ -177,7 +178,8 @@ class Stream:
         self.opened_in_round = opened_in_round
         self.keep_alive = _HEARTBEAT
         """The keep-alive: an SSE comment, or a progress event if the filter skipped a block."""
-        self.abort = abort
+        self.abort = request.abort
+        """Closes the connection immediately and discards unsent data."""
         self.wakeup = asyncio.Event()
         self.is_sending = False
         """True while a write is waiting for the client to read."""
@@ -257,21 +259,14 @@ class EventFeed:
                 is_current = True
         await position.verify(self._node, is_current=is_current)
 
-    def open(
-        self,
-        position: StreamPosition,
-        *,
-        view: _View,
-        source: str,
-        abort: Callable[[], None],
-    ) -> Stream:
+    def open(self, position: StreamPosition, *, view: _View, request: ApiRequest) -> Stream:
         """Open a stream. The caller must `close` it.
 
-        Raises ProblemError if the node is stopping, or if the stream limit is reached and `source`
-        already has its share.
+        Raises ProblemError if the node is stopping, or if the stream limit is reached and the
+        request's source already has its share.
         """
-        stream = Stream(position, view, opened_in_round=self._round, abort=abort)
-        if self.is_stopping or not self._admitted.take(stream, source):
+        stream = Stream(position, view, opened_in_round=self._round, request=request)
+        if self.is_stopping or not self._admitted.take(stream, request.source):
             self._counts["event_streams_refused_total"] += 1
             detail = (
                 f"this node is at its limit of {self._admitted.limit} streams; try another node"
@@ -303,10 +298,11 @@ class EventFeed:
         self._wake_all()
         asyncio.get_running_loop().call_later(STOP_GRACE_S, self._abort_stalled)
 
-    def abort_all(self) -> None:
-        """Disconnect every stream, so that its client must authenticate again."""
+    def abort_outdated(self, clients: Mapping[bytes, ApiClient]) -> None:
+        """Disconnect each stream whose token is no longer valid, or has other rights now."""
         for stream in self._streams:
-            self._abort(stream)
+            if not stream.is_gone and clients.get(stream.digest) != stream.client:
+                self._abort(stream)
 
     async def take(self, stream: Stream) -> list[Event]:
         """Return about one chunk of the stream's next events, or an empty list if it is caught up.
@@ -520,7 +516,7 @@ async def follow_blocks(api: HasEvents, request: ApiRequest) -> StreamReply:
         return StreamReply(_HEADERS, None)
     is_full = request.query.choice("transactions") == "true"
     view = wanted or (EventEncoding.FULL if is_full else EventEncoding.HEADER)
-    stream = feed.open(position, view=view, source=request.source, abort=request.abort)
+    stream = feed.open(position, view=view, request=request)
     # A scoped stream encodes its transfers again, so its steps are long enough to be timed.
     is_scoped = request.client.users is not None
     take_turn = partial(api.fair.take, request.source) if is_scoped else feed.turns.take

@@ -71,7 +71,7 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
         "events_sent_total": "Events sent on all streams.",
         "token_expiry_unix_s": (
             "The time at which the next token expires as a Unix timestamp, or 0 if no valid token "
-            "has an expiry. `bitnexus token list` shows that token."
+            "has an expiry. `bitnexus token list --live` shows that token."
         ),
         "certificate_ends_s": (
             "The expiry time of the node's TLS certificate as a Unix timestamp, or 0 if there is "

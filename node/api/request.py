@@ -36,6 +36,8 @@ class ApiRequest(msgspec.Struct, frozen=True):
     """Ends the period in which a timeout can refuse the request."""
     replays: list[bool] | None = None
     """For each submit of a write, whether all of its outcomes were already recorded."""
+    digest: bytes = b""
+    """The digest of the request's token, or empty if it has none."""
     trace: RequestTrace = msgspec.field(default_factory=RequestTrace)
 
     def begin_submit(self) -> float:

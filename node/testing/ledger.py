@@ -45,7 +45,7 @@ class AsyncMemoryLedger(LedgerClient):
     ) -> Self:
         """Return another client of the same ledger, for use on the same event loop.
 
-        `may` and `users` are its token's rights and scope, as in `bitnexus token new`. By default
+        `may` and `users` are its token's rights and scope, as in `bitnexus token issue`. By default
         it has all rights. Raises UsageError.
         """
         other = object.__new__(type(self))
@@ -84,6 +84,8 @@ class AsyncMemoryLedger(LedgerClient):
             f"an in-memory ledger cannot be administered ({method} {path}). "
             "Use a real cluster, such as the pytest fixture `ledger_cluster`"
         )
+
+    _change_token = _change
 
     def _attach(self, cluster: MemoryCluster, token: Token, signer: SignerLike) -> None:
         # Every setting is explicit, so that the BITNEXUS_* variables have no effect.

@@ -43,8 +43,21 @@ export function ChainView({ filters, clusterState, access }) {
     </section>`;
 }
 
+/** The newest membership changes and the genesis, without the token records of the same user. */
+async function fetchChanges() {
+  const path = historyPath("cluster");
+  const transactions = [];
+  for (let after; after !== null && transactions.length < MAX_CHANGES;) {
+    const page = await fetchFresh(path, { kind: "membership", limit: MAX_CHANGES, after });
+    transactions.push(...page.transactions);
+    after = page.next;
+  }
+  const first = await fetchFresh(path, { order: "asc", limit: 1 });
+  return { transactions: [...transactions, ...first.transactions].slice(0, MAX_CHANGES) };
+}
+
 function MemberHistory() {
-  const found = useQuery("members", () => fetchFresh(historyPath("cluster"), { limit: MAX_CHANGES }));
+  const found = useQuery("members", fetchChanges);
   return html`
     <section class="card" aria-labelledby="members-title"><h2 id="members-title">Membership history</h2>
       <${QueryResult} of=${found}>${({ transactions }) => html`

@@ -11,9 +11,12 @@ import pytest
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import ROUTES
+from bitnexus.node.protocol.token_types import TOKENS_PATH
 from bitnexus.node.runtime.node import Node
+from tests.node.access_stage import bearer
 from tests.node.api_fixture import stage
 from tests.node.real_nodes import cluster_folders
+from tests.node.token_stage import token_cluster
 
 __all__ = ["stage"]
 
@@ -90,8 +93,17 @@ async def check_example(http, method, target, body, status, shown):
 async def test_examples_show_the_actual_responses(stage):
     for example in EXAMPLES:
         stage.node.leader = stage.node.name  # as if the client had followed the redirect
-        if not ACCOUNTS.match(example[1]):
+        if not ACCOUNTS.match(example[1]) and not example[1].startswith(TOKENS_PATH):
             await check_example(stage.http, *example)
+
+
+@pytest.mark.asyncio
+async def test_token_examples_show_the_responses_of_a_real_node(tmp_path):
+    async with token_cluster(tmp_path, 1) as cluster:
+        cluster.http.base_url = cluster.servers[0].url
+        cluster.http.headers = bearer(cluster.secrets["admin"])
+        for example in (one for one in EXAMPLES if one[1].startswith(TOKENS_PATH)):
+            await check_example(cluster.http, *example)
 
 
 @pytest.mark.asyncio

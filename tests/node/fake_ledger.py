@@ -26,6 +26,7 @@ from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.protocol.outcomes import (
     Accepted,
     BehindError,
+    ChainFormatError,
     ClusterStatus,
     HistoryPart,
     HistoryRow,
@@ -38,6 +39,7 @@ from bitnexus.node.protocol.outcomes import (
     TransactionState,
     Wait,
 )
+from bitnexus.node.runtime.token_registry import TokenState
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from tests.node.fake_administration import FakeAdministration
@@ -126,6 +128,7 @@ class FakeNode:
         self.is_full = False
         self.arriving = self.decoding = 0
         self.credentials_alarm = None
+        self.token_state = TokenState()
         self.failed = None
         self.metrics = {"transactions_applied_total": 7, "queue": 3}
         self.latencies = {}
@@ -244,6 +247,9 @@ class FakeNode:
         if self.leader is None:
             raise NoLeaderError(f"no leader confirmed the read within {timeout_s:g} s")
         return self.applied_index
+
+    async def require_format(self, wanted, *, may_switch, timeout_s):
+        raise ChainFormatError(f"this node cannot switch to format {wanted}")
 
     async def wait_applied(self, index, *, timeout_s):
         """Fail immediately if block `index` is not applied yet."""

@@ -13,9 +13,10 @@ from uuid import UUID
 
 import msgspec
 
-from bitnexus.consensus.block import RESERVED_KINDS, decode_transaction
+from bitnexus.consensus.block import decode_transaction
 from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import DECODE_ERRORS
+from bitnexus.consensus.transaction import is_reserved
 from bitnexus.node.api.problems import ProblemError
 from bitnexus.node.api.transaction_decoder import count_quotes, read_plain_singles, read_submission
 from bitnexus.node.protocol.input.references import id_of_reference
@@ -233,7 +234,7 @@ def _unpacked(text: bytes) -> list[bytes]:
             _Named(recorded.id, recorded.user_id, recorded.kind, recorded.payload)
         )
         if count_quotes(new) + _QUOTES_OF_PLACE == count_quotes(text):  # No key is duplicated.
-            return [] if _is_reserved(recorded.kind) else [new]
+            return [] if _is_reserved(recorded) else [new]
     if b'"transactions"' not in text:
         return [text]
     try:
@@ -242,7 +243,7 @@ def _unpacked(text: bytes) -> list[bytes]:
         return [text]
     inner = [bytes(one) for one in container.transactions]
     if container.hash:
-        inner = [one for one in inner if not _is_reserved(_KIND.decode(one).kind)]
+        inner = [one for one in inner if not _is_reserved(_KIND.decode(one))]
     elif inner and _place_in(inner[0]) > _place_in(inner[-1]):
         inner.reverse()  # A history lists the newest transaction first.
     return [new for one in inner for new in _unpacked(one)]
@@ -293,6 +294,7 @@ class _Decided(msgspec.Struct):
 
 
 class _Kind(msgspec.Struct):
+    user_id: msgspec.Raw = msgspec.Raw(b'""')
     kind: msgspec.Raw = msgspec.Raw(b'""')
     index: int = 0
     position: int = 0
@@ -310,8 +312,8 @@ _CONTAINER: Final = msgspec.json.Decoder(_Container)
 _KIND: Final = msgspec.json.Decoder(_Kind)
 
 
-def _is_reserved(kind: msgspec.Raw) -> bool:
-    return bytes(kind).strip(b'"').decode() in RESERVED_KINDS
+def _is_reserved(record: _Kind | _Named) -> bool:
+    return is_reserved(*(bytes(one).strip(b'"').decode() for one in (record.user_id, record.kind)))
 
 
 def _place_in(text: bytes) -> tuple[int, int]:

@@ -15,7 +15,8 @@ from bitnexus.node.api.authorization import UNKNOWN_CLIENT
 from bitnexus.node.api.headers import HOST
 from bitnexus.node.api.problems import ProblemKind, fault_error, make_problem, problem_reply
 from bitnexus.node.config import is_loopback
-from bitnexus.node.keys.access import ANYBODY, digest_of
+from bitnexus.node.keys.access import ANYBODY
+from bitnexus.node.protocol.token_types import digest_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -56,13 +57,14 @@ class Authentication:
         self._clients = clients
         self._realm = realm
 
-    def client_of(self, fields: HeaderFields) -> ApiClient:
-        """Return the client that a request's token identifies."""
+    def client_of(self, fields: HeaderFields) -> tuple[ApiClient, bytes]:
+        """Return the client that a request's token identifies, and the token's digest if any."""
         clients = self._clients()
         if clients is None:
-            return ANYBODY
+            return ANYBODY, b""
         token = _token_in(fields.values(b"authorization"))
-        return UNKNOWN_CLIENT if token is None else clients.get(digest_of(token), UNKNOWN_CLIENT)
+        digest = b"" if token is None else digest_of(token)
+        return clients.get(digest, UNKNOWN_CLIENT), digest
 
     def host_rejection(self, fields: HeaderFields, line: RequestLine | None = None) -> Reply | None:
         """Return the error response if the Host header is invalid or names another server.

@@ -41,7 +41,7 @@ class Credentials:
             lambda: None if access is None else read_clients(access), access
         )
         self._revoked = _WatchedFiles(
-            lambda: [] if access is None else _read_revoked(access), access
+            lambda: frozenset() if access is None else _read_revoked(access), access
         )
         self._now_s = now_s
         self.clients = self._clients.value
@@ -66,12 +66,28 @@ class Credentials:
         """The TLS context for new connections, or None for plain HTTP."""
         return self._tls.value
 
+    def now_s(self) -> float:
+        """Return the Unix time by which tokens expire."""
+        return self._now_s()
+
+    @property
+    def listed(self) -> Mapping[bytes, ApiClient]:
+        """All clients of the access file, including the clients whose tokens have expired."""
+        return self._clients.value or {}
+
+    @property
+    def revoked(self) -> frozenset[bytes]:
+        """The digests that the access file marks as revoked."""
+        return self._revoked.value
+
     @property
     def access_file(self) -> AccessFile | None:
         """The summary of the loaded access file, or None if authentication is off."""
         if self.clients is None:
             return None
-        return AccessFile(digest=self.access_digest.hex(), revoked=self._revoked.value)
+        return AccessFile(
+            digest=self.access_digest.hex(), revoked=sorted(map(bytes.hex, self.revoked))
+        )
 
     @property
     def alarm(self) -> str | None:
@@ -142,10 +158,10 @@ class _WatchedFiles(Generic[_Value]):
         return [_stamp(file) for file in self._files]
 
 
-def _read_revoked(file: Path) -> list[str]:
-    """Return the digests that an access file marks as revoked, in hex. Raises ConfigError."""
+def _read_revoked(file: Path) -> frozenset[bytes]:
+    """Return the digests that an access file marks as revoked. Raises ConfigError."""
     try:
-        return sorted(digest.hex() for digest in revocations(read_text(file)))
+        return revocations(read_text(file))
     except (OSError, TextFileError) as error:
         raise ConfigError(file=file, key="", detail=str(error)) from error
 

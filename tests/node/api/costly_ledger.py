@@ -221,6 +221,9 @@ def write_cases(cluster_id):
     taken = [tiny[0] | {"user_id": USER, "key": "k" * 255}] * 1000
     change = SIGNERS | {"metadata": NOTES[0], "frozen": "debits", "closed": False}
     member = {"name": "other", "public_key": KEYS[0], "peer": _address(), "http": _address()}
+    token = {"name": "t" * 63, "digest": KEYS[0], "may": ["record"], "strict_ids": True}
+    token |= {"users": [f"{n:x}*" for n in range(2000)], "booking_days": 36_500}
+    token |= {"expires": "9999-01-01T00:00:00Z"}
     heavy = TEXTS | {"amount": "1", "metadata": PAYLOADS[0]}
 
     def cases(bodies, statuses=(200, 201)):
@@ -234,6 +237,8 @@ def write_cases(cluster_id):
         "recordBatch": cases({"transactions": one} for one in (RECORDS[:1] * 16, tiny))
         + cases([{"transactions": taken}], (409,)),
         "openAccount": cases([opening("c:new", NOTES[0]) | SIGNERS | {"key": "k" * 255}]),
+        "issueToken": cases([token]),
+        "revokeToken": [Case(token["name"])],
         "updateAccount": [
             Case(PAYEE, body={"metadata": NOTES[0]}),
             Case(WIDE[0], body=change),

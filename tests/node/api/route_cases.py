@@ -105,7 +105,7 @@ def read_cases(of):
 
 _WITHOUT_SUBJECT = (
     *("readHead", "readAccess", "readCluster", "listMembers", "readClusterHistory", "readLive"),
-    *("readReady", "readMetrics", "readOpenApi", "readExplorer", "readChecker"),
+    *("readReady", "readMetrics", "readOpenApi", "readExplorer", "readChecker", "listTokens"),
 )
 
 

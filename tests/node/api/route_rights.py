@@ -11,7 +11,7 @@ PUBLIC = {
     *("readChecker", "readExplorer", "readExplorerFile"),
 }
 """These routes need no token."""
-_NOT_SCOPED = {"listBlocks", "readBlock", "readMetrics"}
+_NOT_SCOPED = {"listBlocks", "readBlock", "readMetrics", "listTokens"}
 _RIGHTS = {
     **dict.fromkeys([*PUBLIC, "readAccess", "readCluster", "listMembers"], " ".join(Right)),
     **dict.fromkeys(["recordTransactions", "recordBatch"], "record"),
@@ -19,6 +19,7 @@ _RIGHTS = {
     **dict.fromkeys(["captureHold", "voidHold", "increaseHold"], "pay transfer"),
     **dict.fromkeys(["openAccount", "recordOperations"], "pay manage transfer"),
     "updateAccount": "manage transfer",
+    "listTokens": "read administer",
     "lockPeriod": "manage",
     "findReceipt": "read record pay manage transfer",
 }

@@ -8,8 +8,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.keys.access import digest_of
 from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import digest_of
 from tests.node.access_stage import bearer, guarded, write_clients
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.http_line import until

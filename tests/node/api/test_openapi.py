@@ -294,11 +294,36 @@ CHANGE_CASES = [
 ]
 
 
+TOKENS, TOKEN = "/api/v1/tokens", {"name": "till", "digest": "ab" * 32, "may": ["pay"]}
+TOKEN_CALLS = [
+    ("POST", TOKENS, TOKENS, TOKEN | {"users": ["a*"], "expires": "2999-01-01T00:00:00Z"}, 201),
+    ("POST", TOKENS, TOKENS, TOKEN, 409),
+    ("POST", TOKENS, TOKENS, TOKEN | {"may": []}, 422),
+    ("DELETE", TOKENS + "/{name}", TOKENS + "/till", None, 200),
+    ("DELETE", TOKENS + "/{name}", TOKENS + "/sha256:" + "cd" * 32, None, 200),
+    ("DELETE", TOKENS + "/{name}", TOKENS + "/other", None, 404),
+    ("GET", TOKENS, TOKENS + "?all=true", None, 200),
+]
+
+
+@pytest.mark.asyncio
+async def test_token_responses_match_the_document(tmp_path):
+    async with served_books(tmp_path) as books:
+        await books.node.require_format(4, may_switch=True, timeout_s=60)
+        books.http.base_url, headers = books.http.base_url.join("/"), bearer(books.tokens["admin"])
+        document = await books.read("openapi.json")
+        for method, path, target, body, status in TOKEN_CALLS:
+            response = await books.http.request(method, target, json=body, headers=headers)
+            assert status == response.status_code, response.text
+            check_response(document, method, path, response)
+
+
 def test_every_write_route_has_a_successful_call():
     """`test_read_sweep.py` validates the responses of every read route."""
     calls = [
         *CALLS,
         *CHANGES,
+        *TOKEN_CALLS,
         *((verb, LEDGER + path, *rest) for verb, path, *rest in ACCOUNT_CALLS),
     ]
     called = {(method, path) for method, path, _, _, status in calls if status < 300}

@@ -29,7 +29,7 @@ TOKENS = {
 }
 WITHOUT_CUSTOMERS = PUBLIC | {
     *("readHead", "proveConsistency", "readAccess", "readCluster", "listMembers", "readMetrics"),
-    *("listPeriodLocks", "listBlocks"),
+    *("listPeriodLocks", "listBlocks", "listTokens"),
 }
 """Every other route must show a private value to an unscoped token, or its test proves nothing."""
 

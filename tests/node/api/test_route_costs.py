@@ -72,7 +72,7 @@ async def stage(tmp_path_factory):
     )
     async with AsyncExitStack() as stack:
         (node,) = await start_all(stack, cluster_folders(directory, 1))
-        await node.require_format(3, may_switch=True, timeout_s=60)
+        await node.require_format(4, may_switch=True, timeout_s=60)
         meter = WorkMeter(stack.enter_context(pytest.MonkeyPatch.context()))
         server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
         await server.start()

@@ -19,8 +19,8 @@ from tools.check import ROOT
 
 
 def test_every_read_route_has_a_job():
-    """The event stream has its own function, and the static files do not read the ledger."""
-    requests = ["events", "/web/file", *" ".join(REQUESTS.values()).split()]
+    """The event stream has its own function, and files and tokens are served from memory."""
+    requests = ["events", "/web/file", "/api/v1/tokens", *" ".join(REQUESTS.values()).split()]
     paths = "\n".join(urlsplit(urljoin(LEDGER_PATH, one)).path for one in requests)
     patterns = [re.sub(r"{\w+}", "[^/\n]+", one.path) for one in ROUTES if one.method == "GET"]
     assert [] == [one for one in patterns if not re.search(f"(?m)^{one}$", paths)]

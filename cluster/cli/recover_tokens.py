@@ -1,0 +1,94 @@
+"""Reports the tokens that survive a recovery, and keeps the revocations that `--until` discards.
+
+Otherwise rewinding the ledger to the time before a theft would make the thief's token valid again.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.cli.output import print_line, warn
+from bitnexus.cluster.offline.stored_tokens import read_tokens
+from bitnexus.node.config import ConfigError
+from bitnexus.node.keys.access import block_tokens, revocations
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.token_types import DIGEST_PREFIX
+from bitnexus.node.system.files.text import TextFileError, read_text
+from bitnexus.storage.errors import DamagedBlockError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from bitnexus.cluster.offline.tail import Tail
+    from bitnexus.node.keys.chain_tokens import TokenRecord
+    from bitnexus.storage.chain.store import ChainStore
+
+_SHOWN_NAMES: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveredTokens:
+    """The names of the chain's valid tokens, and the discarded revocations by digest."""
+
+    valid: Sequence[str] | None
+    """Unscoped tokens come first. None if a damaged block prevents the list."""
+    blocked: Mapping[bytes, str]
+
+
+def plan_tokens(
+    chain: ChainStore, tail: Tail, index_secret: bytes, discarded: Sequence[TokenRecord]
+) -> RecoveredTokens:
+    """Return the tokens after a recovery that appends `tail`, and drops the later records."""
+    try:
+        tokens = read_tokens(chain, tail, index_secret)
+    except DamagedBlockError as error:  # --defer-audit accepts damage in the node's own chain
+        warn(f"the chain's tokens cannot be listed: {error}")
+        return RecoveredTokens(None, {})
+    live, known = dict(tokens.live), set(tokens.entries)
+    for record in discarded:
+        tokens.apply(record)
+    blocked = {
+        digest: entry.name or f"{DIGEST_PREFIX}{digest.hex()}"
+        for digest, entry in tokens.entries.items()
+        if entry.revoked is not None
+        and (digest in live or (digest not in known and entry.issued is None))
+    }
+    now_s = time.time()
+    kept = [one for key, one in live.items() if key not in blocked and not one.is_expired(now_s)]
+    kept.sort(key=lambda client: client.users is not None)
+    return RecoveredTokens([client.name for client in kept], blocked)
+
+
+def keep_revocations(tokens: RecoveredTokens, file: Path | None) -> None:
+    """Write the discarded revocations into the node's access file. Raises CommandError."""
+    if file is None or not tokens.blocked:
+        return
+    missing = set(tokens.blocked)
+    try:
+        if missing := missing - revocations(read_text(file)):
+            block_tokens(file, missing)
+    except (OSError, TextFileError, ConfigError) as error:
+        lines = "; ".join(f"# revoked {DIGEST_PREFIX}{one.hex()}" for one in sorted(missing))
+        raise CommandError(
+            f"--until discards revocations, which cannot be saved in {file}: {error}. Add each of "
+            f"these lines to that file, remove their clients, and repeat the command: {lines}",
+            ExitCode.CONFIG,
+        ) from error
+
+
+def print_tokens(tokens: RecoveredTokens, last_time: str) -> None:
+    """Print the tokens as lines of a recovery plan."""
+    if tokens.valid:
+        print_line(f"  valid tokens    {_names(tokens.valid)}, and those in the access file.")
+        print_line(f"                  Revocations after {last_time} are lost, so repeat them")
+    if tokens.blocked:
+        print_line(f"  blocked tokens  {_names(list(tokens.blocked.values()))}. The access file")
+        print_line("                  keeps their discarded revocations. Run `token revoke` again")
+
+
+def _names(names: Sequence[str]) -> str:
+    more = len(names) - _SHOWN_NAMES
+    return ", ".join(names[:_SHOWN_NAMES]) + (f" and {more:,} more (see --json)" * (more > 0))

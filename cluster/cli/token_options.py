@@ -1,0 +1,84 @@
+"""The options that describe a new token, for the access file or for the chain."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+from typing import Annotated
+
+import typer
+
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import MAX_BOOKING_DAYS
+
+MayOption = Annotated[list[Right], typer.Option(help="A right to grant. May be repeated.")]
+UserOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="ID",
+        help="Scope the token to this account or user id, or to a prefix that ends with *. "
+        "May be repeated. (default: no restriction)",
+        show_default=False,
+    ),
+]
+AnyIdOption = Annotated[
+    bool,
+    typer.Option(
+        "--any-id",
+        help="With --user: accept derived ids without an idempotency key, as version 0.2 "
+        "importers send them. The token can then probe and claim other users' transaction ids.",
+    ),
+]
+ExpiresOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="WHEN",
+        help="When the token stops working: 90d, 12h, 2027-03-01 (00:00 UTC) or an RFC 3339 "
+        "time. (default: never)",
+        show_default=False,
+    ),
+]
+BookingDaysOption = Annotated[
+    int | None,
+    typer.Option(
+        metavar="DAYS",
+        min=0,
+        max=MAX_BOOKING_DAYS,
+        help="Allow only booking dates within this many days of today in UTC. 1 covers today in "
+        "every time zone. (default: any date)",
+        show_default=False,
+    ),
+]
+
+
+def parse_expiry(text: str) -> datetime:
+    """Parse the value of --expires. Raises CommandError if it is invalid or in the past."""
+    now = datetime.now(UTC)
+    try:
+        if duration := re.fullmatch(r"([0-9]+)([dh])", text):
+            end = now + timedelta(hours=int(duration[1]) * (24 if duration[2] == "d" else 1))
+        else:
+            is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", text)
+            end = datetime.fromisoformat(f"{text}T00:00Z" if is_date else text)
+        if end.tzinfo is not None:
+            if end.astimezone(UTC) <= now:
+                raise CommandError(f"--expires: {text!r} is in the past.", ExitCode.USAGE)
+            return end
+    except (ValueError, OverflowError):
+        pass
+    detail = (
+        f"--expires: {text!r} is not a valid duration or time. "
+        "Use a form such as 90d, 12h, 2027-03-01 or 2027-03-01T12:00:00Z."
+    )
+    raise CommandError(detail, ExitCode.USAGE)
+
+
+def scope_text(users: list[str] | None, booking_days: int | None, *, strict_ids: bool) -> str:
+    """Describe a token's limits for a table."""
+    scope = "all" if users is None else ", ".join(map(repr, users))
+    if strict_ids:
+        scope += " (strict ids)"
+    if booking_days is not None:
+        scope += f" (booking days: {booking_days})"
+    return scope

@@ -1,0 +1,119 @@
+"""The JSON objects of the token routes, and the secret of a token."""
+
+from __future__ import annotations
+
+import datetime as dt
+import hashlib
+import secrets
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta
+
+from bitnexus.node.protocol.json_types import Hash, Index, Shape, Time, Timestamped
+from bitnexus.node.protocol.rights import Right
+
+TOKENS_PATH: Final = "/api/v1/tokens"
+DIGEST_PREFIX: Final = "sha256:"
+MAX_BOOKING_DAYS: Final = 36_500
+
+TokenStatus = Literal["valid", "expired", "revoked", "blocked"]
+_Digest = Annotated[Hash, Meta(max_length=64, title="The SHA-256 of the secret")]
+
+
+def new_secret() -> str:
+    """Return a new token. Its prefix makes a leaked token recognizable."""
+    return "bnx_" + secrets.token_urlsafe(32)
+
+
+def digest_of(token: bytes) -> bytes:
+    """Return the SHA-256 of a token, by which the access file and the chain identify it.
+
+    A lookup need not be constant-time, because an attacker cannot choose a digest.
+    """
+    return hashlib.sha256(token).digest()
+
+
+class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
+    """A token to issue. The caller generates a random secret, and sends only its digest."""
+
+    name: Annotated[
+        str, Meta(description="1 to 63 letters, digits, _ and -. The chain keeps it permanently")
+    ]
+    digest: _Digest
+    may: Annotated[tuple[Right, ...], Meta(min_length=1)]
+    users: Annotated[
+        tuple[str, ...] | None,
+        Meta(description="Account names and user ids, or prefixes ending in *. null allows all"),
+    ] = None
+    strict_ids: Annotated[
+        bool, Meta(description="False lets a scoped token send any id with a plain record")
+    ] = True
+    expires: Annotated[dt.datetime, Meta(tz=True)] | None = None
+    booking_days: (
+        Annotated[
+            int,
+            Meta(
+                ge=0,
+                le=MAX_BOOKING_DAYS,
+                description="The largest distance of a booking date from today in UTC",
+            ),
+        ]
+        | None
+    ) = None
+
+
+class TokenEvent(Shape, Timestamped, frozen=True, kw_only=True):
+    """The block that issued or revoked a token, and the name of the token that requested it."""
+
+    by: str
+    index: Index
+    timestamp: Time
+
+
+class ApiToken(Shape, frozen=True, kw_only=True):
+    """A token of the chain or of the responding node's access file, without its secret."""
+
+    name: Annotated[str | None, Meta(description="null if only the digest was revoked")]
+    digest: _Digest
+    status: Annotated[
+        TokenStatus, Meta(description="`blocked` means that the access file marks it as revoked")
+    ]
+    may: Annotated[
+        list[Right], Meta(description="Empty if a revoked token has left the access file")
+    ]
+    users: list[str] | None
+    strict_ids: bool
+    expires: Time | None
+    booking_days: int | None
+    issued: Annotated[TokenEvent | None, Meta(description="null for a token of the access file")]
+    revoked: TokenEvent | None
+
+
+class TokenPage(Shape, frozen=True, kw_only=True):
+    """Tokens, starting with those of the access file. The others are in chain order."""
+
+    tokens: list[ApiToken]
+    next: Annotated[str | None, Meta(description="The `after` of the next page")]
+    read_index: Index
+
+
+class TokensChanged(Shape, frozen=True, kw_only=True):
+    """The result of an issue or a revocation, which is committed."""
+
+    tokens: list[ApiToken]
+    behind: Annotated[
+        list[str], Meta(description="The members that have not confirmed the change yet")
+    ]
+
+
+class IssuedToken(Shape, frozen=True, kw_only=True):
+    """A new token. No node knows its `secret`, so save it now."""
+
+    secret: str
+    token: ApiToken
+    behind: list[str]
+    """The members that have not confirmed the token yet, and may still reject it."""
+
+    def __repr__(self) -> str:
+        """Omit the secret, so that it does not reach a log."""
+        return f"IssuedToken(token={self.token!r}, behind={self.behind!r})"

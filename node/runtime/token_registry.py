@@ -1,0 +1,171 @@
+"""Keeps a node's `ChainTokens` current, and records issues and revocations.
+
+At startup, the index lists the records, so a rebuilt, adopted or restored node needs no further
+code. The blocks that are applied later extend the fold before their requests are settled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.consensus.transaction import CLUSTER_USER_ID, TOKEN_KIND, token_records
+from bitnexus.node.keys.chain_tokens import (
+    TOKENS_FORMAT,
+    ChainTokens,
+    TokenRecord,
+    encode_change,
+    named_revocations,
+    records_in,
+)
+from bitnexus.node.protocol.input.uuid7 import new_transaction_id
+from bitnexus.node.protocol.outcomes import Refusal, RefusedError, Selection, Wait
+from bitnexus.node.system.aio.futures import resolver
+from bitnexus.storage.errors import DamagedBlockError
+from bitnexus.storage.index.recent import Place
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.consensus.block import Block
+    from bitnexus.node.books.queries import QueryService
+    from bitnexus.node.keys.chain_tokens import Issue, Objection, Revoke
+    from bitnexus.node.member.replica import Replica
+    from bitnexus.node.protocol.outcomes import Outcome
+    from bitnexus.node.runtime.calls import SubmissionTracker
+    from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+
+MEMBERS_WAIT_S: Final = 2.0
+"""How long a change waits for the reachable members to apply it."""
+_POLL_S: Final = 0.005
+_RETRY_S: Final = 1.0
+_PAGE_ROWS: Final = 1_000
+
+
+class TokenState:
+    """The tokens that a node has applied, and whether that state can be trusted."""
+
+    def __init__(self) -> None:
+        self.chain = ChainTokens()
+        self.damage: str | None = None
+        """The reason why the records could not be loaded yet, or None."""
+        self.is_current = True
+        """False while the node may lack records that were committed before its start."""
+        self.doubted: set[bytes] = set()
+        """The tokens that unapplied blocks revoked at startup. It is cleared with the catch-up."""
+        self.listeners: list[Callable[[], None]] = []
+
+    def announce(self) -> None:
+        """Call the listeners after a change."""
+        for listener in self.listeners:
+            listener()
+
+    def note_caught_up(self) -> None:
+        """Record that the node has applied every block that was committed before its start."""
+        if not self.is_current:
+            self.is_current, self.doubted = True, set()
+            self.announce()
+
+
+class TokenRegistry:
+    """Loads and extends a `TokenState`. Use it from one asyncio loop only."""
+
+    def __init__(
+        self,
+        state: TokenState,
+        replica: Replica,
+        queries: QueryService,
+        calls: SubmissionTracker,
+        watch: Callable[[], MemberMonitor],
+    ) -> None:
+        self._state, self._replica = state, replica
+        self._queries, self._calls, self._watch = queries, calls, watch
+        self._after: Place | None = None
+        self._end = Place(replica.applied_index + 1, 0)
+        self._later: list[TokenRecord] = []
+        """The records from `_end` on, which wait until the earlier records are loaded."""
+
+    async def open(self) -> None:
+        """Load the tokens, before the replica runs. A joining node may not know the format yet."""
+        log, state = self._replica.raft.log, self._state
+        is_joining = self._replica.raft.member not in log.roster.latest.keys
+        self._replica.on_block = self._on_block
+        state.is_current = not is_joining and log.roster.format_at(log.last_index) < TOKENS_FORMAT
+        if state.is_current:
+            return
+        # A commit index is saved late, so the node may have applied these blocks before it crashed.
+        for index in range(self._end.index, log.last_index + 1):
+            with suppress(DamagedBlockError):
+                state.doubted |= named_revocations(records_in(log.block(index)))
+        await self._load()
+
+    async def run(self) -> None:
+        """Finish an interrupted load after the repair of a damaged block."""
+        while self._state.damage is not None:
+            await asyncio.sleep(_RETRY_S)
+            await self._load()
+
+    async def record(self, change: Issue | Revoke, *, timeout_s: float) -> Objection | None:
+        """Commit a change, and return why the fold has ignored it, or None.
+
+        Raises:
+            InvalidTransactionError: the change cannot be encoded.
+            RefusedError: the change was not accepted, or its outcome is unknown.
+        """
+        identifier = new_transaction_id()
+        raws = [encode_change(identifier, change)]
+        done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
+        self._calls.begin(raws, wait=Wait.COMMITTED, timeout_s=timeout_s, on_done=resolver(done))
+        (outcome,) = await done
+        if isinstance(outcome, Refusal):
+            raise RefusedError(outcome)
+        return self._state.chain.ignored.get(identifier)
+
+    async def members_behind(self, index: int, *, timeout_s: float) -> list[str]:
+        """Wait briefly until all members have applied a block. Return the names of the others."""
+        deadline_s = time.monotonic() + min(timeout_s, MEMBERS_WAIT_S)
+        while True:
+            behind = self._watch().members_before(index)
+            if not any(behind.values()) or time.monotonic() >= deadline_s:
+                return sorted(behind)
+            await asyncio.sleep(_POLL_S)
+
+    async def _load(self) -> None:
+        state, format_at = self._state, self._replica.raft.log.roster.format_at
+        while True:
+            wanted = Selection(
+                CLUSTER_USER_ID,
+                newest_first=False,
+                after=self._after,
+                until=self._end,
+                kind=TOKEN_KIND,
+            )
+            try:
+                rows, self._after = await self._queries.select(wanted, limit=_PAGE_ROWS)
+            except DamagedBlockError as error:
+                state.damage = f"this node cannot read its tokens until the repair: {error}"
+                return
+            for row in rows:
+                index = row.place.index
+                if format_at(index) >= TOKENS_FORMAT and token_records([row.transaction]):
+                    state.chain.apply(TokenRecord(row.transaction, index, row.timestamp_us))
+            if self._after is None:
+                break
+        state.damage = None
+        self._apply_later()
+
+    def _on_block(self, block: Block) -> None:
+        format_at = self._replica.raft.log.roster.format_at
+        if (records := records_in(block)) and format_at(block.index) >= TOKENS_FORMAT:
+            self._later += records
+            if self._state.damage is None:
+                self._apply_later()
+                asyncio.get_running_loop().call_soon(self._watch().report_now)
+
+    def _apply_later(self) -> None:
+        for record in self._later:
+            self._state.chain.apply(record)
+        self._later.clear()
+        self._state.announce()

@@ -1,0 +1,129 @@
+"""The token commands with real nodes, and revocations at new members and after restores."""
+
+import json
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from bitnexus.node.process.errors import ExitCode
+from tests.node.cli_stage import run
+from tests.node.real_nodes import free_ports
+
+pytestmark = pytest.mark.cluster
+SUBMIT = "submit --user ada --kind k --payload 1 --timeout 60"
+
+
+def command(line, code=0, token=None):
+    result = run(*line.split(), env={} if token is None else {"BITNEXUS_TOKEN": token})
+    assert code == result.code, result.stderr
+    return result
+
+
+def ports():
+    peer, http = free_ports(2)
+    return f"--peer-port {peer} --http-port {http}", f"https://127.0.0.1:{http}"
+
+
+@contextmanager
+def running(directory, *, waits=True):
+    with subprocess.Popen([sys.executable, "-m", "bitnexus.node", "--data-dir", directory]) as node:
+        try:
+            if waits:
+                command(f"node wait --data-dir {directory}")
+            yield
+        finally:
+            node.terminate()
+
+
+def connect(monkeypatch, directory, url):
+    monkeypatch.setenv("BITNEXUS_NODES", url)
+    monkeypatch.setenv("SSL_CERT_FILE", f"{directory}/ca.crt")
+    monkeypatch.setenv("BITNEXUS_TOKEN", Path(directory, "administrator.token").read_text().strip())
+
+
+def issue(line):
+    return command(f"token issue {line} --json").document["token"]
+
+
+@pytest.fixture
+def _shop(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    options, url = ports()
+    command(f"cluster new shop --nodes 127.0.0.1 {options}")
+    connect(monkeypatch, "shop", url)
+    with running("shop/node1"):
+        command("cluster upgrade")
+        yield
+
+
+@pytest.mark.usefixtures("_shop")
+def test_revocation_holds_at_a_standby_from_an_older_directory():
+    shared = Path("shop/administrator.token").read_text().strip()
+    ops = issue("ops --may read --may administer")
+    till = issue("till --may record --may pay --user ada --expires 2d")
+    assert "name_in_use" in command("token issue till --may read", ExitCode.CHANGE_REFUSED).error
+    assert "itself" in command("token revoke administrator", ExitCode.CHANGE_REFUSED).error
+    command("token revoke administrator", token=ops)
+    assert "by ops" in command("token revoke administrator", token=ops).stdout
+    options, url = ports()
+    command(f"cluster add shop --node 127.0.0.1 {options} --read-replica", token=ops)
+    assert "[administrator]" in Path("shop/node2/access.toml").read_text()
+    with running("shop/node2", waits=False):
+        command("member add --file shop/node2/member.json --wait", token=ops)
+        command(f"{SUBMIT} --node {url}", ExitCode.NOT_ALLOWED, token=shared)
+        command(f"{SUBMIT} --node {url}", token=till)
+        table = command(f"token list --live --all --node {url}", token=ops).stdout
+    rows = {line.split()[0]: line for line in table.splitlines()}
+    assert ("revoked", True) == (
+        rows["administrator"].split()[1],
+        "by ops" in rows["administrator"],
+    )
+    assert all(text in rows["till"] for text in ("record, pay", "'ada'", "by administrator"))
+    findings = run("doctor", "shop/node1", env={"BITNEXUS_TOKEN": ops}).stdout
+    assert "expire within 14 days: till" in findings
+    assert "have no booking days: till" in findings
+
+
+@pytest.mark.usefixtures("_shop")
+def test_export_with_token_records_can_be_imported():
+    issue("till --may record")
+    command(SUBMIT)
+    command(SUBMIT)
+    command("export --data-dir shop/node1 --output all.jsonl")
+    kinds = [json.loads(line)["kind"] for line in Path("all.jsonl").read_text().splitlines()]
+    assert "token" in kinds
+    command("verify --export all.jsonl")
+    command("submit --file all.jsonl")
+
+
+@pytest.mark.usefixtures("_shop")
+def test_restore_keeps_revocations_even_if_it_rewinds_them(monkeypatch):
+    secrets = {name: issue(f"{name} --may record") for name in ("till", "early", "thief")}
+    command("token revoke early")
+    before = command(f"{SUBMIT} --json").document["index"]
+    command("token revoke thief")
+    secrets["late"] = issue("late --may record")
+    command(SUBMIT)
+    command("backup --data-dir shop/node1 --repository repository")
+    restore = "--unsafe --from-backup repository --recovery-key shop/recovery.key --node 127.0.0.1"
+    restore += " --although-they-answer"
+    whole = command(f"cluster restore whole {restore} {ports()[0]} --json").document
+    assert (["till", "late"], []) == (whole["valid_tokens"], whole["blocked_tokens"])
+    shutil.rmtree("whole")
+    options, url = ports()
+    plan = command(f"cluster restore new {restore} {options} --until {before} --defer-audit").stdout
+    assert ("valid tokens    till," in plan, "blocked tokens  thief." in plan) == (True, True)
+    connect(monkeypatch, "new", url)
+    with running("new/node1"):
+        for name, token in secrets.items():
+            command(SUBMIT, 0 if name == "till" else ExitCode.NOT_ALLOWED, token=token)
+        assert "is revoked in block" in command("token revoke thief").stdout
+
+
+@pytest.mark.parametrize("options", ["--all", "--local", "--node http://x:1", "--live --file f"])
+def test_list_refuses_options_of_the_other_source(options):
+    command(f"token list {options}", ExitCode.USAGE)

@@ -1,0 +1,117 @@
+"""The rules by which every node folds the token records."""
+
+import hashlib
+import random
+from datetime import UTC, datetime
+
+import pytest
+
+from bitnexus.consensus.transaction import encode_transaction
+from bitnexus.node.keys import chain_tokens
+from bitnexus.node.keys.chain_tokens import (
+    ChainTokens,
+    Issue,
+    Revoke,
+    TokenRecord,
+    encode_change,
+)
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import NewToken
+
+ID = bytes(16)
+
+
+def digest(secret):
+    return hashlib.sha256(secret.encode()).hexdigest()
+
+
+def issue(name, secret=None, *, by="root", expires_s=None, **more):
+    expires = None if expires_s is None else datetime.fromtimestamp(expires_s, UTC)
+    more = {"may": (Right.ADMINISTER,)} | more
+    token = NewToken(name=name, digest=digest(secret or name), expires=expires, **more)
+    return Issue(token=token, by=by, by_digest=digest(by))
+
+
+def revoke(*secrets, by="root"):
+    return Revoke(name=None, digests=tuple(map(digest, secrets)), by=by, by_digest=digest(by))
+
+
+def apply(tokens, change, at_s=0):
+    """Fold a change or a payload, and return why it was ignored."""
+    if isinstance(change, Issue | Revoke):
+        raw = encode_change(ID, change)
+    else:
+        raw = encode_transaction(transaction_id=ID, user_id="cluster", kind="token", payload=change)
+    tokens.apply(TokenRecord(raw, 1, at_s * 1_000_000))
+    objection = tokens.ignored.pop(ID, None)
+    return objection and objection.reason
+
+
+def names(tokens):
+    return sorted(client.name for client in tokens.live.values())
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason", "live"),
+    [
+        ([issue("a"), issue("b", "a")], "digest_in_use", ["a"]),
+        ([issue("a"), issue("a", "other")], "name_in_use", ["a"]),
+        ([issue("a"), revoke("a"), issue("a")], "digest_in_use", []),
+        ([revoke("a"), issue("a")], "digest_in_use", []),
+        ([issue("a"), revoke("a"), issue("a", "other")], None, ["a"]),
+        ([issue("a"), issue("b"), revoke("b", "a", by="a")], "self_revocation", ["a", "b"]),
+        (
+            [issue("a"), issue("b"), revoke("a", by="b"), revoke("b", by="a")],
+            "author_revoked",
+            ["b"],
+        ),
+        ([revoke("file"), issue("a", by="file")], "author_revoked", []),
+        ([issue("a b")], "invalid", []),
+        ([issue("a", users=("x",))], "invalid", []),
+        ([issue("a", may=(Right.READ,), users=())], "invalid", []),
+        ([{"action": "revoke"}], "invalid", []),
+        ([None], "invalid", []),
+    ],
+)
+def test_fold(changes, reason, live):
+    tokens = ChainTokens()
+    reasons = [apply(tokens, change) for change in changes]
+    assert ([None] * (len(changes) - 1) + [reason], live) == (reasons, names(tokens))
+
+
+def test_expiry_frees_the_name_and_the_slot_but_not_the_secret(monkeypatch):
+    monkeypatch.setattr(chain_tokens, "MAX_LIVE_TOKENS", 2)
+    tokens = ChainTokens()
+    assert [None, None] == [apply(tokens, issue("a", expires_s=10)), apply(tokens, issue("b"))]
+    assert "too_many_tokens" == apply(tokens, issue("c"), at_s=9)
+    assert None is apply(tokens, revoke("in a file"), at_s=9)
+    assert "digest_in_use" == apply(tokens, issue("c", "a"), at_s=10)
+    assert (None, ["a", "b"]) == (apply(tokens, issue("a", "new"), at_s=10), names(tokens))
+
+
+def test_bytes_of_the_records_are_stable():
+    changes = [
+        issue("a", may=(Right.PAY,), users=("a:*",), expires_s=9, booking_days=1),
+        revoke("a"),
+    ]
+    found = hashlib.sha256(b"".join(encode_change(ID, one) for one in changes)).hexdigest()
+    assert "3cd1e1527bd193a42efb30847193d15649f1e37e7043c4b6cfbb8a9f11e970a1" == found
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_revocation_is_permanent_and_one_administrator_remains(seed):
+    choose, tokens = random.Random(seed).choice, ChainTokens()
+    secrets, revoked = ["root"], set()
+    for step in range(200):
+        by = choose(secrets[-6:])
+        if choose([True, False]):
+            change = issue(choose("abcde"), secret := choose([f"s{step}", *secrets[-1:]]), by=by)
+            if apply(tokens, change) is None:
+                secrets.append(secret)
+        elif apply(tokens, revoke(target := choose(secrets[-6:]), by=by)) is None:
+            revoked.add(target)
+        live = {key.hex() for key in tokens.live}
+        assert live.isdisjoint(map(digest, revoked))
+        assert set(secrets) - revoked
+        assert len(set(names(tokens))) == len(live)
+    assert revoked
