@@ -41,7 +41,7 @@ _COUNTER_SUFFIX: Final = "_total"
 ALARM_CODES: Final = (
     *("ACCESS", "BACKUP", "CERTIFICATE", "CLOCK", "CLOCKBEHIND", "CLOCKSTEP", "COPY", "CORRUPT"),
     *("DAMAGED", "DATEINDEX", "DISKFAULT", "DISKFILLS", "FORMAT", "INDEXAHEAD", "LEADERLESS"),
-    *("NOSPACE", "REJECTED", "REMOVED", "ROLLEDBACK", "SILENT", "SLOWCPU", "SLOWDISK"),
+    *("NOSPACE", "PENDING", "REJECTED", "REMOVED", "ROLLEDBACK", "SILENT", "SLOWCPU", "SLOWDISK"),
     *("SPLITBRAIN", "STALLED", "SUPERSEDED", "WITNESS"),
 )
 """The labels of `alarm_active`. The list is fixed, because some alarms quote other programs."""

@@ -4,6 +4,9 @@ Many holds can have the same deadline. They expire in short slices with pauses b
 request waits for at most one slice. Only indexed holds are found, so an expiry can be a second late
 even without a backlog. Correctness does not depend on the delay, because the rules decline a
 capture from the deadline on.
+
+A recovered node defers its expiries while it is pending (`node.recovery.takeover`). Its first
+request then waits until all due holds have expired, because it may need the released money.
 """
 
 from __future__ import annotations
@@ -32,12 +35,20 @@ TIME_PER_WORK: Final = 6
 
 
 class ExpirySchedule:
-    """The expiry state of one leader term. Times are monotonic microseconds."""
+    """The expiry state of a leader. Times are monotonic microseconds."""
 
     def __init__(self, raft: Raft, lookup: Lookup, transfers: TransferCache) -> None:
         self._raft = raft
         self._lookup = lookup
         self._transfers = transfers
+        self.is_deferred = False
+        """True while no hold may expire before a request arrives."""
+        self._is_catching_up = False
+        """True while requests wait for the deferred expiries, which then have no pauses."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the expiries of an earlier term."""
         self._tried_through = b""
         """The key of the last hold that this leader has tried to expire."""
         self._next_holds: list[bytes] | None = None
@@ -56,9 +67,17 @@ class ExpirySchedule:
 
     def due_us(self) -> int:
         """Return the time of the next slice, or `NEVER_US` if it awaits a deadline or a block."""
-        if self._unapplied or not self._due_holds():
+        if self._is_catching_up and self.catch_up():
+            return -NEVER_US
+        if self.is_deferred or self._unapplied or not self._due_holds():
             return NEVER_US
         return self._paid_until_us
+
+    def catch_up(self) -> bool:
+        """Start or continue the deferred expiries. Return True while requests must wait."""
+        if self.is_deferred or self._is_catching_up:
+            self._is_catching_up = bool(self._due_holds())
+        return self._is_catching_up
 
     def add_slice(self, builder: BlockBuilder, cache: Cache, now_us: int) -> None:
         """Add the next expiries to a block, if a slice is due. Raises the errors of `builder`."""

@@ -62,6 +62,8 @@ class Decision(NamedTuple):
     """True while the node must seal no transaction."""
     may_publish: bool = False
     """True if the node may release its evidence, and write to its copies and witnesses."""
+    may_expire: bool = False
+    """True if holds may expire without a request. An expiry would make a pending node active."""
     must_activate: bool = False
     halts_for: str | None = None
     """The source because of which the node must halt with ROLLEDBACK."""
@@ -73,7 +75,7 @@ def decide(facts: Facts) -> Decision:
     """Return the decision. The caller must carry it out before the node seals another block."""
     forked = tuple(one.name for one in facts.sources if one.finding is Finding.TRANSACTIONS)
     if facts.is_active:
-        return Decision(may_publish=True, warns_of=forked)
+        return Decision(may_expire=True, may_publish=True, warns_of=forked)
     if facts.has_transaction or facts.may_be_active:
         return Decision(must_activate=True, warns_of=forked)
     if facts.is_halted:

@@ -103,6 +103,7 @@ class Checkpointer:
         self._now = now
         self._copied: deque[tuple[float, int]] = deque()
         self._failures = 0
+        self._has_started = False
 
     @property
     def lag(self) -> int:
@@ -115,8 +116,18 @@ class Checkpointer:
         self._forget_copied()
         return round(sum(rows for _, rows in self._copied) / RATE_S)
 
+    def note_comparison(self, error: Exception | None) -> None:
+        """Report the result of another connection to the database, unless `run` has started."""
+        if self._has_started:
+            return
+        if error is None:
+            self.last_error = None
+        else:
+            self._note_error(_one_line(error))
+
     async def run(self) -> NoReturn:
         """Copy blocks until cancelled, retrying after database and storage errors."""
+        self._has_started, self.last_error = True, None
         while True:
             try:
                 store = await CheckpointStore.connect(self._dsn, cluster_id=self._cluster_id)

@@ -14,7 +14,12 @@ from msgspec.structs import replace
 from bitnexus.node.peers.history_probe import SPLIT_BRAIN
 from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.recovery.takeover import OLD_MEMBERS, Facts, Finding, Source, decide
-from bitnexus.node.system.files.recovery_marker import COPY_SETTINGS, load_marker, save_marker
+from bitnexus.node.system.files.recovery_marker import (
+    COPY_SETTINGS,
+    MARKER_FILE,
+    load_marker,
+    save_marker,
+)
 from bitnexus.node.system.files.saved_alarms import save_alarm
 from bitnexus.node.system.log import get_logger
 
@@ -30,11 +35,6 @@ START_S: Final = 5.0
 """How long a pending node waits at its start for its copies and the old members."""
 POLL_S: Final = 0.1
 MEMBERS_POLL_S: Final = 1.0
-_PENDING: Final = (
-    "a copy is empty, slow or unreadable. Until this node has compared it or recorded a "
-    "transaction, it writes to no copy and stops no old node "
-    "(docs/forced-recovery.md#pending-and-active)"
-)
 
 _log = get_logger("node")
 
@@ -51,7 +51,7 @@ class TakeoverMonitor:
         halt: Callable[[str], None],
         on_decided: Callable[[], None],
     ) -> None:
-        """`halt` stops the node with an alarm. `on_decided` runs when `must_wait` changes."""
+        """`halt` stops the node with an alarm. `on_decided` runs when a decision changes."""
         self._data_dir = config.data_dir
         self._raft = raft
         self._chain = chain
@@ -71,8 +71,13 @@ class TakeoverMonitor:
         self._decision = decide(self._facts())
         self._started, self._activated = asyncio.Event(), asyncio.Event()
         self._save_error = ""
-        self.alarms: dict[str, str] = {}
-        """The SPLITBRAIN alarm of each copy that has transactions of the old site."""
+        self._fork_alarms: dict[str, str] = {}
+
+    @property
+    def alarms(self) -> dict[str, str]:
+        """The SPLITBRAIN alarm of each copy with transactions of the old site, and PENDING."""
+        pending = self._pending_alarm()
+        return self._fork_alarms | ({} if pending is None else {MARKER_FILE: pending})
 
     @property
     def must_wait(self) -> bool:
@@ -83,6 +88,11 @@ class TakeoverMonitor:
     def may_publish(self) -> bool:
         """True if the node may release its evidence, and write to its copies and witnesses."""
         return self._decision.may_publish
+
+    @property
+    def may_expire(self) -> bool:
+        """True if holds may expire without a request."""
+        return self._decision.may_expire
 
     async def wait_started(self) -> None:
         """Wait until the node has halted or may seal, which takes at most `START_S`."""
@@ -127,7 +137,7 @@ class TakeoverMonitor:
         self.note(setting, Finding.EXPIRIES if branch.is_harmless else Finding.TRANSACTIONS)
 
     def _update(self) -> None:
-        was_waiting, decision = self.must_wait, decide(self._facts())
+        before, decision = self._decision, decide(self._facts())
         if decision.must_activate:
             self._activate()
             decision = decide(self._facts())
@@ -135,17 +145,36 @@ class TakeoverMonitor:
         if decision.halts_for is not None:
             self._halt_for(decision.halts_for)
         for setting in decision.warns_of:
-            if setting not in self.alarms:
-                self.alarms[setting] = _split_brain_alarm(setting, self._branches[setting])
-                _log.error("other_history_in_copy", detail=self.alarms[setting])
+            if setting not in self._fork_alarms:
+                self._fork_alarms[setting] = _split_brain_alarm(setting, self._branches[setting])
+                _log.error("other_history_in_copy", detail=self._fork_alarms[setting])
         if decision.may_publish:
             self._activated.set()
         if not decision.must_wait:
             self._started.set()
-        if decision.must_wait != was_waiting:
+        if decision != before:
             self._on_decided()
-            if not (decision.may_publish or decision.must_activate) and self._raft.alarm is None:
-                _log.warning("recovery_pending", detail=_PENDING)
+        if before.must_wait and (alarm := self._pending_alarm()):
+            _log.warning("recovery_pending", detail=alarm)
+
+    def _pending_alarm(self) -> str | None:
+        """Return the PENDING alarm if the checks at the start have left the node pending."""
+        if self.must_wait or self.may_publish or self._raft.alarm or self._has_transaction():
+            return None
+        unread = [
+            source.name
+            for source in map(self._sources.__getitem__, COPY_SETTINGS)
+            if source.is_required and source.finding in {Finding.AWAITED, Finding.UNKNOWN}
+        ]
+        cause = f"it cannot save {MARKER_FILE} ({self._save_error})"
+        if unread:
+            cause = f"the copy at {' and at '.join(unread)} is empty, slow or unreadable"
+        return (
+            f"PENDING: this recovered node has not taken over, because {cause}. It writes no "
+            "backup, expires no hold and stops no old node. Fix the cause before clients pay, "
+            "because the first transaction ends the checks for newer payments of the old site "
+            "(docs/forced-recovery.md#pending-and-active)"
+        )
 
     def _facts(self) -> Facts:
         return Facts(

@@ -44,6 +44,10 @@ def unsafe_states(model):
         ),
         "it halts without a loss": halts_needlessly,
         "it activates without a comparison": activates_blindly,
+        "an expiry ends its checks": lambda s: s.has_expired and activates_blindly(s),
+        "it never expires a hold": lambda s: (
+            s.is_active and s.findings and not model.decision(s).may_expire
+        ),
         "it stops after it has taken over": lambda s: (
             has_taken_over(s) and s.findings and not model.new_pays(s)
         ),
@@ -105,6 +109,8 @@ FAULTS = {
     "it pays despite the old site": ("TRANSACTIONS, Finding.READY}", "TRANSACTIONS}"),
     "both sites halt": ("(must_activate=is_c", "(may_publish=True, must_activate=is_c"),
     "it halts without a loss": ("Finding.READY}", "Finding.READY, Finding.EXPIRIES}"),
+    "an expiry ends its checks": ("(must_activate=is_c", "(may_expire=True, must_activate=is_c"),
+    "it never expires a hold": ("may_expire=True, ", ""),
     "it waits for ever": (" and not facts.has_timed_out", ""),
     "it pays before its checks": ("must_wait=True", "must_wait=False"),
     "it activates without a comparison": (
@@ -115,12 +121,12 @@ FAULTS = {
     "it stays pending": ("required.pop(", "required.get("),
     "it drops payments silently": ("may_publish=True, warns_of=forked", "may_publish=True"),
 }
-"""The replacement in `decide` that causes each violation. Version 0.7.0 had the first three."""
+"""The replacement in `decide` that causes each violation. Earlier releases had the first four."""
 
 
 @pytest.mark.parametrize(
     "violation",
-    [pytest.param(name, marks=THOROUGH if at > 2 else ()) for at, name in enumerate(FAULTS)],
+    [pytest.param(name, marks=THOROUGH if at > 3 else ()) for at, name in enumerate(FAULTS)],
 )
 def test_the_model_finds_a_planted_fault(violation):
     source, names = inspect.getsource(decide), dict(vars(takeover))

@@ -40,6 +40,7 @@ class State(NamedTuple):
     is_active: bool = False
     is_halted: bool = False
     has_paid: bool = False
+    has_expired: bool = False
     # The recovered node loses the remaining fields when it fails.
     findings: tuple = ()
     in_flight: tuple = ()
@@ -73,7 +74,8 @@ class Model:
             Source(name, finding, name not in self.world.accepted)
             for name, finding in zip(self.world.sources, state.findings, strict=True)
         )
-        flags = state.is_active, state.is_marker_unsynced, state.is_halted, state.has_paid
+        has_transaction = state.has_paid or state.has_expired
+        flags = state.is_active, state.is_marker_unsynced, state.is_halted, has_transaction
         return self._decide(Facts(*flags, state.has_timed_out, sources))
 
     def old_pays(self, state):
@@ -125,7 +127,10 @@ class Model:
             if self.world.sync_can_fail:
                 yield "the sync of its marker fails", "fault", to(is_marker_unsynced=True)
         if self.new_pays(state):
-            yield "new pays", "client", to(has_paid=True)
+            yield "new pays", "client", to(has_paid=True, has_expired=False)
+            # The expiries of a node that has paid or is active change no decision.
+            if self.decision(state).may_expire and not (state.has_paid or state.is_active):
+                yield "new expires a hold", "fault", to(has_expired=True)
         if not state.is_halted:
             yield from self._checks(state)
         for at, name in enumerate(self.world.copies) if self.publishes(state) else ():

@@ -3,8 +3,10 @@
 import asyncio
 import errno
 import json
+import re
 import shutil
 import socket
+import time
 import tomllib
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -19,6 +21,8 @@ from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.keys.identity import load_identity
+from bitnexus.node.member import expiries
+from bitnexus.node.member.expiries import ExpirySchedule
 from bitnexus.node.peers.history_probe import request_text
 from bitnexus.node.proofs.cosignatures import VerifierKey
 from bitnexus.node.proofs.witness.client import WitnessClient
@@ -358,6 +362,7 @@ async def test_a_node_that_cannot_save_its_marker_is_pending_until_it_pays(sites
     (sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
     async with Node(sites.new) as node:
         assert [] == sites.evidence_from(node)
+        assert any(re.match(f"PENDING: .* cannot save {MARKER_FILE}", one) for one in node.alarms)
         await record(node)
         await until(lambda: sites.evidence_from(node))
     async with Node(replace(sites.new, **sites.repository)) as node:
@@ -430,6 +435,80 @@ async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy,
         await until(lambda: node.obstacle or "postgres_dsn" in copy or sites.published)
         await record(node)
         assert "SPLITBRAIN" not in codes(node)
+
+
+async def restore_with_overdue_holds(sites, count):
+    """Recover a chain in which `count` overdue holds reserve all of Ada's money."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ExpirySchedule, "due_us", lambda _: 1 << 62)
+        async with Node(sites.old) as node:
+            await node.open_account("bank", currency="EUR", floor=None)
+            await node.open_account("ada", currency="EUR")
+            await node.transfer("bank", "ada", str(count), "EUR")
+            for _ in range(count):
+                await node.transfer("ada", "bank", "1", "EUR", hold_s=1)
+            overdue_s = time.time() + 1
+            await until(lambda: time.time() > overdue_s)
+    sites.restore_as_is()
+
+
+async def wait_pending_with_due_holds(node):
+    schedule = node._parts.replica.books.expiries
+    await until(lambda: node.ready and "PENDING" in codes(node) and schedule._due_holds())
+    await node.read_barrier(timeout_s=120)  # the leader has had a chance to seal
+
+
+async def test_an_overdue_hold_does_not_end_the_pending_state(sites, tmp_path):
+    await restore_with_overdue_holds(sites, 1)
+    volume = tmp_path / "volume"
+    await write_session([sites.old], backup_repository=str(volume), backup_interval_s=1)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await wait_pending_with_due_holds(node)
+        volume.rename(sites.repository["backup_repository"])
+        await until(lambda: "PENDING" not in codes(node))
+        assert ("ROLLEDBACK" in codes(node), "SPLITBRAIN" in codes(node)) == (True, False)
+
+
+@pytest.mark.parametrize("holds", [1, 25])
+async def test_the_first_payment_can_spend_the_money_of_all_overdue_holds(
+    sites, monkeypatch, holds
+):
+    monkeypatch.setattr(expiries, "EXPIRIES_PER_BLOCK", 2)
+    await restore_with_overdue_holds(sites, holds)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await wait_pending_with_due_holds(node)
+        await node.transfer("ada", "bank", str(holds), "EUR")
+        assert "PENDING" not in codes(node)
+        await until(lambda: sites.published)
+
+
+async def test_overdue_holds_expire_once_the_node_has_compared_its_copy(sites):
+    await restore_with_overdue_holds(sites, 1)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await wait_pending_with_due_holds(node)
+        index = node.metrics["applied_index"]
+        sites.backup.rename(sites.repository["backup_repository"])
+        await until(lambda: node.metrics["applied_index"] > index)
+
+
+async def test_the_status_of_a_pending_node_shows_the_unreachable_database(sites):
+    await sites.restore()
+    dsn = f"host=127.0.0.1 port={sites.port} user=ledger dbname=ledger"
+    async with Node(replace(sites.new, postgres_dsn=dsn)) as node:
+        await until(lambda: node.ready)
+        status = node.status()
+        assert "Connection refused" in status.checkpoint.last_error
+        assert "degraded" == status.verdict.state
+        assert any(re.match("PENDING: .* the copy at postgres_dsn is", one) for one in node.alarms)
+
+
+async def test_a_ready_node_of_another_cluster_is_not_the_old_site(sites, tmp_path):
+    await sites.restore_without_other_member()
+    (tmp_path / "other").mkdir()
+    (stranger,) = cluster_folders(tmp_path / "other", 1)
+    async with sites.at_other_address(stranger), Node(sites.new) as node:
+        assert await node._parts.history.find_old_site() is None
+        await record(node)
 
 
 async def test_no_member_is_added_or_moved_to_the_address_of_a_drill(sites, monkeypatch):
