@@ -33,6 +33,7 @@ from bitnexus.consensus.membership.rules import ChangeRefusal
 from bitnexus.node.client.errors import (
     ChangeRefusedError,
     LedgerClientError,
+    RejectedError,
     UnknownChangeFateError,
 )
 from bitnexus.node.client.ledger import LedgerClient
@@ -60,6 +61,8 @@ PROGRESS_S: Final = 5.0
 """The minimum time between progress lines if stderr is not a terminal."""
 _HEADERS: Final = ("name", "role", "peer", "http", "saved", "public key")
 _LEARNER: Final = "learner"
+_UNEXPECTED_BODY: Final = "body: must be empty"
+"""The response of version 0.8 and earlier to a removal that names a successor."""
 
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The member's name.")]
@@ -249,7 +252,7 @@ def member_replace(
         if if_needed and old != new.name and _has_joined(listed, new):
             return await ledger.remove_member(old)
         _check_newcomer(new, listed, old)
-        await ledger.remove_member(old)
+        await _remove_for(ledger, old, new)
         try:
             return await add(ledger, new)
         except LedgerClientError as error:
@@ -499,6 +502,20 @@ async def add(ledger: LedgerClient, new: NewMember) -> MembersChanged:
     )
 
 
+async def _remove_for(ledger: LedgerClient, old: str, new: NewMember) -> None:
+    """Remove a member, unless the leader would then refuse its successor."""
+    try:
+        await ledger.remove_member(old, successor=msgspec.structs.asdict(new))
+    except ChangeRefusedError as error:
+        detail = f"{old} was not replaced, and nothing was changed ({error_text(error)})"
+        raise CommandError(detail, exit_code_of(error)) from error
+    except RejectedError as error:
+        if error.problem.detail != _UNEXPECTED_BODY:
+            raise
+        warn(f"a node older than 0.9 cannot check {new.name} before the removal of {old}")
+        await ledger.remove_member(old)
+
+
 def _half_done(old: str, new: str, error: LedgerClientError) -> str:
     """Describe a replacement that failed after the removal, and how to complete it."""
     if isinstance(error, UnknownChangeFateError):
@@ -517,7 +534,7 @@ def _half_done(old: str, new: str, error: LedgerClientError) -> str:
 def _check_newcomer(new: NewMember, listed: Cluster | MemberList, old: str) -> None:
     """Raise CommandError if the new member could not be added after the old one is removed.
 
-    The key of a former member is not detected here, because only the chain records it.
+    Only the leader can check for the key of a former member, or for a drill at the new address.
     """
     if all(one.name != old for one in listed.members):
         message = f"{old} is not a member. To add a member, run `bitnexus member add --file`"

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.block import FORMAT_VERSION, InvalidBlockError, Rule, is_format_switch
 from bitnexus.consensus.membership.changes import (
+    Change,
     ChangeError,
     ChangeKind,
     ChangeRefusal,
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.changes import Change
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
 
@@ -157,6 +157,12 @@ class Roster:
         self.latest.after(change)
         _refuse_used_key(change, self._entries[-1])
         _check_format(change, self._formats[-1][1])
+
+    def plan_replacement(self, old: Member, new: Member) -> None:
+        """Raise ChangeError unless `new` can be added after the removal of `old`."""
+        addition = Change(ChangeKind.ADD, new)
+        self.latest.after(Change(ChangeKind.REMOVE, old)).after(addition)
+        _refuse_used_key(addition, self._entries[-1])
 
     def verify(self, block: Block, *, has_switches: bool = True) -> None:
         """Raise InvalidBlockError if `block` is an invalid membership change or format switch.

@@ -105,14 +105,34 @@ class Administration:
         self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
     ) -> CommittedChange:
         """Promote a learner that has caught up to voter."""
-        return await self._change(ChangeKind.PROMOTE, name, timeout_s, client)
+        self._refuse_follower()
+        with _logged(ChangeKind.PROMOTE, client, member=name) as result:
+            await self._check_promotion(self.membership.named(name))
+            change = Change(ChangeKind.PROMOTE, self.membership.named(name))
+            return await self._make(change, timeout_s, result)
 
     async def remove(
-        self, name: str, *, timeout_s: float, client: str = _IN_PROCESS
+        self,
+        name: str,
+        *,
+        timeout_s: float,
+        client: str = _IN_PROCESS,
+        successor: Member | None = None,
     ) -> CommittedChange:
-        """Remove a member. A leader that removes itself then transfers leadership."""
+        """Remove a member. A leader that removes itself then transfers leadership.
+
+        The removal is refused if `successor` could not be added afterwards.
+        """
         ends_s = time.monotonic() + timeout_s
-        made = await self._change(ChangeKind.REMOVE, name, timeout_s, client)
+        self._refuse_follower()
+        with _logged(ChangeKind.REMOVE, client, member=name) as result:
+            old = self.membership.named(name)
+            if successor is not None:
+                self._refuse_taken(successor, but=name)
+                self._replica.raft.log.roster.plan_replacement(old, successor)
+                await self._check_address(successor, timeout_s / 2)
+                timeout_s = round(ends_s - time.monotonic(), 1)
+            made = await self._make(Change(ChangeKind.REMOVE, old), timeout_s, result)
         # The operator may now destroy the member, whose signature the change may need.
         await self._wait_approved(ends_s - time.monotonic())
         return made
@@ -237,15 +257,6 @@ class Administration:
             _log.warning("leadership_not_handed_over", reason=str(error))
         else:
             _log.info("leadership_handed_over", leader=leader)
-
-    async def _change(
-        self, kind: ChangeKind, name: str, timeout_s: float, client: str
-    ) -> CommittedChange:
-        self._refuse_follower()
-        with _logged(kind, client, member=name) as result:
-            if kind is ChangeKind.PROMOTE:
-                await self._check_promotion(self.membership.named(name))
-            return await self._make(Change(kind, self.membership.named(name)), timeout_s, result)
 
     async def _place(
         self, change: Change, timeout_s: float, result: dict[str, object]

@@ -172,6 +172,20 @@ def test_former_members():
     assert [{}, gone_a, gone_a, gone_a | gone_d] == former
 
 
+def test_a_replacement_may_reuse_everything_but_a_key():
+    roster = long_chain().roster
+    old, other = roster.latest.members[:2]
+    roster.plan_replacement(old, msgspec.structs.replace(old, public_key=member_id("e")))
+    for new, reason in (
+        (old, ChangeRefusal.FORMER_MEMBER),
+        (member_of("a"), ChangeRefusal.FORMER_MEMBER),
+        (msgspec.structs.replace(other, public_key=member_id("e")), ChangeRefusal.INVALID),
+    ):
+        with pytest.raises(ChangeError) as refusal:
+            roster.plan_replacement(old, new)
+        assert reason is refusal.value.reason
+
+
 def test_key_of_a_former_member_is_refused():
     """A node that returns with that key has lost its votes, whatever its name."""
     chain = long_chain()

@@ -37,7 +37,7 @@ class FakeAdministration:
     async def promote(self, name, *, timeout_s, client=""):
         return self._named(ChangeKind.PROMOTE, name, timeout_s, client)
 
-    async def remove(self, name, *, timeout_s, client=""):
+    async def remove(self, name, *, timeout_s, client="", successor=None):
         return self._named(ChangeKind.REMOVE, name, timeout_s, client)
 
     async def move(self, name, *, peer, http, timeout_s, client=""):

@@ -255,7 +255,10 @@ def write_cases(cluster_id):
         "addMember": cases([member]),
         "moveMember": [Case("node1", body={"http": _address()})],
         "promoteMember": [Case("other", statuses=(404, 409))],
-        "removeMember": [Case("other", statuses=(200, 404))],
+        "removeMember": [
+            Case("other", statuses=(200, 404)),
+            Case("other", body=member, statuses=(404,)),
+        ],
         "transferLeadership": cases([{"to": "node1"}], (422,)),
         "upgradeChain": [Case()],
         "setRecoveryKey": cases([{"public_key": KEYS[1]}]),

@@ -152,7 +152,7 @@ async def test_a_change_in_flight_when_the_node_stops_is_unknown(stage, monkeypa
     """The change may still be committed."""
     begun = asyncio.Event()
 
-    async def never(name, *, timeout_s, client):
+    async def never(name, *, successor, timeout_s, client):
         begun.set()
         await asyncio.Event().wait()
 
@@ -242,11 +242,15 @@ async def test_a_body_that_is_too_long_is_refused(stage):
 
 
 @pytest.mark.parametrize(
-    ("method", "path"), [("DELETE", MEMBERS + "/node1"), ("POST", MEMBERS + "/node1/promote")]
+    ("method", "path", "status", "kind"),
+    [
+        ("DELETE", MEMBERS + "/node1", 422, "invalid-content"),
+        ("POST", MEMBERS + "/node1/promote", 400, "invalid-request"),
+    ],
 )
 @pytest.mark.asyncio
-async def test_an_unexpected_body_is_refused(stage, method, path):
-    problem_of(await call(stage, method, path, {"force": True}), 400, "invalid-request")
+async def test_an_unexpected_body_is_refused(stage, method, path, status, kind):
+    problem_of(await call(stage, method, path, {"force": True}), status, kind)
     assert [] == stage.node.administration.calls
 
 
