@@ -15,8 +15,11 @@ import pytest
 
 from bitnexus.cluster.chaos import disk as disk_module
 from bitnexus.cluster.chaos.disk import LIBRARY, Disk, Store, flip_bits, lose_unsynced
-from bitnexus.cluster.chaos.kinds import PRELOAD_FAULTS
-from bitnexus.cluster.chaos.scenario import plan
+from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader, Observation
+from bitnexus.cluster.chaos.judge import judge
+from bitnexus.cluster.chaos.kinds import PRELOAD_FAULTS, FaultKind
+from bitnexus.cluster.chaos.run import Run, RunOptions
+from bitnexus.cluster.chaos.scenario import FaultSpec, Scenario, Workload, plan
 from bitnexus.cluster.chaos.site import Site, SiteOptions
 from bitnexus.cluster.cli import chaos
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -229,3 +232,33 @@ def test_records_survive_storage_faults_of_the_fixture(disk, ledger_cluster, nem
 
         assert sorted(ids) == sorted(row.id for row in ledger.transactions("ada"))
     assert "Input/output error" in site.path(f"{failed}.log").read_text()
+
+
+@pytest.mark.cluster
+def test_overlapping_faults_of_a_scenario_keep_their_effects(disk, tmp_path):
+    faults = [
+        FaultSpec(kind=kind, at_s=at_s, for_s=for_s)
+        for kind, at_s in ((FaultKind.FAILED_SYNC, 0.0), (FaultKind.POWER_CUT, 1.0))
+        for for_s in (0.1, 0.9)
+    ]
+    scenario = Scenario(
+        name="overlap",
+        story="Two syncs fail, and the power is cut twice.",
+        nodes=1,
+        duration_s=3,
+        quiet_s=1,
+        postgres=False,
+        workload=[Workload(kind="registers", clients=1)],
+        fault=faults,
+    )
+    run = Run(RunOptions(scenario=scenario, out=tmp_path / "out"))
+    asyncio.run(run.execute())
+    verdict, lines = judge(HistoryReader(run.history)), list(HistoryReader(run.history))
+
+    assert (True, True) == (verdict.is_sound, verdict.is_complete), verdict.sentence
+    assert "Input/output error" in (tmp_path / "out/data/node1.log").read_text()
+    cuts = [one for one in lines if isinstance(one, FaultRecord) and one.kind == "power-cut"]
+    began_us = max(cut.start_us for cut in cuts)
+    seen = [one for one in lines if isinstance(one, Observation) and one.at_us > began_us]
+    died = next(place for place, one in enumerate(seen) if not one.is_alive)
+    assert next(one.at_us for one in seen[died:] if one.is_alive) > began_us + 900_000
