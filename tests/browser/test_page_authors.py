@@ -1,12 +1,9 @@
-"""The explorer and the checker show who made a transfer, a refund, a freeze and a period lock."""
-
-import json
+"""The explorer shows who made a transfer, a refund, a freeze and a period lock."""
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.node.books_thread import served
-from tests.node.proofs.authors_bank import AUTHORS, tampered_proofs
 
 __all__ = ["served"]
 pytestmark = pytest.mark.cluster
@@ -84,19 +81,3 @@ def test_page_with_a_false_author_does_not_match_its_proof(page, served, order):
     page.get_by_label("Disclose the author").check()
     expect(verify(page)).to_contain_text("The proof is invalid")
     page.unroute_all(behavior="ignoreErrors")
-
-
-def test_checker_shows_the_author_and_rejects_a_forged_name(page, served):
-    def give(proof):
-        file = {"name": "proof.json", "mimeType": "application/json"}
-        page.get_by_label("Choose a proof").set_input_files(
-            file | {"buffer": json.dumps(proof).encode()}
-        )
-
-    page.goto(f"{served.url.rstrip('/')}/checker.html")
-    page.get_by_label("Cluster id").fill(AUTHORS.cluster_id.hex())
-    give(AUTHORS.with_author("payment", "ada"))
-    expect(page.locator("body")).to_contain_text("Authorcheckout")
-    expect(page.locator("body")).to_contain_text("Only the signatures of account keys prove who")
-    give(tampered_proofs()["other name"][0])
-    expect(page.locator("body")).to_contain_text("The author was modified")

@@ -8,6 +8,7 @@ from playwright.sync_api import expect
 from bitnexus import Ledger
 from bitnexus.node.api.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
+from tests.node.proofs.authors_bank import AUTHORS, tampered_proofs
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.policy_cases import INVALID_POLICIES, policy_cases
@@ -295,3 +296,12 @@ def test_month_that_was_recorded_later_is_not_green(checker, prove):
     at_end = "not show the recorded balance" if prove is short else "recorded balance was 0.00 EUR"
     expect(checker.locator(".verdict")).to_contain_text(f"{at_end} at the end of 2025-11-30")
     assert (prove is short) == ("may be backdated" in checker.locator(".verdict").inner_text())
+
+
+def test_checker_shows_the_author_and_rejects_a_forged_name(checker):
+    body, cluster_id = checker.locator("body"), AUTHORS.cluster_id.hex()
+    give(checker, json.dumps(AUTHORS.with_author("payment", "ada")), cluster_id)
+    expect(body).to_contain_text("Authorcheckout")
+    expect(body).to_contain_text("Only the signatures of account keys prove who acted")
+    give(checker, json.dumps(tampered_proofs()["other name"][0]), cluster_id)
+    expect(body).to_contain_text("The author was modified")
