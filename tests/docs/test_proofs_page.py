@@ -91,6 +91,7 @@ def test_the_signing_examples(ledger, tmp_path):
     [
         "Checking a proof",
         "Giving a proof to a customer",
+        "Proving the author",
         "Proving a card payment",
         "Proving a month",
         "Policies",
