@@ -16,6 +16,7 @@ from bitnexus.consensus.decisions import author_of, decode_stored
 from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import transactions_root
 from bitnexus.consensus.payload import ENCODER
+from bitnexus.storage.index.subjects import transfer_subjects
 from tests.consensus.accounts.format_4_chain import BLOCKS, STALLS, vectors
 from tests.consensus.accounts.memory_books import PARENT, SEALER, MemoryBooks
 from tests.consensus.accounts.payment_tables import START, build, check_table, id_of
@@ -95,6 +96,9 @@ def test_both_paths_write_and_accept_the_same_authors(books, seed):
         assert decisions == sealed(books, requests, names)
         assert names == [author_of(raw) or "" for raw in decisions]
         assert hash_decisions(LIBRARY, decisions) == transactions_root(leaves_of(decisions))
+        subjects = transfer_subjects(decisions)
+        assert min(subjects[1]) > 0
+        assert transfer_subjects(books.decide(*requests)) == subjects
         block = block_of(decisions)
         assert check_decisions(block, books, chain_format=4, cache=(AccountTable(),)).is_simple
         books.follow(decisions)

@@ -2,6 +2,7 @@
 
 import random
 from decimal import Decimal
+from functools import partial
 
 import pytest
 import pytest_asyncio
@@ -19,6 +20,8 @@ NAMES = [*ODD, *(f"u:{n // 9}:{n}" for n in range(60))]
 async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
         served.moves, served.names = [], []
+        await served.node.administration.upgrade(timeout_s=30)
+        served.node.submit = partial(served.node.submit, author="ann")  # the sums skip that part
         await open_accounts(served, NAMES)
         await move(served, 200)
         yield served

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from random import Random
 
 import pytest
@@ -50,6 +51,7 @@ def blocks_of(work):
 def test_the_library_and_python_store_the_same_bytes(seed, inline_rows, tmp_path, monkeypatch):
     async def work(node):
         chance = Random(seed)
+        node.submit = partial(node.submit, author="ann" * seed)
         for amount in (*EDGES, 10**18, 2**63, 2**64):
             await asyncio.gather(*(pay(node, chance, amount) for _ in range(5)))
 
