@@ -93,7 +93,9 @@ async def _write(
         raise CommandError(detail, ExitCode.NOT_ALLOWED)
     balances = await ledger.trial_balance(at_index=at_index)
     index, count = balances.read_index, len(balances.accounts)
-    trail = logged and AuditTrail([lock async for lock in ledger.period_locks()], logged)
+    trail = None
+    if logged is not None:
+        trail = AuditTrail([lock async for lock in ledger.period_locks()], logged)
     with (
         new_output(output) as stream,
         closing(Journal(balances, trail, is_mirrored=is_mirrored)) as books,

@@ -33,7 +33,8 @@ def read_tokens(chain: ChainStore, tail: Tail, index_secret: bytes) -> ChainToke
     first = bisect_left(range(tail.last_index + 1), TOKENS_FORMAT, key=roster.format_at)
     if first > tail.last_index:
         return tokens
-    listed, indexed = [], -1
+    listed: list[int] = []
+    indexed = -1
     with suppress(StorageError):
         listed, indexed = _listed_blocks(chain, index_secret)
     known = (chain.block(index) for index in listed if index >= first)

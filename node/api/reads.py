@@ -256,7 +256,8 @@ async def _transaction_reply(
     elif receipt is not None:
         raw = (await api.node.block(receipt.index)).transactions[receipt.position]
     if receipt and raw and (users is None or decode_transaction(raw).user_id in users):
-        place, author = Place(receipt.index, receipt.position), decision and decision.author
+        place = Place(receipt.index, receipt.position)
+        author = None if decision is None else decision.author
         row = HistoryRow(place, raw, receipt.timestamp_us, signers, author)
         return json_reply(_OK, history_item(row, with_author=request.client.users is None))
     text = uuid_text(identifier)
