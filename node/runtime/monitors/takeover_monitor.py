@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from bitnexus.consensus.transaction import token_records
 from bitnexus.node.peers.history_probe import SPLIT_BRAIN
 from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.recovery.takeover import OLD_MEMBERS, Facts, Finding, Source, decide
@@ -22,6 +23,7 @@ from bitnexus.node.system.files.recovery_marker import (
 )
 from bitnexus.node.system.files.saved_alarms import save_alarm
 from bitnexus.node.system.log import get_logger
+from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -189,11 +191,21 @@ class TakeoverMonitor:
     def _has_transaction(self) -> bool:
         log = self._raft.log
         for index in range(self._empty_through + 1, log.last_index + 1):
-            block = log.recent_block(index)
-            if has_transactions(self._chain, index, index) if block is None else block.transactions:
+            if not self._is_empty(index):
                 return True
             self._empty_through = index
         return False
+
+    def _is_empty(self, index: int) -> bool:
+        """Return True if a block has at most token records, which move no money."""
+        block = self._raft.log.recent_block(index)
+        if block is None and not has_transactions(self._chain, index, index):
+            return True
+        try:
+            transactions = (block or self._chain.block(index)).transactions
+        except (BlockNotFoundError, DamagedBlockError):
+            return False
+        return len(token_records(transactions)) == len(transactions)
 
     def _activate(self) -> None:
         active = replace(self._marker, is_active=True)

@@ -20,6 +20,7 @@ from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.api.http.server import HttpServer
+from bitnexus.node.keys.chain_tokens import Revoke
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.member import expiries
 from bitnexus.node.member.expiries import ExpirySchedule
@@ -467,6 +468,19 @@ async def test_an_overdue_hold_does_not_end_the_pending_state(sites, tmp_path):
         volume.rename(sites.repository["backup_repository"])
         await until(lambda: "PENDING" not in codes(node))
         assert ("ROLLEDBACK" in codes(node), "SPLITBRAIN" in codes(node)) == (True, False)
+
+
+async def test_a_revocation_does_not_end_the_pending_state(sites):
+    sites.old = replace(sites.old, initial_chain_format=4)
+    await restore_with_overdue_holds(sites, 1)
+    change = Revoke(name=None, digests=("1" * 64,), by="admin", by_digest="0" * 64)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await wait_pending_with_due_holds(node)
+        await node.token_registry.record(change, timeout_s=120)
+        assert "PENDING" in codes(node)
+    async with Node(replace(sites.new, **sites.repository)) as node:
+        await wait_pending_with_due_holds(node)
+        assert node.token_state.chain.is_revoked(b"\x11" * 32)
 
 
 @pytest.mark.parametrize("holds", [1, 25])
