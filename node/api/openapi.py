@@ -24,6 +24,7 @@ from bitnexus.node.protocol.account_types import (
     TransferStatus,
 )
 from bitnexus.node.protocol.shapes import BatchEntry, FilteredBlock, Problem
+from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -56,7 +57,7 @@ _KNOWN_VALUES: Final[dict[str, Mapping[str, Sequence[str]]]] = {
     "OperationResult": _OPERATION
     | {"status": ("posted", "held", "voided", "accepted", "declined", "failed")},
     "OriginalState": _STATUS,
-    "Problem": {"reason": (*get_args(DeclineReason), *ChangeRefusal, "timeout")},
+    "Problem": {"reason": (*get_args(DeclineReason), *ChangeRefusal, *TOKEN_REFUSALS, "timeout")},
     "StatementRow": {"kind": get_args(EntryKind), **_STATUS},
     "Transfer": _TRANSFER,
     "TransferResult": _TRANSFER | {"status": ("posted", "held", "declined", "failed")},

@@ -68,7 +68,7 @@ _CREATED: Final = 201
 _DIGEST: Final = re.compile(f"{DIGEST_PREFIX}([0-9a-f]{{64}})")
 _CURSOR: Final = re.compile("(file|chain)-([0-9]{1,12})")
 _NO_ACCESS_FILE: Final = Objection(
-    "no_access_file",
+    "no-access-file",
     "this node has no access file, so it requires no tokens and manages none. Set access_file",
 )
 

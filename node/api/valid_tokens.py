@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from bitnexus.node.runtime.token_registry import TokenState
 
+_BRIEF_S: Final = 15 * 24 * 3600
+"""A scoped token that is issued for so short a time would raise the expiry alert from its start."""
 _log: Final = get_logger("node")
 
 
@@ -77,6 +79,19 @@ class ValidTokens(Mapping[bytes, ApiClient]):
         if state.is_current or state.chain.is_revoked(digest):
             return False
         return needs_quorum or digest not in self
+
+    def next_expiry_s(self) -> int:
+        """Return the Unix time at which the next token expires that needs a rotation, or 0."""
+        entries, ends = self.state.chain.entries, []
+        for digest, client in self.items():
+            if client.expires is None:
+                continue
+            end_s = client.expires.timestamp()
+            issued = entries[digest].issued if digest in entries else None
+            is_brief = issued is not None and end_s - issued.timestamp_us / 1e6 <= _BRIEF_S
+            if client.users is None or not is_brief:
+                ends.append(int(end_s))
+        return min(ends, default=0)
 
     def note_change(self) -> None:
         """Make the next call of `check_expiries` search all tokens."""

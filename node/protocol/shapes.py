@@ -27,6 +27,7 @@ from bitnexus.node.protocol.json_types import (
     Timestamped,
     TransactionId,
 )
+from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
 
 if TYPE_CHECKING:
     from bitnexus.node.protocol.input.identifiers import IdLike
@@ -61,7 +62,7 @@ Reason = Annotated[
     str,
     Meta(
         description="Why an operation was declined, such as insufficient_funds, or why a cluster"
-        f" change was rejected ({', '.join(ChangeRefusal)})"
+        f" change was rejected ({', '.join([*ChangeRefusal, *TOKEN_REFUSALS])})"
     ),
 ]
 _IF_LAST = Meta(

@@ -15,6 +15,11 @@ from bitnexus.node.protocol.rights import Right
 TOKENS_PATH: Final = "/api/v1/tokens"
 DIGEST_PREFIX: Final = "sha256:"
 MAX_BOOKING_DAYS: Final = 36_500
+TOKEN_REFUSALS: Final = (
+    *("name-in-use", "digest-in-use", "too-many-tokens"),
+    *("self-revocation", "author-revoked", "no-access-file"),
+)
+"""The values of `reason` with which a node refuses an issue or a revocation."""
 
 TokenStatus = Literal["valid", "expired", "revoked", "blocked"]
 _Digest = Annotated[Hash, Meta(max_length=64, title="The SHA-256 of the secret")]

@@ -176,7 +176,8 @@ class Run:
         return set(self.ledger.acknowledged)
 
     def strike_snapshot(self):
-        self.site.shell(script(SITE_LOSS, "Restore the tokens")[0])  # the snapshot lacks this token
+        create = script(SITE_LOSS, "Restore the tokens")[0].replace("token issue", "token new")
+        self.site.shell(create)  # the snapshot's access file lacks this token
         held, voter = self._lose_site(), self.voters[-1]
         held |= self._roll_back(voter)
         self.operator.take_over(voter)

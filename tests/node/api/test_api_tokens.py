@@ -139,6 +139,7 @@ async def test_revocation_and_expiry_end_only_the_streams_of_that_token(cluster,
     await cluster.issue("kept")
     await cluster.issue("ended")
     await cluster.issue("brief", expires=datetime.now(UTC) + timedelta(hours=1))
+    await cluster.issue("customer", users="c:*", expires=datetime.now(UTC) + timedelta(minutes=9))
     url, responses = f"{server.url}/api/v1/ledger/events", []
     for name in ("kept", "ended", "brief"):
         headers = {"authorization": f"Bearer {cluster.secrets[name]}"}
@@ -152,7 +153,7 @@ async def test_revocation_and_expiry_end_only_the_streams_of_that_token(cluster,
     assert {"kept", "ended", "brief"} == streaming()
     await cluster.revoke("ended")
     assert ({"kept", "brief"}, 200) == (streaming(), await cluster.read(0, "brief"))
-    assert time.time() < server._metrics()["token_expiry_unix_s"] < time.time() + 3601
+    assert time.time() + 600 < server._metrics()["token_expiry_unix_s"] < time.time() + 3601
     monkeypatch.setattr(server._credentials, "_now_s", lambda: time.time() + 3601)
     server._renew()
     assert ({"kept"}, 401) == (streaming(), await cluster.read(0, "brief"))
@@ -215,4 +216,4 @@ async def test_node_without_an_access_file_refuses_the_routes():
             response = await stage.http.request(
                 method, path, json=NEW if method == "POST" else None
             )
-            assert (409, "no_access_file") == (response.status_code, response.json()["reason"])
+            assert (409, "no-access-file") == (response.status_code, response.json()["reason"])

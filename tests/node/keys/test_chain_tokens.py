@@ -54,18 +54,18 @@ def names(tokens):
 @pytest.mark.parametrize(
     ("changes", "reason", "live"),
     [
-        ([issue("a"), issue("b", "a")], "digest_in_use", ["a"]),
-        ([issue("a"), issue("a", "other")], "name_in_use", ["a"]),
-        ([issue("a"), revoke("a"), issue("a")], "digest_in_use", []),
-        ([revoke("a"), issue("a")], "digest_in_use", []),
+        ([issue("a"), issue("b", "a")], "digest-in-use", ["a"]),
+        ([issue("a"), issue("a", "other")], "name-in-use", ["a"]),
+        ([issue("a"), revoke("a"), issue("a")], "digest-in-use", []),
+        ([revoke("a"), issue("a")], "digest-in-use", []),
         ([issue("a"), revoke("a"), issue("a", "other")], None, ["a"]),
-        ([issue("a"), issue("b"), revoke("b", "a", by="a")], "self_revocation", ["a", "b"]),
+        ([issue("a"), issue("b"), revoke("b", "a", by="a")], "self-revocation", ["a", "b"]),
         (
             [issue("a"), issue("b"), revoke("a", by="b"), revoke("b", by="a")],
-            "author_revoked",
+            "author-revoked",
             ["b"],
         ),
-        ([revoke("file"), issue("a", by="file")], "author_revoked", []),
+        ([revoke("file"), issue("a", by="file")], "author-revoked", []),
         ([issue("a b")], "invalid", []),
         ([issue("a", users=("x",))], "invalid", []),
         ([issue("a", may=(Right.READ,), users=())], "invalid", []),
@@ -83,9 +83,9 @@ def test_expiry_frees_the_name_and_the_slot_but_not_the_secret(monkeypatch):
     monkeypatch.setattr(chain_tokens, "MAX_LIVE_TOKENS", 2)
     tokens = ChainTokens()
     assert [None, None] == [apply(tokens, issue("a", expires_s=10)), apply(tokens, issue("b"))]
-    assert "too_many_tokens" == apply(tokens, issue("c"), at_s=9)
+    assert "too-many-tokens" == apply(tokens, issue("c"), at_s=9)
     assert None is apply(tokens, revoke("in a file"), at_s=9)
-    assert "digest_in_use" == apply(tokens, issue("c", "a"), at_s=10)
+    assert "digest-in-use" == apply(tokens, issue("c", "a"), at_s=10)
     assert (None, ["a", "b"]) == (apply(tokens, issue("a", "new"), at_s=10), names(tokens))
 
 
