@@ -58,7 +58,8 @@ async def failed_sync(context: FaultContext, injection: Injection) -> AsyncItera
     random = injection.random
     targets = choose(context, injection, random)
     store = Store.CHAIN if injection.is_scheduled else random.choice(_MIXED_STORES)
-    before = {one: one.syncs_failed(store) for one in _preloaded_disks(context, targets).values()}
+    disks = _preloaded_disks(context, targets)
+    before = {one: one.syncs_failed(store) for one in disks.values()}
 
     def measure() -> dict[str, int]:
         return {"syncs_failed": sum(one.syncs_failed(store) - before[one] for one in before)}
@@ -67,7 +68,13 @@ async def failed_sync(context: FaultContext, injection: Injection) -> AsyncItera
         for one in before:
             failing.enter_context(one.failing(store))
         yield Effect(targets, down=targets, measure=measure, notes={"store": store.name.lower()})
-    await context.until(lambda: not any(one.expects_exit for one in before), _EXIT_S)
+    await context.until(
+        lambda: all(one.has_ignored_failure or not one.expects_exit for one in before), _EXIT_S
+    )
+    for name, one in disks.items():
+        # The other nodes usually repair the lost block, so no client would notice this defect.
+        if one.has_ignored_failure:
+            context.journal.breach(f"{name} continued to write its chain after a failed sync")
     await wait_until_serving(context, targets)
 
 

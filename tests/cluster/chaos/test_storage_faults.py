@@ -139,9 +139,12 @@ def test_failed_sync_is_reported_once_and_drops_the_dirty_pages(disk, tmp_path):
     with started(disk, CONSOLE) as process:
         fds = [written(process, file, synced=b"old", unsynced=b"new") for file in files]
         with disk.failing(Store.CHAIN):
-            results = [evaluate(process, f"os.fsync({fd})") for fd in (*fds, fds[-1])]
+            results = [evaluate(process, f"os.fsync({fd})") for fd in (*fds, *fds[:2])]
+            assert not disk.has_ignored_failure
+            assert "None" == evaluate(process, f"os.fsync({fds[-1]})")
+            assert disk.has_ignored_failure
 
-    assert ["None", "None", "Input/output error", "None"] == results
+    assert ["None", "None", "Input/output error", "None", "None"] == results
     assert [b"new", b"new", b"old"] == [file.read_bytes()[:3] for file in files]
     assert [1, 0] == [disk.syncs_failed(store) for store in Store]
 
