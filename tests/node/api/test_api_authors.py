@@ -39,6 +39,7 @@ SHOW_AUTHORS = {
     *("listEntries", "getStatement", "listHolds", "listIncomingHolds", "listActivity"),
     *("findTransfers", "readTransfer", "listFollowUps", "readGroup", "listPeriodLocks"),
     *("listTransactions", "readTransaction", "readTransactionByKey", "readBlock", "followBlocks"),
+    "listTokens",
 }
 
 
@@ -139,7 +140,7 @@ async def test_read_shows_authors_only_without_a_scope(stage, route):
     for token in SCOPED:
         scoped = await read_all(stage, route, token)
         assert not any(map(has_author, scoped))
-        if route.operation_id in SHOW_AUTHORS - {"readBlock"}:
+        if route.operation_id in SHOW_AUTHORS - {"readBlock", "listTokens"}:
             assert any(one.is_success for one in scoped)
 
 
