@@ -288,7 +288,7 @@ def clients_reset(site):
 def postgres_stopped(site):
     pids = set()
     until(lambda: pids.add(site.database.pid) or len(pids - {None}) > 2, every_s=0.01)
-    log = "".join(file.read_text() for file in site.path("postgres").rglob("*.log"))
+    log = "".join(file.read_text() for file in site.path("postgres").glob("postgres.log*"))
     assert "immediate shutdown" in log
 
 
