@@ -61,6 +61,8 @@ LASTING = [
 ]
 QUICK = {"pause", "clock-step", "disk-full", "lost-answers"}
 """The kinds that the default run injects through the fixture."""
+NEED_CLIENTS = {"cut-clients", "lost-answers", "reset-clients"}
+"""The kinds that have no effect on an idle cluster."""
 
 
 def test_every_kind_is_covered():
@@ -148,8 +150,8 @@ def test_scenario_fault_has_its_effect_until_the_last_overlapping_fault_ends(
     before = cluster.context.journal.faults.total()
     with scenario_of(cluster, first, second) as nemesis:
         until(lambda: cluster.context.journal.faults.total() == before + 2)
-        if "clients" in fault["kind"] or fault["kind"] == "lost-answers":
-            probe(site)  # the first fault needs a client
+        while len(nemesis.active) > 1 and fault["kind"] in NEED_CLIENTS:
+            probe(site)
         until(lambda: len(nemesis.active) == 1)
         probe(site)
 
