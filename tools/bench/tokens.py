@@ -1,0 +1,148 @@
+"""`python -m tools.bench.tokens`: measures what the chain's tokens cost a payment and a start.
+
+Two single nodes run at once, and one client alternates between them. The first node has one token.
+The second has 10,000 valid tokens among 100,000 records, each in its own block, and every payment
+uses another token. The exit code is 1 if a limit is exceeded.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import random
+import ssl
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http import HTTPStatus
+from itertools import cycle, islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import httpx
+
+from bitnexus.cluster.bench.processes import cpu_s, with_children
+from bitnexus.cluster.local.directory import free_ports
+from bitnexus.cluster.new.directories import CA_FILE, make_cluster
+from bitnexus.cluster.new.machines import plan_machines
+from bitnexus.consensus.block import Sealer, tip_after
+from bitnexus.consensus.ready import HardState
+from bitnexus.node.config import NodeConfig, load_config
+from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, Revoke, encode_change
+from bitnexus.node.keys.identity import load_identity
+from bitnexus.node.protocol.input.uuid7 import new_transaction_id
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import NewToken, digest_of
+from bitnexus.node.runtime.node import Node
+from bitnexus.storage.chain.store import ChainStore
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+MAX_CPU_RATIO: Final = 1.03
+MAX_START_DELAY_S: Final = 10.0
+_HOST: Final = "127.0.0.1"
+_TURN_PAYMENTS: Final = 40
+_SAVED_BLOCKS: Final = 2_000
+_PAYMENT: Final = {"from": "c:payer", "to": "shop", "amount": "1", "currency": "EUR"}
+
+
+def changes(live: int, revoked: int) -> Iterator[Issue | Revoke]:
+    """Yield `revoked` issues with their revocations, and then the tokens 0 to `live` - 1."""
+    for number in reversed(range(live + revoked)):
+        name, digest = f"c-{number:06}", digest_of(b"%d" % number).hex()
+        token = NewToken(name=name, digest=digest, may=(Right.PAY,), users=("c:*",), booking_days=1)
+        yield Issue(token=token, by="administrator", by_digest="0" * 64)
+        if number >= live:
+            yield Revoke(name=name, digests=(digest,), by="administrator", by_digest="0" * 64)
+
+
+def create(directory: Path, records: Iterator[Issue | Revoke]) -> NodeConfig:
+    """Create a single-node cluster with two accounts, and append a block for each record."""
+    peer, http = free_ports(_HOST, 2)
+    machines = plan_machines([_HOST], peer_ports=[peer], http_ports=[http])
+    make_cluster(directory, "bench", machines, authority=None, postgres_dsn=None)
+    config = load_config(directory / machines[0].name)
+    asyncio.run(_open_accounts(config))
+    with closing(ChainStore.open(config.chain_dir)) as chain:
+        key = load_identity(config.identity_file).signing_key
+        sealer = Sealer(key, chain.cluster_id, random.Random(0))
+        tip, held = chain.tip(chain.last_index), chain.hard_state
+        while part := list(islice(records, _SAVED_BLOCKS)):
+            blocks = []
+            for change in part:
+                raws = [encode_change(new_transaction_id(), change)]
+                blocks.append(sealer.seal(tip, term=held.term, transactions=raws, wall_us=0))
+                tip = tip_after(tip, blocks[-1])
+            state = HardState(held.term, held.vote, tip.index)
+            chain.save(hard_state=state, truncate_from=None, blocks=blocks)
+    return config
+
+
+async def _open_accounts(config: NodeConfig) -> None:
+    async with Node(config) as node:
+        await node.administration.upgrade(timeout_s=60)
+        for name in ("c:payer", "shop"):
+            await node.open_account(name, currency="EUR", floor=None)
+
+
+@contextmanager
+def running(config: NodeConfig) -> Iterator[tuple[httpx.Client, int, float]]:
+    """Run a node. Yield its client, its process id and the seconds until it was ready."""
+    trusted = ssl.create_default_context(cafile=config.data_dir.parent / CA_FILE)
+    command = [sys.executable, "-m", "bitnexus.node", "--data-dir", str(config.data_dir)]
+    url, began_s = f"https://{_HOST}:{config.http_port}", time.monotonic()
+    with (
+        httpx.Client(base_url=url, verify=trusted, trust_env=False, timeout=60) as http,
+        subprocess.Popen(command, stderr=subprocess.DEVNULL) as node,
+    ):
+        try:
+            while node.poll() is None:
+                with suppress(httpx.TransportError):
+                    if http.get("/readyz").is_success:
+                        break
+                time.sleep(0.05)
+            yield http, node.pid, time.monotonic() - began_s
+        finally:
+            node.terminate()
+
+
+def measure(configs: list[NodeConfig], live: int, turns: int) -> tuple[list[float], list[float]]:
+    """Return each node's start time in seconds, and its CPU time per payment in milliseconds."""
+    for config in configs:
+        with running(config):  # builds the index
+            pass
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(running(config)) for config in configs]
+        secrets, used_s = [cycle([0]), cycle(range(live))], [0.0, 0.0]
+        for turn in range(-1, turns):  # the first turn warms up
+            for side, (http, pid, _) in enumerate(nodes):
+                before_s = cpu_s(with_children([pid]))
+                for secret in islice(secrets[side], _TURN_PAYMENTS):
+                    headers = {"authorization": f"Bearer {secret}"}
+                    paid = http.post("/api/v1/ledger/transfers", json=_PAYMENT, headers=headers)
+                    assert paid.status_code == HTTPStatus.CREATED, paid.text
+                used_s[side] += (cpu_s(with_children([pid])) - before_s) * (turn >= 0)
+        return [one[2] for one in nodes], [1000 * one / turns / _TURN_PAYMENTS for one in used_s]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tools.bench.tokens")
+    parser.add_argument("--records", type=int, default=100_000, help="token records in the chain")
+    parser.add_argument("--turns", type=int, default=150, help="turns of 40 payments at each node")
+    arguments = parser.parse_args()
+    live = min(MAX_LIVE_TOKENS, arguments.records)
+    with tempfile.TemporaryDirectory() as name:
+        many = changes(live, (arguments.records - live) // 2)
+        configs = [create(Path(name, "one"), changes(1, 0)), create(Path(name, "many"), many)]
+        starts_s, cpus_ms = measure(configs, live, arguments.turns)
+    ratio, delay_s = cpus_ms[1] / cpus_ms[0], starts_s[1] - starts_s[0]
+    print(f"CPU time per payment: {cpus_ms[0]:.2f} and {cpus_ms[1]:.2f} ms, ratio {ratio:.3f}")
+    print(f"start: {starts_s[0]:.1f} and {starts_s[1]:.1f} s, {delay_s:.1f} s later")
+    return int(ratio > MAX_CPU_RATIO or delay_s > MAX_START_DELAY_S)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
