@@ -81,7 +81,7 @@ groups:
         expr: bitnexus_token_expiry_unix_s > 0 and bitnexus_token_expiry_unix_s - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a token that expires within 14 days: find it with `bitnexus token list`, and rotate it"
+          summary: "{{ $labels.instance }} has a token that expires within 14 days: find it with `bitnexus token list --live`, and rotate it"
           runbook_url: docs/access.md#tokens
       - alert: LedgerTokenExpiresSoon
         expr: bitnexus_token_expiry_unix_s > 0 and bitnexus_token_expiry_unix_s - time() < 86400

@@ -77,7 +77,7 @@ class Team:
     def prepare(self):
         """Create the Secrets and the values."""
         self.follow("Install", 0, 1, 2, 3)
-        self.profile = page_blocks("Run commands")[0] + page_blocks("Tokens")[0]
+        self.profile = page_blocks("Run commands")[0] + page_blocks("Tokens")[2]
         self.run("kubectl label namespace payments pod-security.kubernetes.io/enforce=restricted")
         self.run("echo 'dnsCacheSeconds: 1' >> values.yaml")
 
