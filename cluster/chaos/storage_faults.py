@@ -25,6 +25,8 @@ _HANG_S: Final = 0.3
 """The longest wait for a sync to hang. Without that wait, few power cuts find anything unsynced."""
 _EXIT_S: Final = 5.0
 """How long a node may take to exit after a failed sync before the fault counts as healed."""
+_ELECTION_S: Final = 5.0
+_COMMIT_S: Final = 1.0
 _REPAIR_S: Final = 30.0
 _RETRY_S: Final = 0.2
 _MIXED_STORES: Final = (Store.CHAIN, Store.CHAIN, Store.INDEX)
@@ -35,6 +37,8 @@ async def power_cut(context: FaultContext, injection: Injection) -> AsyncIterato
     """Hang the targets' syncs, kill them at once, and lose what they had not synced."""
     random, site = injection.random, context.site
     disks = _preloaded_disks(context, choose(context, injection, random))
+    if injection.is_scheduled and not any(context.impaired.values()):
+        await _wait_for_commit(context)
     hung = {one: one.syncs_hung for one in disks.values()}
     with ExitStack() as hanging:
         for one in disks.values():
@@ -90,6 +94,15 @@ async def flip_bits(context: FaultContext, injection: Injection) -> AsyncIterato
         counts = {"bits_flipped": sum(map(len, bits.values()))}
         yield Effect((name,), down=(name,), counts=counts, notes={"bits": bits})
     await _read_blocks(context, name)
+
+
+async def _wait_for_commit(context: FaultContext) -> None:
+    """Wait briefly for an acknowledged write, because only a recent write can be unsynced."""
+    journal = context.journal
+    last_us = journal.last_commit_us
+    if last_us is not None:
+        await context.until(lambda: context.observer.leader() is not None, _ELECTION_S)
+        await context.until(lambda: journal.last_commit_us != last_us, _COMMIT_S)
 
 
 def _disk_of(context: FaultContext, name: str) -> Disk | None:
