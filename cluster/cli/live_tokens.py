@@ -79,7 +79,8 @@ def revoke(
 ) -> None:
     """Revoke a token permanently, whether the chain or an access file has it.
 
-    Repeating the command is safe. It names the members that have not applied the revocation yet.
+    Repeating the command is safe, unless a new token has taken the name. The command names the
+    members that have not applied the revocation yet.
     """
     made = _change(nodes, lambda ledger: ledger.revoke_token(name))
     lines = [

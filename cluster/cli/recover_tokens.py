@@ -19,7 +19,7 @@ from bitnexus.node.system.files.text import TextFileError, read_text
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
     from pathlib import Path
 
     from bitnexus.cluster.offline.tail import Tail
@@ -30,12 +30,21 @@ _SHOWN_NAMES: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
+class BlockedToken:
+    """A token whose revocation `--until` discards. Its name may also belong to another token."""
+
+    name: str | None
+    digest: str
+    revoked_by: str
+
+
+@dataclass(frozen=True, slots=True)
 class RecoveredTokens:
-    """The names of the chain's valid tokens, and the discarded revocations by digest."""
+    """The names of the chain's valid tokens, and the discarded revocations."""
 
     valid: Sequence[str] | None
     """Unscoped tokens come first. None if a damaged block prevents the list."""
-    blocked: Mapping[bytes, str]
+    blocked: Sequence[BlockedToken]
 
 
 def plan_tokens(
@@ -45,13 +54,15 @@ def plan_tokens(
     try:
         tokens = read_tokens(chain, tail, index_secret)
     except DamagedBlockError as error:  # --defer-audit accepts damage in the node's own chain
+        if discarded:
+            raise
         warn(f"the chain's tokens cannot be listed: {error}")
-        return RecoveredTokens(None, {})
+        return RecoveredTokens(None, ())
     live, known = dict(tokens.live), set(tokens.entries)
     for record in discarded:
         tokens.apply(record)
     blocked = {
-        digest: entry.name or f"{DIGEST_PREFIX}{digest.hex()}"
+        digest: BlockedToken(entry.name, digest.hex(), entry.revoked.by)
         for digest, entry in tokens.entries.items()
         if entry.revoked is not None
         and (digest in live or (digest not in known and entry.issued is None))
@@ -59,14 +70,14 @@ def plan_tokens(
     now_s = time.time()
     kept = [one for key, one in live.items() if key not in blocked and not one.is_expired(now_s)]
     kept.sort(key=lambda client: client.users is not None)
-    return RecoveredTokens([client.name for client in kept], blocked)
+    return RecoveredTokens([client.name for client in kept], list(blocked.values()))
 
 
 def keep_revocations(tokens: RecoveredTokens, file: Path | None) -> None:
     """Write the discarded revocations into the node's access file. Raises CommandError."""
     if file is None or not tokens.blocked:
         return
-    missing = set(tokens.blocked)
+    missing = {bytes.fromhex(one.digest) for one in tokens.blocked}
     try:
         if missing := missing - revocations(read_text(file)):
             block_tokens(file, missing)
@@ -84,9 +95,12 @@ def print_tokens(tokens: RecoveredTokens, last_time: str) -> None:
     if tokens.valid:
         print_line(f"  valid tokens    {_names(tokens.valid)}, and those in the access file.")
         print_line(f"                  Revocations after {last_time} are lost, so repeat them")
+    for one in tokens.blocked:
+        print_line(f"  blocked token   {one.name or '(no name)'}, revoked by {one.revoked_by}")
+        print_line(f"                  {DIGEST_PREFIX}{one.digest}")
     if tokens.blocked:
-        print_line(f"  blocked tokens  {_names(list(tokens.blocked.values()))}. The access file")
-        print_line("                  keeps their discarded revocations. Run `token revoke` again")
+        print_line("                  The access file keeps these discarded revocations. Check")
+        print_line("                  each author, and run `bitnexus token revoke sha256:DIGEST`")
 
 
 def _names(names: Sequence[str]) -> str:

@@ -6,6 +6,7 @@ without a `# revoked` line in the file.
 
 from __future__ import annotations
 
+import hashlib
 import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, Protocol
@@ -79,6 +80,13 @@ class ValidTokens(Mapping[bytes, ApiClient]):
         if state.is_current or state.chain.is_revoked(digest):
             return False
         return needs_quorum or digest not in self
+
+    def with_blocked(self, file_digest: bytes) -> bytes:
+        """Extend the digest of the access file by the valid issued tokens that the file blocks."""
+        blocked = sorted(one for one in self.file.revoked if one in self.state.chain.live)
+        return (
+            hashlib.sha256(b"".join([file_digest, *blocked])).digest() if blocked else file_digest
+        )
 
     def next_expiry_s(self) -> int:
         """Return the Unix time at which the next token expires that needs a rotation, or 0."""

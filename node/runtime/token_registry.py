@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.consensus.transaction import CLUSTER_USER_ID, TOKEN_KIND, token_records
+from bitnexus.consensus.transaction import CLUSTER_USER_ID, token_records
 from bitnexus.node.keys.chain_tokens import (
     TOKENS_FORMAT,
     ChainTokens,
@@ -21,7 +21,7 @@ from bitnexus.node.keys.chain_tokens import (
     records_in,
 )
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
-from bitnexus.node.protocol.outcomes import Refusal, RefusedError, Selection, Wait
+from bitnexus.node.protocol.outcomes import Refusal, RefusedError, Wait
 from bitnexus.node.system.aio.futures import resolver
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place
@@ -82,7 +82,7 @@ class TokenRegistry:
     ) -> None:
         self._state, self._replica = state, replica
         self._queries, self._calls, self._watch = queries, calls, watch
-        self._after: Place | None = None
+        self._after = Place(0, 0)
         self._end = Place(replica.applied_index + 1, 0)
         self._later: list[TokenRecord] = []
         """The records from `_end` on, which wait until the earlier records are loaded."""
@@ -90,9 +90,10 @@ class TokenRegistry:
     async def open(self) -> None:
         """Load the tokens, before the replica runs. A joining node may not know the format yet."""
         log, state = self._replica.raft.log, self._state
-        is_joining = self._replica.raft.member not in log.roster.latest.keys
+        own, roster = self._replica.raft.member, log.roster
+        is_joining = own not in roster.latest.keys and own not in roster.former(roster.latest_index)
         self._replica.on_block = self._on_block
-        state.is_current = not is_joining and log.roster.format_at(log.last_index) < TOKENS_FORMAT
+        state.is_current = not is_joining and roster.format_at(log.last_index) < TOKENS_FORMAT
         if state.is_current:
             return
         # A commit index is saved late, so the node may have applied these blocks before it crashed.
@@ -133,26 +134,28 @@ class TokenRegistry:
             await asyncio.sleep(_POLL_S)
 
     async def _load(self) -> None:
-        state, format_at = self._state, self._replica.raft.log.roster.format_at
+        """Fold the stored records. A history would also list conditional records as plain."""
+        state, queries = self._state, self._queries
+        format_at = self._replica.raft.log.roster.format_at
         while True:
-            wanted = Selection(
-                CLUSTER_USER_ID,
-                newest_first=False,
-                after=self._after,
-                until=self._end,
-                kind=TOKEN_KIND,
+            listed = queries.listed(
+                CLUSTER_USER_ID, after=self._after, limit=_PAGE_ROWS, newest_first=False
             )
+            if not (places := [place for place in listed if place < self._end]):
+                break
             try:
-                rows, self._after = await self._queries.select(wanted, limit=_PAGE_ROWS)
+                rows = await queries.rows_at(
+                    [place for place in places if format_at(place.index) >= TOKENS_FORMAT]
+                )
             except DamagedBlockError as error:
                 state.damage = f"this node cannot read its tokens until the repair: {error}"
                 return
-            for row in rows:
-                index = row.place.index
-                if format_at(index) >= TOKENS_FORMAT and token_records([row.transaction]):
-                    state.chain.apply(TokenRecord(row.transaction, index, row.timestamp_us))
-            if self._after is None:
-                break
+            for place, row in rows.items():
+                if row is None:
+                    raise queries.index_mismatch(f"the index lists {place}, which does not exist")
+                if token_records([row.transaction]):
+                    state.chain.apply(TokenRecord(row.transaction, place.index, row.timestamp_us))
+            self._after = places[-1]
         state.damage = None
         self._apply_later()
 

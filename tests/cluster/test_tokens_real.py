@@ -1,6 +1,7 @@
 """The token commands with real nodes, and revocations at new members and after restores."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -116,12 +117,16 @@ def test_restore_keeps_revocations_even_if_it_rewinds_them(monkeypatch):
     shutil.rmtree("whole")
     options, url = ports()
     plan = command(f"cluster restore new {restore} {options} --until {before} --defer-audit").stdout
-    assert ("valid tokens    till," in plan, "blocked tokens  thief." in plan) == (True, True)
+    assert ("valid tokens    till," in plan, "thief, revoked by administrator" in plan) == (
+        True,
+        True,
+    )
+    digest = re.search("sha256:[0-9a-f]+", plan)[0]
     connect(monkeypatch, "new", url)
     with running("new/node1"):
         for name, token in secrets.items():
             command(SUBMIT, 0 if name == "till" else ExitCode.NOT_ALLOWED, token=token)
-        assert "is revoked in block" in command("token revoke thief").stdout
+        assert "is revoked in block" in command(f"token revoke {digest}").stdout
 
 
 @pytest.mark.parametrize("options", ["--all", "--local", "--node http://x:1", "--live --file f"])

@@ -34,10 +34,14 @@ def catching_up(cause: str = "") -> Reply:
 
 
 def needs_quorum(call: RouteMatch) -> bool:
-    """Return True for a write or a linearizable read, which waits for the catch-up anyway."""
+    """Return True unless a request only reads what this node has now."""
     assert call.route is not None
-    is_read = "consistency" in call.query and call.query.choice("consistency") == "linearizable"
-    return call.route.records or is_read
+    query = call.query
+    return (
+        call.route.method != "GET"
+        or ("consistency" in query and query.choice("consistency") == "linearizable")
+        or ("min_index" in query and query.optional_integer("min_index") is not None)
+    )
 
 
 class DeferredJob(Job):

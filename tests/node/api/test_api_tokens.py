@@ -164,8 +164,11 @@ async def test_revocation_and_expiry_end_only_the_streams_of_that_token(cluster,
 async def test_access_file_blocks_a_token_at_its_node(cluster):
     await cluster.issue("blocked", at=2)
     block_tokens(cluster.configs[2].access_file, {digest_of(cluster.secrets["blocked"].encode())})
-    cluster.servers[2]._renew()
     await cluster.catch_up()
+    for server in cluster.servers.values():
+        server._renew()
+    first, second, third = (node.access_digest for node in cluster.nodes.values())
+    assert first == second != third  # the difference raises ACCESS
     assert [200, 401] == [await cluster.read(at, "blocked") for at in (1, 2)]
     assert ["blocked"] == [one.status for one in await cluster.tokens(2) if one.name == "blocked"]
 

@@ -4,12 +4,17 @@ import asyncio
 import random
 import shutil
 
+import msgspec
 import pytest
 
-from bitnexus import RejectedError, UnknownChangeFateError
+from bitnexus import InvalidTransactionError, RejectedError, UnknownChangeFateError
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.block import transaction_id
 from bitnexus.node.api.valid_tokens import ValidTokens
 from bitnexus.node.books.queries import QueryService
-from bitnexus.node.keys.chain_tokens import ChainTokens, Issue
+from bitnexus.node.keys.chain_tokens import ChainTokens, Issue, encode_change
+from bitnexus.node.protocol.input.operations import conditional_record
+from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import NewToken, digest_of
 from bitnexus.node.runtime import token_registry
@@ -35,12 +40,15 @@ async def test_starting_node_checks_tokens_only_after_it_has_caught_up(tmp_path)
         local = SHORT | {"consistency": "local"}
         statuses = [await cluster.read(2, name, **local) for name in ("admin", "late", "gone")]
         assert ([200, 503, 401], 503) == (statuses, await cluster.write(2, "admin", **SHORT))
+        clock = await cluster.send(2, "admin", "POST", "/api/v1/cluster/confirm-clock", **SHORT)
+        assert 503 == clock.status_code
         waiting = asyncio.gather(
             *(cluster.write(2, name) for name in ("thief", "late", "unknown")),
             cluster.read(2, "thief", timeout_ms=WAIT_S * 1000),
+            cluster.read(2, "thief", timeout_ms=WAIT_S * 1000, consistency="local", min_index=99),
         )
         await cluster.start(0)
-        assert [401, 201, 401, 401] == await waiting
+        assert [401, 201, 401, 401, 401] == await waiting
         assert 1 == len(
             await cluster.nodes[2].history("ada", after=None, limit=9, newest_first=True)
         )
@@ -84,7 +92,7 @@ async def test_damaged_block_gives_503_until_the_repair(tmp_path, monkeypatch):
             raise DamagedBlockError(3, "another hash")
 
         with monkeypatch.context() as patch:
-            patch.setattr(QueryService, "select", damaged)
+            patch.setattr(QueryService, "rows_at", damaged)
             await cluster.start(0)
             await cluster.catch_up()
             assert [503, 503] == [await cluster.write(0, name) for name in ("old", "admin")]
@@ -117,6 +125,23 @@ async def test_record_from_before_the_switch_is_no_token(tmp_path):
         await cluster.stop(0)
         await cluster.start(0)
         assert 401 == await cluster.write(0, "early")
+
+
+async def test_conditional_record_is_no_token_after_a_restart_either(tmp_path):
+    async with token_cluster(tmp_path, 1) as cluster:
+        token = NewToken(name="late", digest=digest_of(b"late").hex(), may=(Right.RECORD,))
+        raw = encode_change(bytes(range(16)), Issue(token=token, by="admin", by_digest="0" * 64))
+        with pytest.raises(InvalidTransactionError, match="reserved"):
+            cluster.nodes[0].begin_submit([raw], wait=Wait.COMMITTED, timeout_s=WAIT_S)
+        record = {"user_id": "cluster", "kind": "token", "payload": msgspec.msgpack.decode(raw)[3]}
+        (last,) = await cluster.nodes[0].history("cluster", after=None, limit=1, newest_first=True)
+        if_last = transaction_id(last.transaction)
+        conditional = conditional_record(transaction_id=b"n" * 16, if_last=if_last, **record)
+        (outcome,) = await cluster.nodes[0].submit([conditional], timeout_s=WAIT_S)
+        assert decode_decision(outcome.decision).reason is None
+        await cluster.stop(0)
+        await cluster.start(0)
+        assert 401 == await cluster.write(0, "late")
 
 
 async def explore(directory, seed, steps):
