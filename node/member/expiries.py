@@ -73,6 +73,11 @@ class ExpirySchedule:
             return NEVER_US
         return self._paid_until_us
 
+    def defer(self, *, is_deferred: bool) -> None:
+        """Stop or resume the expiries. After a deferral, requests wait for the overdue holds."""
+        self._is_catching_up |= self.is_deferred and not is_deferred
+        self.is_deferred = is_deferred
+
     def catch_up(self) -> bool:
         """Start or continue the deferred expiries. Return True while requests must wait."""
         if self.is_deferred or self._is_catching_up:

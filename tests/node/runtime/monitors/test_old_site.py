@@ -483,14 +483,18 @@ async def test_a_revocation_does_not_end_the_pending_state(sites):
         assert node.token_state.chain.is_revoked(b"\x11" * 32)
 
 
-@pytest.mark.parametrize("holds", [1, 25])
+@pytest.mark.parametrize(("holds", "is_compared"), [(1, False), (25, False), (25, True)])
 async def test_the_first_payment_can_spend_the_money_of_all_overdue_holds(
-    sites, monkeypatch, holds
+    sites, monkeypatch, holds, is_compared
 ):
     monkeypatch.setattr(expiries, "EXPIRIES_PER_BLOCK", 2)
     await restore_with_overdue_holds(sites, holds)
     async with Node(replace(sites.new, **sites.repository)) as node:
         await wait_pending_with_due_holds(node)
+        if is_compared:
+            monkeypatch.setattr(expiries, "TIME_PER_WORK", 1 << 30)  # no slice follows a pause
+            sites.backup.rename(sites.repository["backup_repository"])
+            await until(lambda: "PENDING" not in codes(node))
         await node.transfer("ada", "bank", str(holds), "EUR")
         assert "PENDING" not in codes(node)
         await until(lambda: sites.published)
