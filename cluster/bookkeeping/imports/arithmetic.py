@@ -120,3 +120,11 @@ def _is_rate(rate: Decimal, source: Decimal, target: Decimal) -> bool:
     """Return whether a rate converts `source` to `target`, allowing for the rate's rounding."""
     rounding = Decimal("0.5").scaleb(min(-2, int(rate.as_tuple().exponent)))
     return abs(source * rate - target) <= _RATE_TOLERANCE * target + source * rounding
+
+
+def debt(cell: str, mark: DecimalMark | None) -> Decimal | None:
+    """Return the balance in a cell that shows what is owed. `CR` and `DR` keep their meaning."""
+    value, written = number(cell, mark), split_amount(cell)
+    if value is None or written is None or written.sign in {"CR", "DR"}:
+        return value
+    return value.copy_negate()

@@ -102,7 +102,7 @@ class MoneyColumns:
             raise TableError(f"the amounts mix the symbols {symbols}. Add a currency column.")
         if self._options.unsigned is not None:
             return
-        if "" in plain and plain & {"+", "CR"} and not plain & {"-", "DR"}:
+        if "" in plain and "DR" not in plain and ("CR" in plain or plain & {"+", "-"} == {"+"}):
             raise QuestionError(
                 "some amounts are marked as credits and the others have no sign. Pass "
                 "`--unsigned debit` if the others are money out, or else `--unsigned credit`.",

@@ -169,7 +169,7 @@ class Review:
                     return
             pairs = zip(balances, self._net, strict=True)
             after = [None if one is None else EXACT.add(one, net) for one, net in pairs]
-            debts = [None if one is None else one.copy_negate() for one in balances]
+            debts = [arithmetic.debt(cells[at], self._money.mark) for cells in self._rows]
             check = self._run(balances, None)
             is_long = check.steps > 1  # Two rows can add up by chance under an unusual convention.
             if is_long and options.balance != NO_COLUMN and self._accept(at, debts):

@@ -155,3 +155,15 @@ def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(served, c
     command(f"{reconcile} {right}")
     with served.ledger() as ledger:
         assert Decimal("759.75") == ledger.account("card").balance
+
+
+def test_unsigned_amounts_next_to_a_credit_mark_and_a_minus_are_asked_about(preview):
+    rows = ["100.00 CR", "-12.00", "14.00", "50.00"]
+    assert "--unsigned debit" == first_advice(preview("Amount", rows, ""))
+    assert "100.00 12.00 -14.00 -50.00" == amounts(preview("Amount", rows, "--unsigned debit"))
+
+
+def test_card_balance_in_credit_confirms_the_amounts(preview):
+    rows = ["10.00,60.00", "14.50,74.50", "100.00CR,25.50CR", "30.00,4.50"]
+    read = preview("Amount,Balance", rows, "--unsigned debit")
+    assert "-10.00 -14.50 100.00 -30.00" == amounts(read)
