@@ -91,6 +91,8 @@ def revoke(
         for one in made.tokens
     ]
     print_result(made, *lines, as_json=nodes.as_json)
+    if any(one.name is None for one in made.tokens):
+        warn("neither the chain nor the node's access file has this digest. Check it for a typo.")
     if made.behind:
         warn(
             f"these members may accept the token until they catch up: {', '.join(made.behind)}. "
@@ -118,7 +120,7 @@ def list_live(nodes: ClientOptions, *, includes_ended: bool, is_local: bool) -> 
             ", ".join(one.may) or "unknown",
             scope_text(one.users, one.booking_days, strict_ids=one.strict_ids) if one.may else "",
             _seconds(one.expires) if one.expires else "never" if one.may else "",
-            _event_text(one.issued) or "access file",
+            _event_text(one.issued) or ("access file" if one.name else "unknown"),
             _event_text(one.revoked),
         )
         for one in tokens

@@ -250,7 +250,9 @@ def _shape(tokens: ValidTokens, digest: bytes) -> ApiToken:
         status=_status(tokens, digest),
         may=[right for right in Right if client is not None and right in client.may],
         users=None if client is None or client.users is None else client.users.patterns,
-        strict_ids=client is not None and client.strict_ids,
+        strict_ids=client is not None
+        and client.users is not None
+        and (client.strict_ids or Right.RECORD not in client.may),
         expires=None
         if expires is None
         else expires.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z"),

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -19,6 +20,7 @@ from bitnexus.node.client.http_calls import (
 )
 from bitnexus.node.client.retrying import RETRIED, OutOfTimeError, Request
 from bitnexus.node.protocol.token_types import (
+    DIGEST_PREFIX,
     TOKENS_PATH,
     ApiToken,
     IssuedToken,
@@ -30,6 +32,9 @@ from bitnexus.node.protocol.token_types import (
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
+
+_SECRET: Final = re.compile(r"bnx_[A-Za-z0-9_-]{43}")
+_DIGEST: Final = re.compile(rf"(?:{DIGEST_PREFIX})?([0-9a-f]{{64}})", re.IGNORECASE)
 
 
 class TokenCalls(HttpCalls):
@@ -80,7 +85,8 @@ class TokenCalls(HttpCalls):
     async def revoke_token(self, name: str, *, timeout_s: float | None = None) -> TokensChanged:
         """Revoke a token of the chain or of the access file permanently. Needs `administer`.
 
-        `name` can also be `sha256:` and a digest. A repeated call returns the revoked token.
+        `name` can also be a digest, or the secret, of which only the digest is sent. A repeated
+        call returns the revoked token.
 
         Raises:
             NotFoundError: no token has this name.
@@ -89,8 +95,15 @@ class TokenCalls(HttpCalls):
         """
         if not as_text("name", name):
             raise UsageError("name must not be empty")
+        if _SECRET.fullmatch(name):
+            name = DIGEST_PREFIX + digest_of(name.encode()).hex()
+        elif (found := _DIGEST.fullmatch(name)) is not None:
+            name = DIGEST_PREFIX + found[1].lower()
         path = f"{TOKENS_PATH}/{path_segment(name)}"
-        advice = f"{name} may still be valid. Repeat the revocation"
+        advice = (
+            f"{name} may still be valid. Repeat the revocation, "
+            "or see docs/access.md#block-a-token-without-a-quorum"
+        )
         return await self._change_token("DELETE", path, None, timeout_s, advice)
 
     async def tokens(

@@ -185,3 +185,8 @@ def test_token_that_was_removed_from_a_node_never_returns(seed):
                 gone[node] |= before[node] - after
                 assert (True, False) == (after <= before[node], name in names(node))
     assert all(gone.values())
+
+
+@pytest.mark.parametrize("start", ["#revoked sha256:", "# Revoked SHA256: ", "  # revoked: "])
+def test_revocation_line_can_be_typed_loosely(start):
+    assert {b"\xab" * 32} == revocations(f"{start}{'AB' * 32}  # leaked\n")

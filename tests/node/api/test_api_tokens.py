@@ -96,6 +96,15 @@ async def test_errors_of_the_client(cluster):
         await cluster.issue("naive", expires=datetime(2999, 1, 1))  # noqa: DTZ001 - the mistake
 
 
+async def test_revocation_takes_the_secret_or_any_spelling_of_the_digest(cluster):
+    await cluster.issue("pasted", users=["ada"])
+    secret = cluster.secrets["pasted"]
+    digest = digest_of(secret.encode()).hex()
+    for spelling in (secret, digest, f"SHA256:{digest.upper()}"):
+        (token,) = (await cluster.revoke(spelling)).tokens
+        assert ("pasted", "revoked", True) == (token.name, token.status, token.strict_ids)
+
+
 async def test_concurrent_repetitions_get_one_token_and_rivals_get_one_winner(cluster):
     same = [NEW | {"name": "same", "digest": "01" * 32}] * 3
     rivals = [NEW | {"name": "rival", "digest": f"1{at}" * 32} for at in range(3)]
