@@ -16,7 +16,7 @@ import msgspec
 
 from bitnexus.cluster.cli.output import write_json
 from bitnexus.cluster.kubernetes.founding import describe, make_genesis
-from bitnexus.cluster.kubernetes.gate import run_gate, trust
+from bitnexus.cluster.kubernetes.gate import confirm_hold, run_gate, trust
 from bitnexus.cluster.kubernetes.joining import join
 from bitnexus.cluster.kubernetes.messages import (
     Describe,
@@ -61,9 +61,9 @@ def _execute(pod: Pod, request: Request) -> Response:
                 changed=changed, is_held=pod.is_held_by_values, claim_hold=pod.claim.hold
             )
         case Trust():
-            return Response(changed=trust(pod, request.claim))
+            return Response(changed=trust(pod, request.claim, request.hold))
         case GetHold():
-            return Response(claim_hold=pod.claim.hold)
+            return Response(claim_hold=confirm_hold(pod))
         case _:
             assert_never(request)
 

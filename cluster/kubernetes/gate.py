@@ -22,6 +22,8 @@ from bitnexus.node.system.files.staged import write_atomically
 from bitnexus.storage.lmdb.environment import has_environment
 
 POLL_S: Final = 1.0
+_HOLD_FILE: Final = "hold"
+"""The file of a volume with the value of its last hold. A revert to an earlier state loses it."""
 _EXIT_DELAY_S: Final = 2.0
 """The container's exit kills the command that has released the pod, so it gets time to finish."""
 
@@ -88,7 +90,14 @@ def prepare_volume(pod: Pod, claim: str) -> str | None:
     return f"the volume is empty, but the ledger exists. Run `{join}`"
 
 
-def trust(pod: Pod, claim: str) -> bool:
+def confirm_hold(pod: Pod) -> str | None:
+    """Record the claim's hold on the volume, and return it. Return None if the pod is not held."""
+    if (hold := pod.claim.hold) is not None:
+        write_atomically(pod.volume / _HOLD_FILE, hold)
+    return hold
+
+
+def trust(pod: Pod, claim: str, hold: str | None = None) -> bool:
     """Let the volume's key run under `claim`, and cancel a join. Return whether that is new."""
     joining = pod.joining_dir(claim if pod.release.claim_check else "")
     has_key = (pod.data_dir / IDENTITY_FILE).exists()
@@ -96,6 +105,14 @@ def trust(pod: Pod, claim: str) -> bool:
         join = pod.release.command(f"join {pod.name}")
         raise CommandError(
             f"the volume has no node that has run, so nothing was changed. Run `{join}`",
+            ExitCode.REFUSED,
+        )
+    record = pod.volume / _HOLD_FILE
+    if hold is not None and not (record.exists() and record.read_bytes() == hold.encode()):
+        join = pod.release.command(f"join {pod.name} --replace --adopt")
+        raise CommandError(
+            "the volume has no record of its hold, so it was reverted or `hold` did not finish. "
+            f"Its key must not run after a revert. Run `{join}`, or see docs/kubernetes.md",
             ExitCode.REFUSED,
         )
     changed = joining.exists() or not pod.is_trusted(claim)

@@ -55,13 +55,14 @@ class Join(Struct, frozen=True, tag=True, kw_only=True):
 
 
 class Trust(Struct, frozen=True, tag=True):
-    """Requests that the volume may start its key under the claim with this UID."""
+    """Requests that the volume may start its key under the claim with this UID and this hold."""
 
     claim: str
+    hold: str | None = None
 
 
 class GetHold(Struct, frozen=True, tag=True):
-    """Requests the hold on the claim that keeps the gate closed. Version 0.8 rejects it."""
+    """Requests the claim's hold, and records it on the volume. Version 0.8 rejects it."""
 
 
 Request: TypeAlias = Describe | MakeGenesis | Join | Trust | GetHold

@@ -132,6 +132,12 @@ def join(kubectl: Kubectl, name: str, request: Join, *, timeout_s: float) -> tup
         if response.claim_hold is not None:
             kubectl.release_hold(name, response.claim_hold)
         return response.changed, response.is_held
+    if (claim := kubectl.claim(name)) is not None and claim.hold is not None:
+        raise CommandError(
+            f"the claim of {name} has a hold, but the pod still runs its node. Repeat `bitnexus "
+            "kubernetes hold` to stop the node, or run `trust` to cancel the hold",
+            ExitCode.REFUSED,
+        )
     if not isinstance(status := _strict_status(kubectl, pod, request.token), str):
         _check_members(status, [pod])
     if not pod.is_ready:
@@ -148,7 +154,7 @@ def trust(kubectl: Kubectl, name: str, *, timeout_s: float) -> bool:
     if (claim := kubectl.claim(name)) is None:
         raise CommandError(f"the claim volume-{name} does not exist", ExitCode.NOT_FOUND)
     if pod.container == GATE:
-        changed = kubectl.request(name, Trust(claim.uid)).changed
+        changed = kubectl.request(name, Trust(claim.uid, claim.hold)).changed
     else:
         script = ("sh", "-c", _RECORD_CLAIM, "sh", claim.uid, f"{_VOLUME}/{CLAIM_FILE}")
         changed = bool(kubectl.execute(name, NODE, *script).stdout)

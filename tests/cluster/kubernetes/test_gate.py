@@ -162,6 +162,27 @@ def test_walk_fails_if_the_gate_ignores_the_hold(world, monkeypatch):
         walk(world, 1)
 
 
+@pytest.mark.parametrize("earlier_hold", [None, "earlier"])
+def test_trust_refuses_a_volume_that_was_reverted_during_its_hold(world, earlier_hold):
+    def hold(value, snapshot):
+        world.hold = value
+        world.new_pod(snapshot)
+        assert value == gate.confirm_hold(Pod.load())
+
+    def copy(name):
+        return shutil.copytree(world.volume, world.base / name)
+
+    world.start()
+    hold(earlier_hold, copy("first"))
+    old, world.hold = copy("old"), None
+    assert world.start() is None
+    hold("held", copy("current"))
+    gate.trust(Pod.load(), "claim-1", "held")
+    world.new_pod(old)
+    with pytest.raises(CommandError, match="no record of its hold"):
+        gate.trust(Pod.load(), "claim-1", "held")
+
+
 def test_waiting_pod_follows_its_claim_but_a_started_pod_needs_no_api_server(world, monkeypatch):
     world.hold = "held"
     assert ["the claim has a hold"] * 2 == [world.start()[:20] for _ in range(2)]

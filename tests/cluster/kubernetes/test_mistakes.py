@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.cluster.kubernetes import operations
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, Kubectl, PodState, ReleaseState
-from bitnexus.cluster.kubernetes.messages import Join, Response
+from bitnexus.cluster.kubernetes.messages import Claim, Join, Response
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis
 from bitnexus.node.keys.identity import create_key
 from bitnexus.node.process.errors import CommandError
@@ -21,6 +21,7 @@ def release(container, members=PODS):
     state = {"container": container, "is_ready": container == NODE, "has_gate": True}
     pods = {name: PodState(name=name, uid=name, revision="old", **state) for name in PODS}
     kubectl.state.return_value = ReleaseState("new", pods)
+    kubectl.claim.return_value = Claim("claim")
     status = {"leader": PODS[0], "nodes": [{"name": name} for name in members]}
     kubectl.execute.return_value.stdout = json.dumps(status)
     return kubectl

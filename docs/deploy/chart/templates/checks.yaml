@@ -24,6 +24,15 @@
 {{- end }}
 {{- end }}
 
+{{- if not .Values.claimCheck }}
+{{- range until (int .Values.replicas) }}
+{{- $claim := printf "volume-%s-%d" $.Release.Name . }}
+{{- if dig "metadata" "annotations" "bitnexus/hold" "" (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim) }}
+{{- fail (printf "claimCheck: false would ignore the hold on %s. First release it with `bitnexus kubernetes join` or `trust`" $claim) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- /* Only voters are ready. `lookup` finds nothing under `helm template`. */}}
 {{- range untilStep (int .Values.replicas) 5 1 }}
 {{- $pod := printf "%s-%d" $.Release.Name . }}
