@@ -293,7 +293,7 @@ async def test_change_continues_after_its_client_disconnects(stage, monkeypatch)
     """The change may already be partly applied."""
     gate, made = asyncio.Event(), asyncio.Event()
 
-    async def remove(_name, *, timeout_s, client):
+    async def remove(_name, *, timeout_s, client, **_):
         await gate.wait()
         made.set()
         raise ZeroDivisionError(timeout_s, client)
