@@ -115,7 +115,8 @@ def hold(
     """Stop the pods' nodes, and keep them stopped until `join` or `trust`.
 
     Run it before you revert a volume in place or force a recovery. The command annotates each
-    pod's claim, and deletes the pod regardless of the disruption budget.
+    pod's claim, and deletes the pod regardless of the disruption budget. Do not repeat it after a
+    revert, because `trust` could then no longer detect the revert.
     """
     changed = holding.hold(options.kubectl, pods, timeout_s=options.timeout)
     print_result(

@@ -543,6 +543,8 @@ def _check_newcomer(new: NewMember, listed: Cluster | MemberList, old: str) -> N
         if (one.name, one.public_key) == (new.name, new.public_key):
             what = f"{new.name} is already a member with this key. Nothing was changed"
             advice = "Either the replacement is complete, or the file belongs to the old node"
+            if new.name != old:
+                advice = f"To replace {old}, pass the file of a new node"
             raise CommandError(f"{what}. {advice}", ExitCode.CHANGE_REFUSED)
         if one.public_key == new.public_key:
             what = f"{new.name} has the same key as {one.name}; a new node needs a new key"

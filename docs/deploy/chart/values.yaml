@@ -5,7 +5,7 @@ imagePullSecrets: []
 recoveryPublicKey: "" # required: the output of `bitnexus key new recovery.key`. A change does not replace the key.
 
 replicas: 3 # 3 or 5. A further pod waits for `bitnexus kubernetes join`.
-zones: 3 # With 3, pods stay Pending unless each zone has a minority of them. 0 ignores zones.
+zones: 3 # With 3, pods stay Pending unless each zone has a minority of them. With 1 or 2, a zone can have a majority. 0 ignores zones.
 nodeSelector: {}
 tolerations: []
 podTemplate: {} # merged into the template of the pods, for example to add labels or a priority class
