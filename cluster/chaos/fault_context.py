@@ -111,7 +111,14 @@ def choose(context: FaultContext, injection: Injection, random: Random) -> tuple
     leader = context.observer.leader()
     if injection.target == "leader" and leader is None:
         raise SkippedError("the cluster has no leader")
+    require_follower(injection, context.site.names)
     return pick(injection.target, context.site.names, leader, random)
+
+
+def require_follower(injection: Injection, names: Names) -> None:
+    """Raise SkippedError if a scheduled fault for a follower would select the only node."""
+    if injection.is_scheduled and injection.target == "follower" and len(names) == 1:
+        raise SkippedError("a single-node cluster has no follower")
 
 
 class SkippedError(Exception):

@@ -143,11 +143,13 @@ def test_fixture_reports_each_missed_fault_once(tmp_path, monkeypatch):
     faults = cluster.nemesis
     try:
         cluster.start()
-        faults.kill()
-        assert "never started" in cluster.missed_faults()[0]
+        forgotten = faults.kill("follower")
         for skipped in (faults.cut(), faults.transfer(), faults.fault("ring")):
             with pytest.raises(SkippedError, match="node"):
                 skipped.now()
+        assert "kill was never started" in cluster.missed_faults()[0]
+        with pytest.raises(SkippedError, match="no follower"):
+            forgotten.now()
         with pytest.raises(NoEffectError, match="responses dropped: 0"), faults.lose_answers():
             pass
         with pytest.raises(KeyError), faults.lose_answers():
