@@ -125,7 +125,7 @@ def keys_in(value):
 
 async def test_every_field_of_a_request_body_has_a_case(stage):
     _, schemas = msgspec.json.schema_components([one for route in ROUTES for one in route.body])
-    fields = {name for schema in schemas.values() for name in schema["properties"]}
+    fields = {name for schema in schemas.values() for name in schema.get("properties", ())}
     bodies = [case.body for cases in stage.cases.values() for case in cases]
     assert set() == fields.difference(*map(keys_in, bodies))
 
