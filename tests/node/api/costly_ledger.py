@@ -260,7 +260,7 @@ def write_cases(cluster_id):
             Case("other", body=member, statuses=(404,)),
         ],
         "transferLeadership": cases([{"to": "node1"}], (422,)),
-        "upgradeChain": [Case()],
+        "upgradeChain": [Case(), *cases([{"to": 4}])],
         "setRecoveryKey": cases([{"public_key": KEYS[1]}]),
         "confirmClock": [Case()],
     }
