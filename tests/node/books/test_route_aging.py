@@ -12,20 +12,26 @@ import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
 from datetime import timedelta
+from pathlib import Path
 
 import httpx
 import pytest
 import pytest_asyncio
+from msgspec.structs import replace
 
+from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.books import read_budget
 from bitnexus.node.books.account_tree import AccountTree
 from bitnexus.node.books.booking_dates import DateOrders
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.config import load_config
+from bitnexus.node.keys.access import add_client
+from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.sorted_runs.runs import RunReader
+from tests.node.access_stage import bearer
 from tests.node.api.route_cases import READS, Case, Subjects, build_request, read_cases, send
 from tests.node.books.dated_history import wait_saved
 from tools.bench import old_ledger
@@ -58,12 +64,15 @@ def count_reads(patch, counts):
     count(QueryService, "listed", "records", lambda places: len(places) // 50)
 
 
-async def serve(stack, config):
+async def serve(stack, config, token):
     node = await stack.enter_async_context(Node(config))
-    server = HttpServer(node, "127.0.0.1", 0)
+    access = replace(config, access_file=Path("access.toml"))
+    server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(access))
     await server.start()
     stack.push_async_callback(server.stop)
-    http = httpx.AsyncClient(base_url=server.url, timeout=600, trust_env=False)
+    http = httpx.AsyncClient(
+        base_url=server.url, headers=bearer(token), timeout=600, trust_env=False
+    )
     await wait_saved(node)
     while node._parts.replica.books.applied.is_scanning:  # noqa: ASYNC110 - it has no event
         await asyncio.sleep(0)
@@ -104,8 +113,9 @@ async def measure(path, payments, counts):
     """Return the counts of each case, by operation id."""
     ledger, costs = old_ledger.build(path, payments), {}
     config = load_config(path / "node1")
+    token = add_client(config.data_dir / "access.toml", "admin", ALL_RIGHTS, ())
     async with AsyncExitStack() as stack:
-        node, _, http = await serve(stack, config)
+        node, _, http = await serve(stack, config, token)
         cases = read_cases(of := await add_subjects(http, ledger))
         past = {"by": "date", "at_index": ledger.last_index * 3 // 4}
         cases["readAccount"].append(Case(of.payee, past | {"at": of.day}))
@@ -114,7 +124,7 @@ async def measure(path, payments, counts):
         cases["getStatement"].append(Case(of.payee, past | {"from": of.day, "to": of.day}))
         await wait_saved(node)
     async with AsyncExitStack() as stack:
-        node, api, http = await serve(stack, config)
+        node, api, http = await serve(stack, config, token)
         for route in sorted(READS, key=lambda one: one.operation_id == "followBlocks"):
             limit = {one.name: LIMIT for one in route.parameters if one.name == "limit"}
             for case in cases[route.operation_id]:
