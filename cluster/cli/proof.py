@@ -71,6 +71,14 @@ _NO_AUTHOR: Final = (
     "the proof has no author. The chain records none before format 4, for a plain record, for an "
     "expiry, or for a request without a token"
 )
+AuthorOption = Annotated[
+    bool,
+    typer.Option(
+        "--author",
+        help="Also disclose the name of the token that sent the request. Needs a token without a "
+        "scope.",
+    ),
+]
 AccountOption = Annotated[
     str | None,
     typer.Option(
@@ -184,14 +192,7 @@ def get(
     *,
     account: AccountOption = None,
     no_balance: NoBalanceOption = False,
-    author: Annotated[
-        bool,
-        typer.Option(
-            "--author",
-            help="Also disclose the name of the token that sent the request. Needs a token "
-            "without a scope.",
-        ),
-    ] = False,
+    author: AuthorOption = False,
     out: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="Save the proof to a new file, for `proof verify`."),

@@ -99,13 +99,7 @@ class ProofCalls(HttpCalls):
             raise
         except ProofError as error:
             raise not_proved(response.host, error) from error
-        shown = proved.discloses or account
-        if (
-            proved.id != wanted
-            or account not in {None, shown}
-            or size not in {None, proved.head.size}
-            or (proved.author is not None and not author)
-        ):
+        if proved.id != wanted or not _has_requested_parts(proved, account, size, author=author):
             raise NotProvedError(f"{response.host} returned another proof than the requested one")
         if account is not None:
             require_effect(proved, account)
@@ -259,3 +253,13 @@ def _period(first: str | None, last: str | None, by: str) -> tuple[int | str | N
         return period_of(first_us, None if last is None else parse_moment(last).end_us)
     except ValueError as error:
         raise UsageError(f"the start or end of a period {error}") from None
+
+
+def _has_requested_parts(
+    proved: ProvedDecision, account: str | None, size: int | None, *, author: bool
+) -> bool:
+    return (
+        account in {None, proved.discloses or account}
+        and size in {None, proved.head.size}
+        and (author or proved.author is None)
+    )

@@ -303,8 +303,7 @@ def verify_decision(
     block = anchor.check_block("block", proof.block)
     disclosed = check_disclosure("decision", proof.decision, block)
     _check_labels(proof, disclosed)
-    author = _check_author(proof)
-    outcome, operation, state = disclosed.outcome, disclosed.operation, disclosed.state
+    outcome, operation, author = disclosed.outcome, disclosed.operation, _check_author(proof)
     require_signers(signed_by, disclosed.signed_by, is_withheld=operation is None)
     if outcome not in FINAL_OUTCOMES and outcome not in allow:
         raise OutcomeError(outcome)
@@ -318,7 +317,7 @@ def verify_decision(
         facts=_facts_of(disclosed),
         operation=(terms := disclosed.describe_operation()),
         signed_by=disclosed.signed_by,
-        state=None if state is None else ProvedBalance.of(state),
+        state=None if disclosed.state is None else ProvedBalance.of(disclosed.state),
         withheld_results=disclosed.withheld_results - (author is not None),
         record=Decision(operation, None, []).record if operation and is_record else None,
         index=block.index,
