@@ -235,7 +235,7 @@ def test_verify_reports_and_requires_signers(tmp_path, kept):
 def test_verify_reports_what_is_withheld(tmp_path):
     file = tmp_path / "proof.json"
     file.write_text(json.dumps(BANK.decision("versioned", "shop", scope={"shop"})))
-    assert "the operation and 1 result" in run("proof", "verify", file).stdout
+    assert "the operation and 1 part" in run("proof", "verify", file).stdout
 
 
 @pytest.mark.parametrize("is_streamed", [False, True])

@@ -131,6 +131,9 @@ def test_with_yes_one_save_makes_the_node_the_only_member_and_leader(survivor):
         "repository_error": None,
         "discarded": [],
         "refusal": None,
+        "last_timestamp": "2025-06-15T15:06:40.000004Z",
+        "valid_tokens": [],
+        "blocked_tokens": [],
     } == document
 
 
