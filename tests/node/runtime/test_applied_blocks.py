@@ -1,6 +1,7 @@
 """The applied blocks that the checkpointer and the block streams read."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -59,9 +60,8 @@ async def test_missing_applied_block_is_an_error():
     node = FakeNode()
     node.applied_blocks = applied
     feed = EventFeed(node)
-    stream = feed.open(
-        StreamPosition(SAVED + 1), view=EventEncoding.HEADER, source="", abort=lambda: None
-    )
+    request = SimpleNamespace(source="", abort=lambda: None, client=None, digest=b"")
+    stream = feed.open(StreamPosition(SAVED + 1), view=EventEncoding.HEADER, request=request)
     stream.unverified = None
 
     async with asyncio.timeout(5):
