@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 import hashlib
-import secrets
+import os
+from base64 import urlsafe_b64encode
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta
@@ -27,7 +28,8 @@ _Digest = Annotated[Hash, Meta(max_length=64, title="The SHA-256 of the secret")
 
 def new_secret() -> str:
     """Return a new token. Its prefix makes a leaked token recognizable."""
-    return "bnx_" + secrets.token_urlsafe(32)
+    random = os.urandom(32)  # importing `secrets` would slow the start of every client
+    return "bnx_" + urlsafe_b64encode(random).decode().rstrip("=")
 
 
 def digest_of(token: bytes) -> bytes:
