@@ -6,7 +6,7 @@ import datetime as dt
 import hashlib
 import os
 from base64 import urlsafe_b64encode
-from typing import Annotated, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
 
@@ -24,6 +24,12 @@ TOKEN_REFUSALS: Final = (
 
 TokenStatus = Literal["valid", "expired", "revoked", "blocked"]
 _Digest = Annotated[Hash, Meta(max_length=64, title="The SHA-256 of the secret")]
+if TYPE_CHECKING:
+    _Moment = dt.datetime
+else:  # freezegun replaces `datetime` with a subclass, which msgspec refuses
+    _Moment = Annotated[
+        next(one for one in dt.datetime.__mro__ if one.__module__ == "datetime"), Meta(tz=True)
+    ]
 
 
 def new_secret() -> str:
@@ -55,7 +61,7 @@ class NewToken(Shape, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=
     strict_ids: Annotated[
         bool, Meta(description="False lets a scoped token send any id with a plain record")
     ] = True
-    expires: Annotated[dt.datetime, Meta(tz=True)] | None = None
+    expires: _Moment | None = None
     booking_days: (
         Annotated[
             int,
