@@ -29,7 +29,7 @@ from bitnexus.cluster.new.directories import CA_FILE, make_cluster
 from bitnexus.cluster.new.machines import plan_machines
 from bitnexus.consensus.block import Sealer, tip_after
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.config import NodeConfig, load_config
+from bitnexus.node.config import NODE_FILE, NodeConfig, load_config
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, Revoke, encode_change
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
@@ -64,6 +64,8 @@ def create(directory: Path, records: Iterator[Issue | Revoke]) -> NodeConfig:
     peer, http = free_ports(_HOST, 2)
     machines = plan_machines([_HOST], peer_ports=[peer], http_ports=[http])
     make_cluster(directory, "bench", machines, authority=None, postgres_dsn=None)
+    with (directory / machines[0].name / NODE_FILE).open("a") as file:
+        file.write("scrub_mb_per_s = 0\n")  # a scrub's cost depends on the blocks, not the tokens
     config = load_config(directory / machines[0].name)
     asyncio.run(_open_accounts(config))
     with closing(ChainStore.open(config.chain_dir)) as chain:
