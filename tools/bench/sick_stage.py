@@ -34,7 +34,7 @@ _LAUNCHER: Final = f"""
 import runpy, signal, time
 signal.signal(signal.SIGRTMIN, lambda *_: time.sleep(0.7))
 signal.signal(signal.SIGRTMIN + 1, lambda *_: time.sleep(3))
-raise SystemExit(runpy.run_path({world.__file__!r})["main"]())
+raise SystemExit(runpy.run_path({world.__file__!r})["main"](wraps_children=False))
 """
 """Runs a node of any release with this release's fake disk. Two signals stall its event loop."""
 
@@ -90,7 +90,10 @@ class _DirectSite(Site):
     def _binds(self, member: Member) -> tuple[str, str]:
         return member.peer, super()._binds(member)[1]
 
-    async def _proxies(self, _node: SiteNode) -> tuple[Proxy, ...]:
+    def _peer_proxies(self, _node: SiteNode) -> tuple[Proxy, ...]:
+        return ()
+
+    def _client_proxies(self, _node: SiteNode) -> tuple[Proxy, ...]:
         return ()
 
 
