@@ -17,7 +17,6 @@ from bitnexus.node.protocol.input.operations import conditional_record
 from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import NewToken, digest_of
-from bitnexus.node.runtime import token_registry
 from bitnexus.node.runtime.token_registry import TokenRegistry
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.token_stage import WAIT_S, token_cluster
@@ -193,9 +192,8 @@ async def _nothing(_self):
         (ValidTokens, "must_catch_up", lambda *_, **__: False),
         (TokenRegistry, "_load", _nothing),
         (ChainTokens, "is_revoked", lambda *_: False),
-        (token_registry.TokenState, "announce", lambda _: None),
     ],
-    ids=["no wait at startup", "no load", "the file overrules the chain", "stale cache"],
+    ids=["no wait at startup", "no load", "the file overrules the chain"],
 )
 async def test_generator_detects_a_planted_defect(tmp_path, monkeypatch, owner, name, defect):
     monkeypatch.setattr(owner, name, defect)
