@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.cluster.up_stage import DEADLINE_S, running
-from tests.docs.test_closing_page import PAGE
+from tests.house_rules import ROOT
 from tests.node.cli_stage import run
 
 pytestmark = pytest.mark.cluster
@@ -24,7 +24,8 @@ def demo(data_dir):
 
 
 def reconcile_as_the_guide_does(data_dir, node):
-    (commands,) = re.findall(r"(?s)```bash\n(.*?)```", PAGE)
+    page = (ROOT / "docs/examples/reconciliation-cases.md").read_text("utf-8")
+    (commands,) = re.findall(r"(?s)```bash\n(.*?)```", page)
     for line in commands.replace("data/", f"{data_dir}/").splitlines():
         result = run(*shlex.split(line, comments=True)[1:], env={"BITNEXUS_NODES": node})
         assert int(line.partition("# exit code")[2] or 0) == result.code, result.stdout

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/closing.md, including hledger, and compares their output."""
+"""Runs docs/closing.md and its year-end audit, including hledger, and compares the output."""
 
 import csv
 import io
@@ -17,7 +17,7 @@ from tests.programs import require_program
 
 __all__ = ["command", "served"]
 
-PAGE = (ROOT / "docs/closing.md").read_text(encoding="utf-8")
+PAGE = "".join((ROOT / "docs" / name).read_text("utf-8") for name in ("closing.md", "examples/year-end.md"))
 
 
 @pytest.mark.cluster

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/customer-screens.md, with FastAPI and Django."""
+"""Runs the examples of docs/examples/customer-screens.md, with FastAPI and Django."""
 
 import json
 import re
@@ -14,7 +14,7 @@ from bitnexus import DeclinedError
 from tests.house_rules import ROOT
 
 EXAMPLES = re.findall(
-    r"(?s)```python\n(.*?)```", (ROOT / "docs/customer-screens.md").read_text(encoding="utf-8")
+    r"(?s)```python\n(.*?)```", (ROOT / "docs/examples/customer-screens.md").read_text(encoding="utf-8")
 )
 WALLET, BONUS = "customers:ada:wallet", "customers:ada:bonus"
 BEFORE = """

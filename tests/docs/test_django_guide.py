@@ -1,4 +1,4 @@
-"""Runs the commands and the tests of docs/django.md, and kills the example's workers."""
+"""Runs the commands and the tests of docs/examples/django.md, and kills the example's workers."""
 
 import os
 import re
@@ -42,7 +42,7 @@ Ledger.transfer = transfer
 
 
 def blocks(language):
-    return re.findall(rf"(?s)```{language}\n(.*?)```", (ROOT / "docs/django.md").read_text())
+    return re.findall(rf"(?s)```{language}\n(.*?)```", (ROOT / "docs/examples/django.md").read_text())
 
 
 class Shop:

@@ -19,7 +19,7 @@ COMMANDS = {
     language: command
     for command, language in re.findall(
         r"(?s)```sh\n(openapi-generator-cli .*? -g (\w+).*?)```",
-        (ROOT / "docs/http.md").read_text(),
+        (ROOT / "docs/examples/generated-clients.md").read_text(),
     )
 }
 ANNOTATIONS = Path("/usr/share/java/geronimo-annotation-1.3-spec.jar")

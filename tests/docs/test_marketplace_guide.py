@@ -1,4 +1,4 @@
-"""Runs the commands and the tests of docs/marketplace.md."""
+"""Runs the commands and the tests of docs/examples/marketplace.md."""
 
 import os
 import re
@@ -23,7 +23,7 @@ EXAMPLE = DOCS / "examples" / "marketplace"
 
 
 def blocks(language):
-    return re.findall(rf"(?s)```{language}\n(.*?)```", (DOCS / "marketplace.md").read_text())
+    return re.findall(rf"(?s)```{language}\n(.*?)```", (DOCS / "examples/marketplace.md").read_text())
 
 
 def test_the_guide_quotes_the_example():

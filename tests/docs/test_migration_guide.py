@@ -1,4 +1,4 @@
-"""Runs docs/migrating.md and its script against a real PostgreSQL."""
+"""Runs docs/examples/migrating.md and its script against a real PostgreSQL."""
 
 import os
 import re
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.postgres
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples/migration"
-PAGE = (DOCS / "migrating.md").read_text(encoding="utf-8")
+PAGE = (DOCS / "examples/migrating.md").read_text(encoding="utf-8")
 run = runpy.run_path(str(EXAMPLE / "migrate.py"))["run"]
 
 

@@ -1,4 +1,4 @@
-"""The recipes of docs/payment-recipes.md are safe if repeated, declined, interrupted or raced."""
+"""The recipes of docs/examples/payment-recipes.md are safe if repeated, declined, interrupted or raced."""
 
 import re
 import time
@@ -17,7 +17,7 @@ from tests.cluster.test_real_up import up
 from tests.cluster.up_stage import DEADLINE_S, descendants_of, wait_for_ends
 from tests.docs.test_payments_page import read_page
 
-PAGE = read_page("payment-recipes.md")
+PAGE = read_page("examples/payment-recipes.md")
 SETUP = re.search(r"(?s)```python\n(.*?)```", PAGE)[1]
 RECIPES = dict(re.findall(r"## ([\w ]+)\n.*?```python\n(.*?)```", PAGE, re.DOTALL))
 FREEZES = {

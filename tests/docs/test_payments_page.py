@@ -15,7 +15,7 @@ def read_page(name):
     return (DOCS / name).read_text("utf-8").replace("time.sleep(", "ledger.advance(seconds=")
 
 
-@pytest.mark.parametrize("page", ["payments.md", "payment-recipes.md"])
+@pytest.mark.parametrize("page", ["payments.md", "examples/payment-recipes.md"])
 def test_the_program_prints_its_comments_and_a_second_run_moves_nothing(capsys, page):
     program = "".join(re.findall(r"(?s)```python\n(.*?)```", read_page(page)))
     code = program.replace('Ledger("http://127.0.0.1:8001")', "memory")

@@ -16,12 +16,11 @@ __all__ = ["command"]
 
 SECTIONS = {
     "tutorial.md": r"## Move money.*?## Use HTTP",
-    "reconciliation.md": r".*?## A nightly run",
     "proofs.md": r".*?## What proofs show",
 }
 """The part of a page to run. The other parts need a shell, other programs or other payments."""
 NOT_RUN = {
-    *("typescript.md", "http.md", "django.md", "webhooks.md", "testing.md"),
+    *("typescript.md", "http.md", "webhooks.md", "testing.md"),
     *("closing.md", "audit-log.md", "postgresql.md"),
 }
 """Pages whose examples need other programs, or ask for a new ledger."""

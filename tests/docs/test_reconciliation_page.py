@@ -1,4 +1,4 @@
-"""Runs the commands of docs/reconciliation.md in a shell, and compares their output."""
+"""Runs the commands of docs/reconciliation.md and its cases in a shell, and compares their output."""
 
 import json
 import os
@@ -13,7 +13,8 @@ from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/reconciliation.md").read_text(encoding="utf-8")
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+PAGE = "".join((DOCS / name).read_text("utf-8") for name in ("reconciliation.md", "examples/reconciliation-cases.md"))
 
 
 @pytest.mark.cluster

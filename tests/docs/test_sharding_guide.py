@@ -1,4 +1,4 @@
-"""Runs docs/sharding.md and its worker, with crashes of the worker and of each leader."""
+"""Runs docs/examples/sharding.md and its worker, with crashes of the worker and of each leader."""
 
 import os
 import re
@@ -21,7 +21,7 @@ from tests.cluster.test_real_up import up
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples/sharding"
-PAGE = (DOCS / "sharding.md").read_text(encoding="utf-8")
+PAGE = (DOCS / "examples/sharding.md").read_text(encoding="utf-8")
 SETUP, PAYMENTS, RESULTS = re.findall(r"(?s)```python\n(.*?)```", PAGE)
 settle = runpy.run_path(str(EXAMPLE / "clearing.py"))["settle"]
 ADA, BOB, EVE = (f"customers:{name}" for name in ("ada", "bob", "eve"))

@@ -1,4 +1,4 @@
-"""The recipes of docs/wallets.md work together if they are repeated, interrupted or raced."""
+"""The recipes of docs/examples/wallets.md work together if they are repeated, interrupted or raced."""
 
 import re
 from contextlib import suppress
@@ -15,7 +15,7 @@ import pytest
 from bitnexus import DeclinedError, Transfer, UnknownOutcomeError, encode_exact
 from bitnexus.cluster.relay.events import RawBlock
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "wallets.md").read_text("utf-8")
+PAGE = (Path(__file__).resolve().parents[2] / "docs/examples/wallets.md").read_text("utf-8")
 PROGRAM = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))
 CODE = (
     PROGRAM.replace('Ledger("http://127.0.0.1:8001")', "ledger")

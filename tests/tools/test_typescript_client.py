@@ -35,7 +35,7 @@ from tools.packages import cluster
 
 PACKAGE = Path("tools/client/typescript")
 GUIDE = (ROOT / "docs/typescript.md").read_text(encoding="utf-8")
-APPS_GUIDE = (ROOT / "docs/typescript-apps.md").read_text(encoding="utf-8")
+APPS_GUIDE = (ROOT / "docs/examples/typescript-apps.md").read_text(encoding="utf-8")
 NPM = {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
 COMPARE_COPIES = """
 const { equal } = require("node:assert/strict");

@@ -113,7 +113,7 @@ async def test_proofs_from_a_real_cluster(built, cluster):
 
 @pytest.mark.cluster
 async def test_the_guide_prints_its_comments_and_python_accepts_its_file(built, cluster):
-    guide = (ROOT / "docs/typescript-proofs.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/examples/typescript-proofs.md").read_text(encoding="utf-8")
     program = "".join(re.findall(r"(?s)```ts\n(.*?)```", guide))
     (built / "proofs.mts").write_text(program.replace("http://127.0.0.1:8001", cluster["url"]))
     options = "--strict", "--skipLibCheck", "--module", "nodenext"

@@ -1,4 +1,4 @@
-"""Moves the tables of schema.sql into an empty ledger, and back. See docs/migrating.md."""
+"""Moves the tables of schema.sql into an empty ledger, and back. See docs/examples/migrating.md."""
 
 import argparse
 import sys

@@ -1,4 +1,4 @@
-"""Pays between the customers of two ledgers. docs/sharding.md explains the method.
+"""Pays between the customers of two ledgers. docs/examples/sharding.md explains the method.
 
 Usage: `python clearing.py SOURCE_URLS TARGET_URLS POSITION_FILE` runs the worker of one direction.
 The variables SOURCE_TOKEN and TARGET_TOKEN have the tokens, if the ledgers need tokens.

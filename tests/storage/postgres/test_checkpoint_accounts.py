@@ -116,6 +116,7 @@ async def test_signers_and_keys_can_be_queried(copied):
 
 async def test_the_queries_in_the_manual_return_rows(copied):
     text = (ROOT / "docs/postgresql.md").read_text().partition("\n## Payment rules\n")[0]
+    text += (ROOT / "docs/examples/queries.md").read_text().partition("\n## Atomic groups\n")[0]
     queries = re.findall(r"```sql\n(.*?)```", text, re.DOTALL)
     assert queries
     for query in queries:

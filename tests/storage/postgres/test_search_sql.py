@@ -22,8 +22,8 @@ from tests.storage.builders import ROOT
 
 pytestmark = pytest.mark.postgres
 
-MANUAL, SEARCH = ((ROOT / "docs" / name).read_text() for name in ("postgresql.md", "search-sql.md"))
-QUERIES = dict(re.findall(r"(?s)```sql\n-- (.*?)\n(.*?)```", MANUAL + SEARCH))
+MANUAL, SEARCH, EXAMPLES = ((ROOT / "docs" / name).read_text() for name in ("postgresql.md", "search-sql.md", "examples/queries.md"))
+QUERIES = dict(re.findall(r"(?s)```sql\n-- (.*?)\n(.*?)```", MANUAL + SEARCH + EXAMPLES))
 INDEXES = "SELECT indisvalid FROM pg_index WHERE indexrelid::regclass::text ~ '[a-z]_search_'"
 OLD_LEDGER = """
     SELECT bitnexus.add_partition(4096 * n, 4096 * (n + 1)) FROM generate_series(1, 14) AS n;

@@ -1,4 +1,4 @@
-"""Reverse proxies in front of nodes, configured with the snippets of `docs/deploying.md`."""
+"""Reverse proxies in front of nodes, configured as in `docs/examples/proxies.md`."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ from tests.programs import require_program
 
 pytestmark = pytest.mark.asyncio
 
-PAGE = Path(__file__).parents[4] / "docs" / "deploying.md"
+PAGE = Path(__file__).parents[4] / "docs/examples/proxies.md"
 NAME = "ledger.example"
 TRANSACTIONS = "/api/v1/ledger/transactions"
 NGINX = """
