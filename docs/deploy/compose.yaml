@@ -1,4 +1,4 @@
-# Three nodes, PostgreSQL, Prometheus and Grafana on one machine. See docs/deploying.md.
+# Three nodes, PostgreSQL, Prometheus and Grafana on one machine. See docs/deploy/README.md.
 name: bitnexus
 
 x-node: &node

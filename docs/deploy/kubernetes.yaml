@@ -1,4 +1,4 @@
-# Three nodes in one Kubernetes namespace. See docs/deploying.md, "Kubernetes", for the setup.
+# Three nodes in one Kubernetes namespace. See docs/deploy/README.md for the setup.
 # Prefer the Helm chart (docs/kubernetes.md). With this file, a restored volume starts its old key.
 apiVersion: v1
 kind: Service

@@ -18,9 +18,9 @@ L0, L1, L2, L3, L4 = (f"ledger-{number}" for number in range(5))
 THREE = (L0, L1, L2)
 
 
-def page_blocks(heading, language="sh"):
-    """Return the code blocks under a heading of the page."""
-    text = (DOCS / "kubernetes.md").read_text(encoding="utf-8")
+def page_blocks(heading, language="sh", page="kubernetes.md"):
+    """Return the code blocks under a heading of a page."""
+    text = (DOCS / page).read_text(encoding="utf-8")
     section = re.search(rf"^##+ {heading}\n(.*?)(?=^##|\Z)", text, re.DOTALL | re.MULTILINE)[1]
     return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
 
