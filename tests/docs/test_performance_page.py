@@ -1,4 +1,4 @@
-"""The performance page names the source of its figures, and the README repeats them correctly."""
+"""The pages with results name the source of their figures, and the README repeats them."""
 
 import re
 
@@ -7,12 +7,13 @@ import pytest
 from tests.house_rules import ROOT
 
 PAGE = (ROOT / "docs/benchmarks.md").read_text("utf-8")
+PARAGRAPHS = f"{PAGE}\n{(ROOT / 'cluster/bench/README.md').read_text('utf-8')}".split("\n\n")
 
 
 @pytest.mark.parametrize("file", sorted(ROOT.glob("tools/bench/results/*")), ids=lambda f: f.name)
 def test_each_result_is_linked_together_with_its_commit(file):
-    paragraphs = [one for one in PAGE.split("\n\n") if f"results/{file.name})" in one]
-    assert paragraphs, "delete a result that the page does not use"
+    paragraphs = [one for one in PARAGRAPHS if f"results/{file.name})" in one]
+    assert paragraphs, "delete a result that neither page uses"
     if commit := re.search(r'commit"?:? "?([0-9a-f]{8})', file.read_text("utf-8")):
         assert [] == [one for one in paragraphs if f"`{commit[1]}`" not in one]
 
