@@ -17,7 +17,9 @@ from tests.programs import require_program
 
 __all__ = ["command", "served"]
 
-PAGE = "".join((ROOT / "docs" / name).read_text("utf-8") for name in ("closing.md", "examples/year-end.md"))
+PAGE = "".join(
+    (ROOT / "docs" / name).read_text("utf-8") for name in ("closing.md", "examples/year-end.md")
+)
 
 
 @pytest.mark.cluster

@@ -14,7 +14,8 @@ from bitnexus import DeclinedError
 from tests.house_rules import ROOT
 
 EXAMPLES = re.findall(
-    r"(?s)```python\n(.*?)```", (ROOT / "docs/examples/customer-screens.md").read_text(encoding="utf-8")
+    r"(?s)```python\n(.*?)```",
+    (ROOT / "docs/examples/customer-screens.md").read_text(encoding="utf-8"),
 )
 WALLET, BONUS = "customers:ada:wallet", "customers:ada:bonus"
 BEFORE = """

@@ -42,7 +42,9 @@ Ledger.transfer = transfer
 
 
 def blocks(language):
-    return re.findall(rf"(?s)```{language}\n(.*?)```", (ROOT / "docs/examples/django.md").read_text())
+    return re.findall(
+        rf"(?s)```{language}\n(.*?)```", (ROOT / "docs/examples/django.md").read_text()
+    )
 
 
 class Shop:

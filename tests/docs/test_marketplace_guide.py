@@ -23,7 +23,9 @@ EXAMPLE = DOCS / "examples" / "marketplace"
 
 
 def blocks(language):
-    return re.findall(rf"(?s)```{language}\n(.*?)```", (DOCS / "examples/marketplace.md").read_text())
+    return re.findall(
+        rf"(?s)```{language}\n(.*?)```", (DOCS / "examples/marketplace.md").read_text()
+    )
 
 
 def test_the_guide_quotes_the_example():

@@ -35,7 +35,7 @@ SCRIPT, BATCH, PROOF = examples("python.md")
 (PAYMENT,) = examples("retries.md")
 (EVENTS,) = examples("events.md")
 _UNIT_TESTS, FAULT_TEST = examples("testing.md")
-(EMBEDDED,) = examples("embedding.md")
+(EMBEDDED,) = examples("examples/embedding.md")
 DEADLINE_S = 60.0
 
 
@@ -110,7 +110,7 @@ def test_the_fault_test(tmp_path):
 
 @pytest.mark.cluster
 def test_the_embedded_node(tmp_path):
-    commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", page("embedding.md")))
+    commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", page("examples/embedding.md")))
     for port, free in zip(("7101", "8101"), free_ports("127.0.0.1", 2), strict=True):
         commands = commands.replace(port, str(free))
     options = {"cwd": tmp_path, "text": True, "timeout": DEADLINE_S}

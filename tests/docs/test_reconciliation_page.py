@@ -1,4 +1,4 @@
-"""Runs the commands of docs/reconciliation.md and its cases in a shell, and compares their output."""
+"""Runs docs/reconciliation.md and its cases in a shell, and compares the output."""
 
 import json
 import os
@@ -14,7 +14,10 @@ from tests.node.books_thread import command, served
 __all__ = ["command", "served"]
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-PAGE = "".join((DOCS / name).read_text("utf-8") for name in ("reconciliation.md", "examples/reconciliation-cases.md"))
+PAGE = "".join(
+    (DOCS / name).read_text("utf-8")
+    for name in ("reconciliation.md", "examples/reconciliation-cases.md")
+)
 
 
 @pytest.mark.cluster

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/search.md and docs/tracing.md."""
+"""Runs the examples of docs/search.md, docs/tracing.md and docs/examples/opentelemetry.md."""
 
 import asyncio
 import json
@@ -63,7 +63,9 @@ async def test_the_curl_examples(served):
 
 async def test_the_traced_call_is_in_the_audit_log(served, caplog):
     caplog.set_level(logging.INFO, "bitnexus.audit")
-    printed = await run(served[1], sys.executable, "-c", *examples("tracing.md", "python"))
+    printed = await run(
+        served[1], sys.executable, "-c", *examples("examples/opentelemetry.md", "python")
+    )
     call, parent = json.loads("[" + printed.replace("}\n{", "},{") + "]")
     assert ("bitnexus open_account", "SpanKind.CLIENT") == (call["name"], call["kind"])
     assert parent["context"]["span_id"] == call["parent_id"]

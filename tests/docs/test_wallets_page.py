@@ -1,4 +1,4 @@
-"""The recipes of docs/examples/wallets.md work together if they are repeated, interrupted or raced."""
+"""The recipes of docs/examples/wallets.md work together if repeated, interrupted or raced."""
 
 import re
 from contextlib import suppress

@@ -90,7 +90,12 @@ _COMMANDS: Final = {
     "bulk/export": "export --output out",
 }
 _MANUAL: Final = Path(__file__).resolve().parents[2] / "docs"
-QUERY_FILES: Final = ("postgresql.md", "search-sql.md", "examples/queries.md", "examples/records.sql")
+QUERY_FILES: Final = (
+    "postgresql.md",
+    "search-sql.md",
+    "examples/queries.md",
+    "examples/records.sql",
+)
 _SQL_NAMES: Final = {
     "'ada'": f"'{FEES}'",
     "'shop'": f"'{FEES}'",

@@ -132,7 +132,10 @@ def test_the_views_agree_with_the_node(books, database):
     locks = select(database, "SELECT through FROM bitnexus.period_locks ORDER BY block_index")
     assert [(date(2020, 3, 31),), (None,), (date(2020, 2, 29),)] == locks
     assert 6 == len(select(database, "SELECT id FROM bitnexus.transfers WHERE reference = 'r'"))
-    for page, heading in ("postgresql.md", "Payment rules"), ("examples/queries.md", "Atomic groups"):
+    for page, heading in (
+        ("postgresql.md", "Payment rules"),
+        ("examples/queries.md", "Atomic groups"),
+    ):
         section = (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")[2]
         queries = re.findall(r"```sql\n(.*?)```", section.partition("\n## ")[0], re.DOTALL)
         assert queries

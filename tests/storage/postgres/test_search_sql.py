@@ -22,7 +22,10 @@ from tests.storage.builders import ROOT
 
 pytestmark = pytest.mark.postgres
 
-MANUAL, SEARCH, EXAMPLES = ((ROOT / "docs" / name).read_text() for name in ("postgresql.md", "search-sql.md", "examples/queries.md"))
+MANUAL, SEARCH, EXAMPLES = (
+    (ROOT / "docs" / name).read_text()
+    for name in ("postgresql.md", "search-sql.md", "examples/queries.md")
+)
 QUERIES = dict(re.findall(r"(?s)```sql\n-- (.*?)\n(.*?)```", MANUAL + SEARCH + EXAMPLES))
 INDEXES = "SELECT indisvalid FROM pg_index WHERE indexrelid::regclass::text ~ '[a-z]_search_'"
 OLD_LEDGER = """
@@ -233,7 +236,9 @@ async def test_wait_ends_when_the_copy_has_the_block(dsn, blocks):
 
 
 def test_logical_replica_of_the_manual_receives_new_partitions(dsn, server, blocks):
-    publish, add_partition = re.findall(r"(?s)```sql\n(.*?)```", MANUAL.partition("## Replicas")[2])
+    publish, add_partition = re.findall(
+        r"(?s)```sql\n(.*?)```", (ROOT / "docs/spec/postgresql.md").read_text()
+    )
     primary, replica = (make_conninfo(server, dbname=name) for name in ("ledger", "replica"))
     asyncio.run(copy(dsn, blocks))
     sql(dsn, publish)
