@@ -1,4 +1,4 @@
-"""The payment recipes in docs/examples are safe if they are repeated, declined, interrupted or raced."""
+"""The payment recipes in docs/examples are safe if repeated, declined, interrupted or raced."""
 
 import re
 import time
