@@ -7,6 +7,7 @@ downloads, so it needs no address of the repository. A broken link fails the bui
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
@@ -34,6 +35,8 @@ SETTINGS: Final = {
     "suppress_warnings": ["misc.highlighting_failure"],  # examples abbreviate with an ellipsis
 }
 _LINK: Final = re.compile(r"\]\(([^)#:\s]+)\)")
+_SUMMARY: Final = re.compile(r"(?m)^\| \[[^]]+\]\((\S+)\) \| (.+)\. \|$")
+"""A row of the manual's index, with a page and its summary."""
 
 
 def build(output: Path) -> None:
@@ -44,8 +47,12 @@ def build(output: Path) -> None:
         for page in pages:
             text = _LINK.sub(partial(_link_to_file, page), page.read_text("utf-8"))
             page.write_text(text, "utf-8")
-        (source / "index.md").write_text(_start_page(source, pages), "utf-8")
-        (source / "conf.py").write_text("".join(f"{k} = {v!r}\n" for k, v in SETTINGS.items()))
+        pages.remove(source / "README.md")  # becomes the start page
+        captions = _captions(source, pages)
+        (source / "index.md").write_text(_start_page(source, captions), "utf-8")
+        (source / "scorer.js").write_text(_search_scorer(source, captions), "utf-8")
+        settings = SETTINGS | {"html_search_scorer": str(source / "scorer.js")}
+        (source / "conf.py").write_text("".join(f"{k} = {v!r}\n" for k, v in settings.items()))
         listed = ",".join(["index.md", *(str(page.relative_to(source)) for page in pages)])
         options = ("--quiet", "--fail-on-warning", "--doctree-dir", f"{scratch}/cache")
         sphinx = (sys.executable, "-m", "sphinx", *options, f"-Dinclude_patterns={listed}")
@@ -71,19 +78,32 @@ def _link_to_file(page: Path, link: re.Match[str]) -> str:
     return f"]({link[1].rstrip('/')}.zip)"
 
 
-def _start_page(source: Path, pages: list[Path]) -> str:
-    """Return the README, with a navigation that follows the sections of the manual's index."""
+def _captions(source: Path, pages: list[Path]) -> dict[Path, str]:
+    """Return the section of each page in the navigation, in the order of the manual's index."""
     index = source / "docs/README.md"
     captions = {index: "Start"}
     for section in index.read_text("utf-8").split("\n## ")[2:]:  # after the reading orders
         for link in _LINK.findall(section):
             captions.setdefault((index.parent / link).resolve(), section.partition("\n")[0])
-    pages.remove(source / "README.md")
+    return {page: captions.get(page, "Project") for page in [*captions, *pages] if page in pages}
+
+
+def _search_scorer(source: Path, captions: dict[Path, str]) -> str:
+    """Return the script that ranks search results. A page without a summary shows its section."""
+    index = source / "docs/README.md"
+    rows = _SUMMARY.findall(index.read_text("utf-8"))
+    summaries = {source / "index.md": "Start"} | captions
+    summaries |= {index.parent / link: summary for link, summary in rows}
+    pages = {str(page.relative_to(source).with_suffix("")): one for page, one in summaries.items()}
+    script = (source / "tools/manual_search.js").read_text("utf-8")
+    return f"const PAGES = {json.dumps(pages)};\n{script}"
+
+
+def _start_page(source: Path, captions: dict[Path, str]) -> str:
+    """Return the README, with a navigation that follows the sections of the manual's index."""
     groups: dict[str, str] = {}
-    for page in dict.fromkeys([*captions, *pages]):
-        if page in pages:
-            caption = captions.get(page, "Project")
-            groups[caption] = f"{groups.get(caption, '')}{page.relative_to(source)}\n"
+    for page, caption in captions.items():
+        groups[caption] = f"{groups.get(caption, '')}{page.relative_to(source)}\n"
     return (source / "README.md").read_text("utf-8") + "".join(
         f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{names}```\n"
         for caption, names in groups.items()
