@@ -47,7 +47,7 @@ class ScrubClock:
         self._scrubber = scrubber
         self._pace = pace
         self._due_s: float | None = None
-        self._reported_s = 0.0
+        self._reported_s = self._worked_s = 0.0
 
     def wait_s(self, now_s: float) -> float | None:
         """Return the time until the next slice is due, or None if scrubbing is disabled."""
@@ -64,7 +64,9 @@ class ScrubClock:
         now_s = clock()
         rest_s = size_bytes / _MEGABYTE / self._pace.mb_per_s if size_bytes else self._pace.pause_s
         worked_s = now_s - started_s
-        spare_s = min(RESTS * worked_s, PASS_S * self._scrubber.slice_share - worked_s)
+        # A single slow slice, which may have imported a module, must not cause a long pause.
+        usual_s, self._worked_s = min(worked_s, self._worked_s), worked_s
+        spare_s = min(RESTS * usual_s, PASS_S * self._scrubber.slice_share - worked_s)
         self._due_s = now_s + max(rest_s, spare_s, MIN_RESTS * worked_s, LEAST_REST_S)
         if size_bytes and now_s < self._reported_s + REPORT_S:
             return False

@@ -7,7 +7,7 @@ import pytest
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.index.messages import Scrubbed
 from bitnexus.node.index.process_handle import Indexer
-from bitnexus.node.index.scrub_clock import LEAST_REST_S, RESTS, ScrubClock, ScrubPace
+from bitnexus.node.index.scrub_clock import LEAST_REST_S, MIN_RESTS, RESTS, ScrubClock, ScrubPace
 from bitnexus.node.index.scrub_position import POSITION_FILE, ScrubPosition
 from bitnexus.node.index.scrubber import Scrubber, ScrubPass
 from bitnexus.storage.chain.rows import overwrite_block
@@ -147,14 +147,18 @@ def test_the_pace_is_kept(store, blocks):
 
 
 def test_scrubber_uses_a_small_share_of_the_time(store):
-    """On a busy machine a slice takes longer, so the sleep grows at any configured rate."""
+    """On a busy machine every slice takes longer, so the sleep grows at any configured rate."""
     scrubber = Scrubber(
         store, faults=store.derived.faults, on_block=lambda *_: None, on_rows=lambda _: None
     )
     clock = ScrubClock(scrubber, ScrubPace(mb_per_s=1e9, pause_s=0))
-    times = iter([10.0, 10.2])
-    clock.step(lambda: next(times))
-    assert pytest.approx(0.2 * RESTS) == clock.wait_s(10.2)
+    for began_s, worked_s, rest_s in (
+        (10, 0.2, 0.2 * MIN_RESTS),
+        (20, 0.2, 0.2 * RESTS),
+        (40, 2.0, 0.2 * RESTS),  # a single slow slice
+    ):
+        clock.step(iter([began_s, began_s + worked_s]).__next__)
+        assert pytest.approx(rest_s) == clock.wait_s(began_s + worked_s)
 
 
 @pytest.mark.parametrize(("work_days", "pass_days"), [(0.1, 5.1), (0.2, 7), (1.5, 7), (5, 20)])
@@ -164,6 +168,7 @@ def test_a_long_chain_is_scrubbed_within_a_week_in_at_most_a_quarter_of_the_time
     monkeypatch.setattr("bitnexus.node.index.scrubber.SLICE_BLOCKS", 1)
     scrubber = Scrubber(store, faults=store.derived.faults, on_block=None, on_rows=None)
     clock, now_s = ScrubClock(scrubber, ScrubPace(mb_per_s=2, pause_s=0)), 0
+    clock._worked_s = work_days * 86_400 / (LAST + 1)
     for _ in range(LAST + 1):
         ended_s = now_s + work_days * 86_400 / (LAST + 1)
         clock.step(iter([now_s, ended_s]).__next__)
