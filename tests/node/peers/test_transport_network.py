@@ -223,6 +223,7 @@ async def test_ping_ttl_tolerates_a_late_ping_and_only_one_ping_is_outstanding(m
         told_ms, interval_ms, late_ms = map(link._push.getsockopt, options)
         assert told_ms >= interval_ms + late_ms
         assert late_ms <= interval_ms
+        assert 0 < link._push.getsockopt(zmq.TCP_MAXRT) <= 10_000, "a ping alone needs up to 30 s"
 
 
 @pytest.mark.asyncio
