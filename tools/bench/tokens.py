@@ -1,8 +1,9 @@
 """`python -m tools.bench.tokens`: measures what the chain's tokens cost a payment and a start.
 
-Two single nodes run at once, and one client alternates between them. The first node has one token.
-The second has 10,000 valid tokens among 100,000 records, each in its own block, and every payment
-uses another token. The exit code is 1 if a limit is exceeded.
+Two single nodes run at once, and one client alternates between them. The second node has 10,000
+valid tokens among 100,000 records, each in its own block, and every payment uses another token. The
+first node has one token, and as many blocks with plain records. The exit code is 1 if a limit is
+exceeded.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from bitnexus.cluster.bench.processes import cpu_s, with_children
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.new.directories import CA_FILE, make_cluster
 from bitnexus.cluster.new.machines import plan_machines
-from bitnexus.consensus.block import Sealer, tip_after
+from bitnexus.consensus.block import Sealer, encode_transaction, tip_after
 from bitnexus.consensus.ready import HardState
 from bitnexus.node.config import NODE_FILE, NodeConfig, load_config
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, Revoke, encode_change
@@ -49,17 +50,24 @@ _SAVED_BLOCKS: Final = 2_000
 _PAYMENT: Final = {"from": "c:payer", "to": "shop", "amount": "1", "currency": "EUR"}
 
 
-def changes(live: int, revoked: int) -> Iterator[Issue | Revoke]:
-    """Yield `revoked` issues with their revocations, and then the tokens 0 to `live` - 1."""
+def records(*, plain: int = 0, revoked: int = 0, live: int) -> Iterator[bytes]:
+    """Yield plain records, issues with their revocations, and then the tokens 0 to `live` - 1."""
+    for _ in range(plain):
+        yield encode_transaction(
+            transaction_id=new_transaction_id(), user_id="notes", kind="note", payload="x" * 200
+        )
+    issuer = {"by": "administrator", "by_digest": "0" * 64}
     for number in reversed(range(live + revoked)):
         name, digest = f"c-{number:06}", digest_of(b"%d" % number).hex()
         token = NewToken(name=name, digest=digest, may=(Right.PAY,), users=("c:*",), booking_days=1)
-        yield Issue(token=token, by="administrator", by_digest="0" * 64)
+        yield encode_change(new_transaction_id(), Issue(token=token, **issuer))
         if number >= live:
-            yield Revoke(name=name, digests=(digest,), by="administrator", by_digest="0" * 64)
+            yield encode_change(
+                new_transaction_id(), Revoke(name=name, digests=(digest,), **issuer)
+            )
 
 
-def create(directory: Path, records: Iterator[Issue | Revoke]) -> NodeConfig:
+def create(directory: Path, raws: Iterator[bytes]) -> NodeConfig:
     """Create a single-node cluster with two accounts, and append a block for each record."""
     peer, http = free_ports(_HOST, 2)
     machines = plan_machines([_HOST], peer_ports=[peer], http_ports=[http])
@@ -72,11 +80,10 @@ def create(directory: Path, records: Iterator[Issue | Revoke]) -> NodeConfig:
         key = load_identity(config.identity_file).signing_key
         sealer = Sealer(key, chain.cluster_id, random.Random(0))
         tip, held = chain.tip(chain.last_index), chain.hard_state
-        while part := list(islice(records, _SAVED_BLOCKS)):
+        while part := list(islice(raws, _SAVED_BLOCKS)):
             blocks = []
-            for change in part:
-                raws = [encode_change(new_transaction_id(), change)]
-                blocks.append(sealer.seal(tip, term=held.term, transactions=raws, wall_us=0))
+            for raw in part:
+                blocks.append(sealer.seal(tip, term=held.term, transactions=[raw], wall_us=0))
                 tip = tip_after(tip, blocks[-1])
             state = HardState(held.term, held.vote, tip.index)
             chain.save(hard_state=state, truncate_from=None, blocks=blocks)
@@ -137,8 +144,9 @@ def main() -> int:
     arguments = parser.parse_args()
     live = min(MAX_LIVE_TOKENS, arguments.records)
     with tempfile.TemporaryDirectory() as name:
-        many = changes(live, (arguments.records - live) // 2)
-        configs = [create(Path(name, "one"), changes(1, 0)), create(Path(name, "many"), many)]
+        one = records(plain=arguments.records - 1, live=1)
+        many = records(revoked=(arguments.records - live) // 2, live=live)
+        configs = [create(Path(name, "one"), one), create(Path(name, "many"), many)]
         starts_s, cpus_ms = measure(configs, live, arguments.turns)
     ratio, delay_s = cpus_ms[1] / cpus_ms[0], starts_s[1] - starts_s[0]
     print(f"CPU time per payment: {cpus_ms[0]:.2f} and {cpus_ms[1]:.2f} ms, ratio {ratio:.3f}")

@@ -8,6 +8,7 @@ Host check is then the only defence against DNS rebinding.
 from __future__ import annotations
 
 import binascii
+import re
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 _SCRIPT: Final = b"x-requested-with"
 """Scripts send this header to get a 401 response without the browser's Basic login prompt."""
+_BEARER: Final = re.compile(rb"\r\n[Aa]uthorization: Bearer ([!-~]+)(?=\r\n[^ \t])")
 _ONE_HOST: Final = problem_reply(
     fault_error(ProblemKind.INVALID_REQUEST, "header.Host", "must be sent once").problem
 )
@@ -57,12 +59,11 @@ class Authentication:
         self._clients = clients
         self._realm = realm
 
-    def client_of(self, fields: HeaderFields) -> tuple[ApiClient, bytes]:
+    def client_of(self, token: bytes | None) -> tuple[ApiClient, bytes]:
         """Return the client that a request's token identifies, and the token's digest if any."""
         clients = self._clients()
         if clients is None:
             return ANYBODY, b""
-        token = _token_in(fields.values(b"authorization"))
         digest = b"" if token is None else digest_of(token)
         return clients.get(digest, UNKNOWN_CLIENT), digest
 
@@ -113,9 +114,19 @@ class Authentication:
         return name in self._names or is_loopback(name)
 
 
-def _token_in(authorizations: list[bytes]) -> bytes | None:
+def split_bearer(block: bytes) -> tuple[bytes, bytes | None]:
+    """Replace a bearer token in its usual spelling by a placeholder. Return the block and token.
+
+    An application can have a token for each customer, and their blocks then share a cache entry.
+    """
+    if (found := _BEARER.search(block)) is None:
+        return block, None
+    return b"%b-%b" % (block[: found.start(1)], block[found.end() :]), found[1]
+
+
+def token_in(fields: HeaderFields) -> bytes | None:
     """Return the token from a single Bearer or Basic Authorization header, or None."""
-    match [one.partition(b" ") for one in authorizations]:
+    match [one.partition(b" ") for one in fields.values(b"authorization")]:
         case [(scheme, _, shown)] if scheme.lower() == b"bearer":
             return shown.strip()
         case [(scheme, _, shown)] if scheme.lower() == b"basic":

@@ -74,3 +74,18 @@ async def test_a_flood_is_counted_and_hides_no_other_client(books, denials, monk
             await books.get("blocks", token=token)
     expected = [("eve", "0")] * 10 + [("shop", "0"), ("eve", "15"), ("eve", "0")]
     assert expected == [(one["client"], one["suppressed"]) for one in denials()]
+
+
+async def test_requests_that_differ_only_in_their_token_do_not_share_a_client(books, monkeypatch):
+    """Their header fields are parsed once."""
+    parsed, parse = [], service.parse_fields
+    monkeypatch.setattr(service, "parse_fields", lambda block: parsed.append(block) or parse(block))
+    admin, ada = books.tokens["admin"], books.tokens["ada"]
+
+    async def status(*tokens):
+        fields = [("x-case", "shared"), *(("authorization", f"Bearer {one}") for one in tokens)]
+        return (await books.http.get("blocks", headers=fields)).status_code
+
+    statuses = [await status(token) for token in (admin, ada, "unknown", "-", admin)]
+    assert ([200, 403, 401, 401, 200], 1) == (statuses, len(parsed))
+    assert [401, 401] == [await status(admin, ada), await status(admin, admin)]
