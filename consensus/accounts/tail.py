@@ -103,7 +103,10 @@ class Tail:
     def status_change(self, transfer_id: bytes) -> StatusChange | None:
         """See `Books.status_change`."""
         found = (one.changes.status_changes.get(transfer_id) for one in reversed(self._blocks))
-        return next(filter(None, found), None) or self._applied.status_change(transfer_id)
+        change = next(filter(None, found), None)
+        if change is not None or transfer_id in self._ids:  # a follow-up comes after its original
+            return change
+        return self._applied.status_change(transfer_id)
 
     def unchanged_decision(self, transfer_id: bytes) -> bytes | None:
         """See `ChainBooks.unchanged_decision`."""

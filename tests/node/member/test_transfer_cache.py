@@ -7,7 +7,7 @@ import pytest
 from bitnexus.node.member.books import IndexedBooks
 from bitnexus.node.protocol.input.operations import follow_up_operation
 from bitnexus.storage.index.recent import Lookup
-from tests.node.member.test_replica_accounts import Bank, pay
+from tests.node.member.replica_bank import Bank, pay, verdicts
 
 HOLDS = [f"hold-{number}" for number in range(12)]
 
@@ -72,3 +72,18 @@ def test_a_transfer_is_reversed_only_once_after_an_eviction(bank, restarts):
             bank.restart_all()
         for earlier in orders[:count]:
             assert reverse(bank, earlier) == ["already_reversed"]
+
+
+def test_a_reversal_of_an_unapplied_transfer_reads_no_history(bank, monkeypatch):
+    """A follower without clients usually verifies a refund before it applies the payment."""
+    monkeypatch.setattr(Lookup, "history", None)
+    bank.saves_held = set(bank.hosts)
+    outcomes = []
+    for one in (pay("bank", "ada", "1", operation_id="x"), follow_up_operation("reverse", "x")):
+        outcomes.append(bank.submit(bank.leader, one))
+        bank.settle()
+    assert {2} == {one.raft.log.last_index - one.applied_index for one in bank.running}
+    bank.saves_held = set()
+    bank.run_for(200_000)
+    assert [["ok"], ["ok"]] == list(map(verdicts, outcomes))
+    assert reverse(bank, "x") == ["already_reversed"]
