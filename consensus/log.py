@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from bitnexus.consensus.block import tip_after
 from bitnexus.consensus.membership.changes import is_internal_block
 from bitnexus.consensus.membership.history import Roster
+from bitnexus.consensus.transaction import TOKEN_MARK
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -65,6 +66,8 @@ class Log:
         self.saved_index = chain.last_index
         self.commit_index = commit_index
         self.applied_index = applied_index
+        self.urgent_index = 0
+        """The last block that may change the leader, the members, the format or the tokens."""
         self._save_cursor = chain.last_index
         self._truncate_from: int | None = None
         self.roster = Roster(self._saved(0), map(self._saved, chain.change_indexes()))
@@ -238,6 +241,8 @@ class Log:
         self._recent[block.index] = block
         self._recent_bytes += block.size_bytes
         self._tips[block.index] = tip
+        if is_internal_block(block) or TOKEN_MARK in block.body:
+            self.urgent_index = block.index
 
     def _holds(self, block: Block) -> bool:
         held = self._recent.get(block.index)

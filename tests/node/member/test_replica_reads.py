@@ -103,3 +103,13 @@ def test_read_survives_the_loss_of_its_request(network, leader):
     network.heal()
     network.run_for(1_000_000)
     assert len(answers) == 1
+
+
+def test_a_follower_does_not_defer_a_token_record(network, leader):
+    """The driver pumps a follower that does not only follow, so a revocation applies at once."""
+    follower = network.followers()[0]
+    network.submit(leader, transaction(1))
+    network.settle()
+    assert follower.only_follows
+    follower.raft.log.urgent_index = follower.applied_index + 1
+    assert not follower.only_follows
