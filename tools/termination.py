@@ -23,7 +23,8 @@ TERMINATED: Final = threading.Event()
 
 
 def end_descendants_on_termination() -> None:
-    """Handle SIGTERM, and SIGHUP unless `nohup` has disabled it. Needs Linux."""
+    """Handle SIGTERM, and SIGHUP unless `nohup` has disabled it. Needs Linux 5.3."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # children would inherit SIG_IGN
     for number in (signal.SIGTERM, signal.SIGHUP):
         if hasattr(os, "pidfd_open") and signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, _terminate)

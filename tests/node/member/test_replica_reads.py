@@ -113,3 +113,16 @@ def test_a_follower_does_not_defer_a_token_record(network, leader):
     assert follower.only_follows
     follower.raft.log.urgent_index = follower.applied_index + 1
     assert not follower.only_follows
+
+
+def test_a_retry_at_a_follower_does_not_wait_for_a_heartbeat(network, leader):
+    """The follower acknowledged the block before it had a client."""
+    follower = network.followers()[0]
+    follower.raft.appends.has_clients = False
+    network.run_for(2_000_000)
+    network.submit(leader, transaction(1))
+    network.settle()
+    assert [] == network.committed_ids(follower)
+    outcomes = network.submit(follower, transaction(1))
+    network.settle()
+    assert 1 == len(outcomes)

@@ -184,3 +184,19 @@ async def test_single_node_stops_without_a_leadership_transfer_or_warning(tmp_pa
         with capture_logs() as lines:
             await stack.aclose()
     assert [] == [line for line in lines if line["log_level"] == "warning"]
+
+
+@pytest.mark.asyncio
+async def test_a_stopping_follower_applies_the_blocks_that_it_has_acknowledged(tmp_path):
+    """Without clients, it would learn of the last commit only from the next heartbeat."""
+    async with AsyncExitStack() as stack:
+        nodes = await start_all(stack, cluster_folders(tmp_path, 2))
+        await nodes[0].record_transaction(user_id="ada", kind="note", payload=0)
+        leader, follower = sorted(nodes, key=lambda node: node.status().role != "leader")
+        leadership = leader._parts.raft.leadership
+        (progress,) = leadership.followers.values()
+        await follower.read_barrier(timeout_s=10)
+        progress.has_clients_until_us = 0
+        receipt = await leader.record_transaction(user_id="ada", kind="note", payload=1)
+        await follower.stop()
+        assert receipt.index == follower._parts.indexer.applied_index
