@@ -1,7 +1,7 @@
-"""A fault is healed completely, even if the caller stops waiting."""
+"""A fault is healed completely, even if the caller stops waiting, and records a late start."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -73,3 +73,20 @@ async def test_node_down_at_shutdown_is_not_recorded_as_restarted(tmp_path):
         await asyncio.wait({killing})
     _, line = HistoryReader(path)
     assert (("node1",), None) == (line.down, line.end_us)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("waited_us", "expected"), [(0, None), (2_500_000, 2.5)])
+async def test_fault_that_waits_records_its_delay(tmp_path, monkeypatch, waited_us, expected):
+    async def wait(*_):
+        monkeypatch.setattr(Journal, "now_us", waited_us)
+
+    monkeypatch.setattr(Journal, "now_us", 0)
+    monkeypatch.setattr(nemesis, "wait_until_ready", wait)
+    monkeypatch.setitem(nemesis.KINDS, FaultKind.KILL, lambda *_: nullcontext(Effect()))
+    fault = FaultSpec(kind=FaultKind.KILL, at_s=0, for_s=0)
+    with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
+        site, observer = SimpleNamespace(is_stopping=False), SimpleNamespace(leader=lambda: None)
+        faults = Nemesis(FaultContext(site, observer, Journal(writer)))
+        record = await faults.begin(injection(fault, number=0, seed=0, last_s=1, is_scheduled=True))
+    assert expected == record.parameters.get("late_s")
