@@ -96,7 +96,8 @@ def async_memory_ledger() -> AsyncMemoryLedger:
 @pytest.fixture
 def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LedgerCluster]:
     """Start a cluster of real node processes for this test."""
-    from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
+    from bitnexus.cluster.chaos.scenario import convert
+    from bitnexus.cluster.chaos.testbed import LedgerCluster, MarkerOptions, SessionOptions
 
     wanted = {
         "nodes": request.config.getoption("--ledger-nodes"),
@@ -105,7 +106,14 @@ def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[L
     }
     marker = request.node.get_closest_marker("ledger")
     if marker is not None:
+        if marker.args:
+            pytest.fail("pytest.mark.ledger takes only keywords, such as nodes=5", pytrace=False)
         wanted |= marker.kwargs
+    try:
+        convert(wanted, MarkerOptions)
+    except ValueError as error:
+        message = f"pytest.mark.ledger or a --ledger option is invalid: {error}"
+        raise pytest.fail.Exception(message, pytrace=False) from None
     cluster = LedgerCluster(
         SessionOptions(out=tmp_path / "ledger", title=request.node.nodeid, **wanted)
     )

@@ -179,15 +179,50 @@ async def test_awaited_faults_last_until_they_are_healed(cluster):
     assert receipt.index > 0
 
 
+@pytest.mark.parametrize(
+    ("method", "arguments", "keywords", "expected"),
+    [
+        ("kill", ["node9"], {}, "target: 'node9' must be node1 to node3, or one of all"),
+        ("kill", [1], {}, "target: expected str"),
+        ("kill", ["node1", "node2"], {}, "kill: unexpected argument 'node2'. Pass several"),
+        ("kill", [], {"for_s": "5"}, "for_s: expected float"),
+        ("kill", [], {"for_s": -1}, "for_s: expected float >= 0"),
+        ("kill", [], {"fors": 1}, "fors: unknown key. Did you mean for_s?"),
+        ("kill", [], {"at_s": 1}, "at_s: a test's fault starts with"),
+        ("kill", [], {"every_s": 1}, "every_s: is not a parameter of kill"),
+        ("cut_one_way", [], {"direction": "up"}, "direction: unknown value 'up'. Use one of out"),
+        ("cut_between", [], {}, "target: must name at least one node"),
+        ("cut_between", ["leader"], {}, "target: 'leader' must be node1 to node3 in a list"),
+        ("fault", ["power_cut"], {}, "kind: unknown value 'power_cut'. Did you mean power-cut?"),
+    ],
+)
+def test_invalid_fault_is_refused(method, arguments, keywords, expected, tmp_path):
+    made = LedgerCluster(SessionOptions(out=tmp_path, title="calls"))
+    with pytest.raises((TypeError, ValueError), match=f"^{re.escape(expected)}"):
+        getattr(made.nemesis, method)(*arguments, **keywords)
+    assert [] == made.missed_faults()
+
+
 @pytest.mark.cluster
-def test_invalid_fault_is_refused(cluster):
-    """The cases are an unknown node, an unknown kind, and a parameter of another kind."""
-    with pytest.raises(ValueError, match="node9"):
-        cluster.nemesis.kill("node9").now()
-    with pytest.raises(ValueError, match="earthquake"):
-        cluster.nemesis.fault("earthquake")
-    with pytest.raises(ValueError, match="every_s"):
-        cluster.nemesis.fault(FaultKind.KILL, every_s=1.0).now()
+def test_unknown_node_has_no_url(cluster):
+    with pytest.raises(KeyError, match=r"unknown node 'node9'\. Use one of node1, node2"):
+        cluster.url("node9")
+
+
+def test_invalid_marker_is_refused(tmp_path):
+    errors = {
+        "5": "takes only keywords",
+        "node=1": "node: unknown key. Did you mean nodes?",
+        "nodes=10": "nodes: expected int <= 9",
+        "postgres='no'": "postgres: expected bool, got str",
+        "nodes=1, settings={'heartbeat': 1}": "Did you mean heartbeat_ms?",
+    }
+    tests = (
+        f"@pytest.mark.ledger({given})\ndef test_{number}(ledger_cluster): pass\n"
+        for number, given in enumerate(errors)
+    )
+    _, output = run_pytest(tmp_path, code="import pytest\n" + "".join(tests))
+    assert [] == [error for error in errors.values() if error not in output], output
 
 
 CALLS = {

@@ -118,7 +118,8 @@ def test_a_mix_without_postgres_draws_none_of_its_faults():
         (HEAD + "quiet_s = 0", "f: quiet_s: expected "),
         ('name = "One"\nstory = "x"', "f: name: must have 1 to 63 characters from a-z, 0-9 and -"),
         ('name = "one"\nstory = " "', "f: story: must not be empty"),
-        (HEAD + '[[fault]]\nkind = "kil"\nat_s = 1', "f: fault[0].kind: invalid enum value 'kil'"),
+        (HEAD + "node = 1", "f: node: unknown key. Did you mean nodes?"),
+        (HEAD + "[mix]\ngaps = 1", "f: mix.gaps: unknown key. Did you mean gap_s?"),
         (HEAD + '[[fault]]\nkind = "kill"', "f: fault[0].at_s: is missing"),
         (HEAD + '[[fault]]\nkind = "kill"\nat_s = 1\nwhen = 2', "f: fault[0].when: unknown key"),
         (
@@ -170,6 +171,25 @@ def test_a_wrong_scenario_is_refused(text, expected):
         parse_scenario(text, source="f")
 
     assert str(refused.value).startswith(expected)
+
+
+@pytest.mark.parametrize(
+    ("text", "key", "hint"),
+    [
+        ('[[fault]]\nkind = "kil"', "fault[0].kind", "Did you mean kill?"),
+        ('[[fault]]\ndirection = "up"', "fault[0].direction", "Use one of out, in"),
+        ('[[workload]]\nkind = "payment"', "workload[0].kind", "Did you mean payments?"),
+        ('[[workload]]\nvia = "zmq"', "workload[0].via", "Use one of http, port, both"),
+        ("[mix.weights]\npower_cut = 1", "mix.weights", "Did you mean power-cut?"),
+        ('[mix]\nwithout = ["quake"]', "mix.without[0]", "Use one of kill, crash-loop, "),
+    ],
+)
+def test_an_unknown_value_gets_the_nearest_or_all_valid_values(text, key, hint):
+    with pytest.raises(ScenarioError) as refused:
+        parse_scenario(HEAD + text, source="f")
+
+    assert str(refused.value).startswith(f"f: {key}: unknown value '")
+    assert hint in str(refused.value)
 
 
 def test_scenario_overrides_are_validated():
