@@ -39,6 +39,7 @@ async def verify_nodes(
             last_index = (await ledger.cluster()).applied_index
             with progress_bar(f"verify {hide_passwords(url)}", total=last_index + 1) as move:
                 finding = await _walk_node(ledger, last_index, auditor, hashes, longest, move)
+        own = 1 + len(auditor.changes) + auditor.token_records.total()
         verdicts.append(
             VerifyResult(
                 subject="node",
@@ -47,7 +48,7 @@ async def verify_nodes(
                 transactions=auditor.transactions,
                 finding=finding,
                 changes=tuple(auditor.changes),
-                cluster_records=1 + len(auditor.changes) if hashes else 0,
+                cluster_records=own if hashes else 0,
             )
         )
         if finding is not None:

@@ -28,12 +28,12 @@ class VerifyResult:
     changes: tuple[MemberChange, ...] = ()
     """The membership changes in the valid blocks."""
     cluster_records: int = 0
-    """The number of internal transactions: the genesis and each membership change."""
+    """The number of internal transactions: the genesis, membership and token records."""
 
 
 def walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> VerifyResult:
     """Run an audit with a progress bar for `total` blocks, and return its result."""
-    through, transactions, finding = -1, 0, None
+    through, transactions, tokens, finding = -1, 0, 0, None
     changes: list[MemberChange] = []
     with progress_bar(f"verify {subject}", total=total) as move:
         for step in steps:
@@ -41,6 +41,7 @@ def walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Veri
             if finding is None:
                 through = step.index
                 transactions += step.transactions
+                tokens += step.token_records
                 changes += [] if step.change is None else [step.change]
                 move(min(step.index + 1, total))
     return VerifyResult(
@@ -50,5 +51,5 @@ def walk(subject: str, where: str, steps: Iterator[Step], *, total: int) -> Veri
         transactions=transactions,
         finding=finding,
         changes=tuple(changes),
-        cluster_records=1 + len(changes) if subject != "index" and through >= 0 else 0,
+        cluster_records=1 + len(changes) + tokens if subject != "index" and through >= 0 else 0,
     )

@@ -7,6 +7,7 @@ from the blocks, and the allowed sealers follow from genesis and the membership 
 from __future__ import annotations
 
 import struct
+from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -32,6 +33,7 @@ from bitnexus.consensus.membership.changes import (
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Genesis, genesis_block
 from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.keys.chain_tokens import count_token_records
 from bitnexus.storage.index.subjects import subjects_of, update_holds
 
 if TYPE_CHECKING:
@@ -72,6 +74,7 @@ class Step:
     transactions: int
     finding: AuditFailure | None = None
     change: MemberChange | None = None
+    token_records: int = 0
 
 
 class ChainAuditor:
@@ -85,6 +88,8 @@ class ChainAuditor:
         self.tip: Tip | None = None
         self.transactions = 0
         """The number of transactions in the verified blocks."""
+        self.token_records: Counter[int] = Counter()
+        """The number of token records in each verified block that has any."""
         self.term_starts: list[tuple[int, int]] = []
         self.changes: list[MemberChange] = []
         self._expected = None if genesis is None else genesis_block(genesis)
@@ -177,6 +182,8 @@ class ChainAuditor:
             self.term_starts.append((tip.index, tip.term))
         self.tip = tip
         self.transactions += len(block.transactions)
+        if count := count_token_records(block, self._members()):
+            self.token_records[block.index] = count
         self._note_change(block)
 
     def _begin(self, block: Block) -> None:

@@ -104,8 +104,8 @@ def export(
 ) -> tuple[int, int]:
     """Write all committed blocks, or their transactions, to `file`.
 
-    Returns the number of lines written by this call, and the number of genesis and membership
-    transactions in the whole file.
+    Returns the number of lines written by this call, and the number of genesis, membership and
+    token records in the whole file.
 
     With `may_resume`, an existing file is verified and continued after its last complete line.
     `on_block` is called with each block index. `secret` authenticates the marks, so that a later
@@ -172,7 +172,7 @@ class _ExportRun:
 
     @property
     def cluster_records(self) -> int:
-        """The number of genesis and membership transactions so far."""
+        """The number of genesis, membership and token records so far."""
         return 0 if self._chain is None else self._chain.cluster_records
 
     @property
@@ -245,6 +245,7 @@ class _ExportRun:
                     history=mark.history_range,
                     change_hashes=[(index, bytes.fromhex(each)) for index, each in mark.changes],
                 )
+                chain.token_records = mark.token_records
             else:
                 proved = audit_export(
                     self._file,

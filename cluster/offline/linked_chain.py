@@ -19,6 +19,7 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.membership.changes import is_roster_change
 from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.merkle import CompactRange, leaf_hash
+from bitnexus.node.keys.chain_tokens import count_token_records
 from bitnexus.node.proofs.signed_head import Head, HeadError, origin_of, parse_head
 from bitnexus.node.proofs.verify import signers_of
 
@@ -44,6 +45,7 @@ class LinkedChain:
         """The Merkle tree over the hashes of all blocks up to `last`."""
         self.change_hashes: list[tuple[int, bytes]] = []
         """The index and hash of each membership change and format switch."""
+        self.token_records = 0
 
     @classmethod
     def continued(
@@ -77,10 +79,10 @@ class LinkedChain:
 
     @property
     def cluster_records(self) -> int:
-        """The number of internal transactions: the genesis and each membership change."""
+        """The number of internal transactions: the genesis, membership and token records."""
         formats = {self.roster.format_at(index) for index, _ in self.change_hashes}
         switches = len(formats - {FORMAT_VERSION})  # a switch can skip a format
-        return 1 + len(self.change_hashes) - switches
+        return 1 + len(self.change_hashes) - switches + self.token_records
 
     @property
     def head(self) -> Head:
@@ -106,6 +108,7 @@ class LinkedChain:
             self.roster.append(block)
             self._check_seal(block)
             self.change_hashes.append((block.index, block.hash))
+        self.token_records += count_token_records(block, self.roster)
         self.last = block
         self.history = self.history.append(leaf_hash(block.hash))
 

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
+from os import environ
 from pathlib import Path
 
 import pytest
@@ -91,14 +92,40 @@ def test_revocation_holds_at_a_standby_from_an_older_directory():
 
 
 @pytest.mark.usefixtures("_shop")
-def test_export_with_token_records_can_be_imported():
+def test_revocation_holds_after_an_adoption():
+    thief, till = issue("thief --may record"), issue("till --may record")
+    command("token revoke thief")
+    options, url = ports()
+    command(f"cluster add shop --node 127.0.0.1 {options} --read-replica")
+    with running("shop/node2", waits=False):
+        command("member add --file shop/node2/member.json --wait")
+        command(f"{SUBMIT} --node {url}")
+    options, url = ports()
+    command(f"cluster add shop --node 127.0.0.1 {options} --read-replica")
+    adopt = f"node adopt --data-dir shop/node3 --from shop/node2 --node {environ['BITNEXUS_NODES']}"
+    assert command(f"{adopt} --json").document["has_index"]
+    command("member remove node2")
+    with running("shop/node3", waits=False):
+        command("member add --file shop/node3/member.json --wait")
+        command(f"{SUBMIT} --node {url}", ExitCode.NOT_ALLOWED, token=thief)
+        command(f"{SUBMIT} --node {url}", token=till)
+        assert "revoked" in command(f"token list --live --all --node {url}").stdout
+
+
+@pytest.mark.usefixtures("_shop")
+def test_token_records_count_as_internal_and_their_export_can_be_imported():
     issue("till --may record")
     command(SUBMIT)
     command(SUBMIT)
-    command("export --data-dir shop/node1 --output all.jsonl")
+    for _ in range(2):  # the second run resumes at a mark, without reading the records
+        export = command("export --data-dir shop/node1 --output all.jsonl --resume")
+        assert "including 3 internal transactions" in export.stdout
     kinds = [json.loads(line)["kind"] for line in Path("all.jsonl").read_text().splitlines()]
     assert "token" in kinds
-    command("verify --export all.jsonl")
+    command("backup --data-dir shop/node1 --repository repository")
+    node = f"--node {environ['BITNEXUS_NODES']}"
+    for source in ("--export all.jsonl", "--data-dir shop/node1", "--repository repository", node):
+        assert "2 user transactions, 3 internal" in command(f"verify {source}").stdout
     command("submit --file all.jsonl")
 
 
