@@ -8,6 +8,7 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.schema import OutdatedViewsError, installed_version
 from tests.storage.bank import Bank
 from tests.storage.postgres.test_checkpoint_schema import as_node, fetch
+from tools.bench.tokens import records
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
@@ -107,3 +108,24 @@ async def test_a_reader_of_the_view_does_not_stop_the_copy(database, monkeypatch
         async with await connected(database) as store:
             await store.ensure_schema()
             assert isinstance(store.views_error, OutdatedViewsError)
+
+
+async def test_token_records_change_no_view(database):
+    bank = Bank()
+    bank.trade()
+    bank.seal(version=4)
+    async with await CheckpointStore.connect(database, cluster_id=bank.genesis.hash) as store:
+        await store.ensure_schema()
+        await store.append(bank.chain)
+        views = await fetch(store, "SELECT viewname FROM pg_views WHERE schemaname = 'bitnexus'")
+        queries = [f"SELECT v::text FROM bitnexus.{name} v ORDER BY 1" for (name,) in views]  # noqa: S608 - names from the catalog
+        before = [await fetch(store, query) for query in queries]
+        assert any(before)
+        await store.append([bank.decide(*records(revoked=1, live=1))])
+        assert before == [await fetch(store, query) for query in queries]
+        payment = bank.transfer("bank", "shop", "1", reference="mixed")
+        await store.append([bank.decide(*records(live=1), payment)])
+        mixed = "SELECT position FROM bitnexus.transfers WHERE reference = 'mixed'"
+        assert [(1,)] == await fetch(store, mixed)
+        tokens = "SELECT count(*) FROM bitnexus.transactions WHERE kind = 'token'"
+        assert [(4,)] == await fetch(store, tokens)
