@@ -63,6 +63,8 @@ LIST_PARAMETERS: Final[tuple[Parameter, ...]] = (
 
 _PAGE_PATTERNS: Final = 2_000
 """A page ends early after this many scope patterns, because each is validated again."""
+_PAGE_ENTRIES: Final = 5_000
+"""A page ends early after this many tokens, even if it omits all of them as ended."""
 _OK: Final = 200
 _CREATED: Final = 201
 _DIGEST: Final = re.compile(f"{DIGEST_PREFIX}([0-9a-f]{{64}})")
@@ -123,21 +125,16 @@ async def list_tokens(api: ApiContext, request: ApiRequest) -> Reply:
         (("file", at, one) for at, one in in_file if at >= skipped and one not in entries),
         (("chain", at, one) for at, one in in_chain),
     )
-    if query.choice("all") == "false":
-        live = tokens.state.chain.live.keys() | tokens.file.listed.keys()
-        places = (
-            place
-            for place in places
-            if place[2] in live and _status(tokens, place[2]) in {"valid", "blocked"}
-        )
+    includes_ended = query.choice("all") == "true"
     page: list[ApiToken] = []
     following, patterns = None, 0
-    for source, at, digest in places:
-        if len(page) == PAGE_TOKENS or patterns >= _PAGE_PATTERNS:
+    for scanned, (source, at, digest) in enumerate(places):
+        if len(page) == PAGE_TOKENS or patterns >= _PAGE_PATTERNS or scanned == _PAGE_ENTRIES:
             following = f"{source}-{at}"
             break
-        page.append(token := _shape(tokens, digest))
-        patterns += len(token.users or ())
+        if includes_ended or _status(tokens, digest) in {"valid", "blocked"}:
+            page.append(token := _shape(tokens, digest))
+            patterns += len(token.users or ())
     return json_reply(_OK, TokenPage(tokens=page, next=following, read_index=read_index))
 
 

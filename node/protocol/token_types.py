@@ -106,7 +106,9 @@ class TokenPage(Shape, frozen=True, kw_only=True):
     """Tokens, starting with those of the access file. The others are in chain order."""
 
     tokens: list[ApiToken]
-    next: Annotated[str | None, Meta(description="The `after` of the next page")]
+    next: Annotated[
+        str | None, Meta(description="The `after` of the next page, even if this page is empty")
+    ]
     read_index: Index
 
 

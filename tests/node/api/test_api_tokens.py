@@ -11,9 +11,13 @@ from bitnexus import AccessError, ChangeRefusedError, NotFoundError, RejectedErr
 from bitnexus.node.api import tokens as handlers
 from bitnexus.node.client.http import RequestError
 from bitnexus.node.keys.access import block_tokens
+from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Change, Entry, TokenRecord
 from bitnexus.node.protocol.token_types import digest_of
+from tests.node.api.test_route_costs import READ_LIMITS
+from tests.node.api.work_meter import WorkMeter
 from tests.node.api_fixture import api_stage
 from tests.node.token_stage import token_cluster
+from tools.bench.tokens import records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 TOKENS = "/api/v1/tokens"
@@ -220,6 +224,42 @@ async def test_filtered_events_have_token_records_only_on_request(cluster, prefi
         events = ledger.filtered_events(made.token.issued.index, user_prefix=prefix, kind="token")
         assert expected == (await anext(events)).transactions[0].user_id
         await events.aclose()
+
+
+async def test_token_records_change_no_statement(cluster):
+    async with cluster.client() as ledger:
+        for name in ("supplier", "clusters"):
+            await ledger.open_account(name, currency="EUR", floor=None)
+        for number in range(2):
+            await ledger.transfer("supplier", "clusters", 5, "EUR")
+            await cluster.issue(f"between-{number}")
+    path = "/api/v1/ledger/accounts/clusters/statement"
+    for by in ("date", "time"):
+        page = (await cluster.send(0, "admin", "GET", path, by=by, order="asc")).json()
+        assert ["5.00", "10.00"] == [row["balance"] for row in page["rows"]]
+        assert "10.00" == page["closing_balance"]
+
+
+async def test_concurrent_listings_of_a_long_history_are_bounded(tmp_path, monkeypatch):
+    meter = WorkMeter(monkeypatch)
+    async with token_cluster(tmp_path, 1) as cluster:
+        chain = cluster.servers[0].service.api.tokens.state.chain
+        for digest in (number.to_bytes(32) for number in range(1, 150_001)):
+            chain.entries[digest] = Entry(digest, "former", revoked=Change("admin", 1, 1))
+        for raw in records(live=MAX_LIVE_TOKENS):
+            chain.apply(TokenRecord(raw, 1, 1))
+        cursors = ["file-0", "chain-150000"] * 10
+        with meter.measure() as cost:
+            pages = await asyncio.gather(
+                *(
+                    cluster.send(0, "admin", "GET", TOKENS, after=one, timeout_ms=60_000)
+                    for one in cursors
+                )
+            )
+        assert {200} == {page.status_code for page in pages}
+        assert cost.step_units < READ_LIMITS["step_units"]
+        assert cost.memory_bytes < READ_LIMITS["memory_bytes"]
+        assert len(cluster.secrets) + MAX_LIVE_TOKENS == len(await cluster.tokens())
 
 
 async def test_node_without_an_access_file_refuses_the_routes():
