@@ -188,13 +188,13 @@ PAYMENT_DEFECTS = (
         "an increase passes a floor",
         only_in("_increase", "check_floors"),
         "increase .*(below its floor|insufficient_funds)",
-        first_seed=45,
+        first_seed=68,
     ),
     payment_defect(
         "an increase needs no signature",
         only_in("_increase", "check_debits_signed"),
         "increase .*signature_required",
-        first_seed=43,
+        first_seed=71,
     ),
     payment_defect(
         "a part of a split hold needs no signature",
