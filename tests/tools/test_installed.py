@@ -81,7 +81,8 @@ def test_wheel_has_each_source_file_once_and_no_development_files(programs):
         for name in sources
     }
     with ZipFile(wheel) as archive:
-        assert expected == {name for name in archive.namelist() if ".dist-info/" not in name}
+        code = {name for name in archive.namelist() if ".data/data/share/doc/" not in name}
+    assert expected == {name for name in code if ".dist-info/" not in name}
 
 
 def test_ledger_requires_the_libraries_of_the_client_but_not_the_client():

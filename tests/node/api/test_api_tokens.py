@@ -13,8 +13,7 @@ from bitnexus.node.client.http import RequestError
 from bitnexus.node.keys.access import block_tokens
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Change, Entry, TokenRecord
 from bitnexus.node.protocol.token_types import digest_of
-from tests.node.api.test_route_costs import READ_LIMITS
-from tests.node.api.work_meter import WorkMeter
+from tests.node.api.work_meter import READ_LIMITS, WorkMeter
 from tests.node.api_fixture import api_stage
 from tests.node.token_stage import token_cluster
 from tools.bench.tokens import records

@@ -25,18 +25,11 @@ from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.node.api import costly_ledger
 from tests.node.api.route_cases import ROUTE_OF, Case, build_request, read_cases, send
-from tests.node.api.work_meter import WorkMeter
+from tests.node.api.work_meter import MIB, READ_LIMITS, WorkMeter
 from tests.node.real_nodes import cluster_folders, start_all
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-MIB = 1 << 20
-READ_LIMITS = {
-    "step_units": 200_000,
-    "memory_bytes": 24 * MIB,
-    "read_bytes": 20 * MIB,
-    "size": 6 * MIB,
-}
 WRITE_LIMITS = {
     "step_units": 600_000,
     "memory_bytes": 64 * MIB,

@@ -18,6 +18,13 @@ import msgspec
 from bitnexus.consensus.accounts import results
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 
+MIB = 1 << 20
+READ_LIMITS = {
+    "step_units": 200_000,
+    "memory_bytes": 24 * MIB,
+    "read_bytes": 20 * MIB,
+    "size": 6 * MIB,
+}
 _UNIT_S = 2e-7
 _TYPED_BYTES_PER_UNIT = 32
 _OBJECT_BYTES = 64
