@@ -17,20 +17,23 @@ from tools import check, release
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_TEST_FILES: Final = ("tests/test_*.py", "tests/*/test_*.py")
+_BENCHMARKS: Final = "tools/bench/*.py"
 
 
 def step_of(suite: Sequence[str]) -> release.Step:
-    """Return a suite's step. It has the inputs of the step `tests`, without other suites' tests.
+    """Return a suite's step, which omits the tests that the step `manual` runs.
 
-    All suites depend on all support files, because a test can load such a file by its path.
+    A suite depends on its own directories, on the tools and on all test data. It depends on other
+    modules of the tests and the benchmarks only if it imports or runs them.
     """
     paths = [word for word in suite if word.startswith("tests")]
     ignored = [word.removeprefix("--ignore=") for word in suite if word.startswith("--ignore=")]
-    own = _files(paths, without=[*ignored, *release.MANUAL_TESTS])
-    shared = _files(release.TEST_INPUTS, without=_TEST_FILES)
+    subjects = [_BENCHMARKS] if "tests/tools/bench" in paths else []
+    own = _files([*paths, *subjects], without=[*ignored, *release.MANUAL_TESTS])
+    shared = _files(release.TEST_INPUTS, without=["tests/*.py", _BENCHMARKS])
     name = paths[0].removesuffix(".py").replace("/", ".")
-    return release.Step(name, shlex.join(["python", "-m", *suite]), release.uses(*own, *shared))
+    command = ["python", "-m", *suite, *(f"--ignore={one}" for one in release.MANUAL_TESTS)]
+    return release.Step(name, shlex.join(command), release.uses(*own, *shared))
 
 
 def run_suite(suite: Sequence[str]) -> bool:
