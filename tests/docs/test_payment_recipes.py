@@ -340,6 +340,17 @@ def test_a_budget_refuses_charges_that_it_could_not_capture(memory_ledger):
     assert before == memory_ledger.account("ada:credit").available
 
 
+def test_a_budget_refuses_a_price_with_more_decimals_than_its_account(memory_ledger):
+    budget_type = Application(memory_ledger, "Budget for tiny charges").run()["Budget"]
+    memory_ledger.open_account("cents", currency="EUR", floor=None)
+    budget = budget_type("a", "cents", "2")
+    with pytest.raises(ValueError, match="more than 2 decimals"):
+        budget.charge(Decimal("0.0007"))
+    assert budget.charge(Decimal("0.07"))
+    budget.close()
+    assert Decimal("-0.07") == memory_ledger.account("cents").available
+
+
 def test_only_another_currency_keeps_test_money_out_of_live_accounts(memory_ledger):
     """The warning in the section "Scoped tokens" of docs/access.md."""
     memory_ledger.open_account("live:ada", currency="USD")
