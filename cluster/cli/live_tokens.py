@@ -92,7 +92,10 @@ def revoke(
     ]
     print_result(made, *lines, as_json=nodes.as_json)
     if any(one.name is None for one in made.tokens):
-        warn("neither the chain nor the node's access file has this digest. Check it for a typo.")
+        warn(
+            "neither the chain nor the node's access file has a client with this digest. "
+            "Check it for a typo, unless you copied it from a `# revoked` line."
+        )
     if made.behind:
         warn(
             f"these members may accept the token until they catch up: {', '.join(made.behind)}. "

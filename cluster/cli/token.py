@@ -45,6 +45,10 @@ from bitnexus.node.system.files.text import read_text
 token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
 
 _DEFAULT_FILE: Final = Path("access.toml")
+_NOT_THE_CHAIN: Final = (
+    "This command changes only files. A token that `bitnexus token revoke` has revoked "
+    "stays invalid."
+)
 _ONLY_FILES: Final = (
     "This command changes only files. In chain format 4, `bitnexus token revoke {}` revokes a "
     "token permanently."
@@ -237,7 +241,8 @@ def copy(
     nodes = Distribution(file, _targets(file, copy_to))
     nodes.copy(may_drop=True, reinstate=reinstate or ())
     retry = " --reinstate ".join([_COPY_AGAIN, *(reinstate or ())])
-    _report(file, nodes, {}, [], retry=retry, as_json=as_json)
+    lines = [_NOT_THE_CHAIN] if reinstate else []
+    _report(file, nodes, {}, lines, retry=retry, as_json=as_json)
 
 
 def _targets(file: Path, copy_to: list[str] | None) -> list[str]:

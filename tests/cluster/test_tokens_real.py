@@ -71,7 +71,8 @@ def test_revocation_holds_at_a_standby_from_an_older_directory():
     assert "itself" in command("token revoke administrator", ExitCode.CHANGE_REFUSED).error
     command("token revoke administrator", token=ops)
     assert "by ops" in command("token revoke administrator", token=ops).stdout
-    assert "typo" in command(f"token revoke sha256:{'ab' * 32}", token=ops).stderr
+    warning = command(f"token revoke sha256:{'ab' * 32}", token=ops).stderr
+    assert "typo, unless you copied it from a `# revoked` line" in warning
     options, url = ports()
     command(f"cluster add shop --node 127.0.0.1 {options} --read-replica", token=ops)
     assert "[administrator]" in Path("shop/node2/access.toml").read_text()

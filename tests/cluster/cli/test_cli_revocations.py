@@ -119,7 +119,9 @@ def test_revoked_token_can_be_reinstated():
     assert "node1: removed charts" in token("bob", "remove charts --if-needed").stdout
     assert "--reinstate charts" in token("ada", "copy").stderr
     assert ExitCode.NOT_FOUND == token("bob", "copy --reinstate charts").code
-    assert "node1: added charts" in token("ada", "copy --reinstate charts").stdout
+    output = token("ada", "copy --reinstate charts").stdout
+    assert "node1: added charts" in output
+    assert "`bitnexus token revoke` has revoked stays invalid" in output
     assert "" == token("ada", "copy").stderr
     assert ExitCode.FAILED == token("bob", "new other --may read").code
     assert ["ops till charts"] * 2 == list(map(names, NODES))
