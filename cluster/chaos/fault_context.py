@@ -48,6 +48,8 @@ class FaultContext:
     """Set when all faults must end."""
     changing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held during a membership change."""
+    disturbed_s: float = 0.0
+    """The effective time at which a fault last started or ended."""
     impaired: Counter[str] = field(default_factory=Counter)
     """How many faults impair each node or PostgreSQL, without those that are already healing."""
     table_locks: list[AsyncConnection[Any]] = field(default_factory=list)

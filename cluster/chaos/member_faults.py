@@ -51,7 +51,10 @@ ADMINISTRATOR: Final = 900_000
 """The client number under which administrative requests are recorded."""
 _CHANGE_S: Final = 3.0
 _ALL_S: Final = 60.0
-"""The time, in `Observer.effective_s`, within which a membership change must complete."""
+"""The time, in `Observer.effective_s`, within which a membership change must complete.
+
+It restarts whenever a fault starts or ends, because a series of faults can keep a learner down.
+"""
 _TRANSFER_S: Final = 15.0
 _IMPOSTOR_S: Final = 30.0
 """How long an impostor may take, in effective time, to connect to a member."""
@@ -198,7 +201,7 @@ async def _new_node(context: FaultContext, name: str, *, keeps: str | None) -> M
     If `keeps` names a node that a fault keeps down, the new node is not started.
     """
     site = context.site
-    deadline_s = context.observer.effective_s + _ALL_S
+    start_s = context.observer.effective_s
     while True:
         peer, http = site.new_addresses(name)
         # Plain HTTP is safe, because the address is on loopback or in a private namespace.
@@ -209,7 +212,7 @@ async def _new_node(context: FaultContext, name: str, *, keeps: str | None) -> M
             node = await site.place(member)
         except (CommandError, OSError) as error:
             shutil.rmtree(new.data_dir, ignore_errors=True)
-            await _again(context, deadline_s, f"cannot initialize {name}: {error}")
+            await _again(context, start_s, f"cannot initialize {name}: {error}")
             continue
         if keeps is None:
             await node.process.start()
@@ -264,14 +267,14 @@ async def _until(
     work: Callable[[LedgerClient], Awaitable[object]],
 ) -> None:
     """Retry a membership change until the leader's member list reflects it."""
-    deadline_s = context.observer.effective_s + _ALL_S
+    start_s = context.observer.effective_s
     while not context.site.is_stopping:
         members = _members(context)
         if members is not None and is_done(members):
             return
         if members is not None:
             await _change(context, what, target, work)
-        await _again(context, deadline_s, f"{what} {target}: not completed")
+        await _again(context, start_s, f"{what} {target}: not completed")
         await context.observer.look()
 
 
@@ -282,9 +285,9 @@ def _members(context: FaultContext) -> dict[str, str] | None:
     return None if seen is None else {one.name: one.role for one in seen.members}
 
 
-async def _again(context: FaultContext, deadline_s: float, what: str) -> None:
+async def _again(context: FaultContext, start_s: float, what: str) -> None:
     """Sleep before a retry. After the deadline, record a violation and raise SkippedError."""
-    if context.observer.effective_s >= deadline_s:
+    if context.observer.effective_s >= max(start_s, context.disturbed_s) + _ALL_S:
         context.journal.breach(f"{what} after {_ALL_S:g} s")
         raise SkippedError(what)
     await asyncio.sleep(_PAUSE_S)

@@ -42,7 +42,7 @@ async def test_cancelled_wait_does_not_interrupt_a_heal(tmp_path, monkeypatch):
     monkeypatch.setitem(nemesis.KINDS, FaultKind.MEMBER_CHANGE, change)
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
         site = SimpleNamespace(is_stopping=False)
-        observer = SimpleNamespace(leader=lambda: "node1")
+        observer = SimpleNamespace(leader=lambda: "node1", effective_s=0)
         faults = Nemesis(FaultContext(site, observer, Journal(writer)))
         faults.begin(planned(FaultKind.MEMBER_CHANGE))
         await asyncio.sleep(0)  # let the fault start
@@ -63,7 +63,7 @@ async def test_node_down_at_shutdown_is_not_recorded_as_restarted(tmp_path):
     site.nodes["node1"] = SimpleNamespace(process=process)
     path = tmp_path / "history.jsonl"
     with HistoryWriter(path, HEADER) as writer:
-        observer = SimpleNamespace(leader=lambda: "node1")
+        observer = SimpleNamespace(leader=lambda: "node1", effective_s=0)
         faults = Nemesis(FaultContext(site, observer, Journal(writer)))
         begun = asyncio.get_running_loop().create_future()
         killing = faults.begin(planned(FaultKind.KILL), begun=begun)
@@ -86,7 +86,8 @@ async def test_fault_that_waits_records_its_delay(tmp_path, monkeypatch, waited_
     monkeypatch.setitem(nemesis.KINDS, FaultKind.KILL, lambda *_: nullcontext(Effect()))
     fault = FaultSpec(kind=FaultKind.KILL, at_s=0, for_s=0)
     with HistoryWriter(tmp_path / "history.jsonl", HEADER) as writer:
-        site, observer = SimpleNamespace(is_stopping=False), SimpleNamespace(leader=lambda: None)
+        site = SimpleNamespace(is_stopping=False)
+        observer = SimpleNamespace(leader=lambda: None, effective_s=0)
         faults = Nemesis(FaultContext(site, observer, Journal(writer)))
         record = await faults.begin(injection(fault, number=0, seed=0, last_s=1, is_scheduled=True))
     assert expected == record.parameters.get("late_s")
