@@ -1,5 +1,7 @@
 """Damage to the chain in LMDB is detected in every byte, and an untrusted store is not opened."""
 
+from contextlib import closing
+
 import lmdb
 import pytest
 
@@ -157,3 +159,17 @@ def test_a_store_that_cannot_be_trusted_is_not_opened(stored, path, name, key, c
     with pytest.raises((DamagedStoreError, DamagedBlockError)):
         open_store(path)
     assert stored
+
+
+@pytest.mark.parametrize("key", [b"\x05" + bytes(8), b"\xff" * 511, b"\x05"])
+def test_a_last_key_of_another_size_is_reported_as_damage(stored, path, key):
+    """A power cut leaves such a key if the disk ignores syncs."""
+    edit(path, "headers", key, lambda _: b"garbage")
+    with pytest.raises(DamagedStoreError, match="its last block has an invalid key"):
+        open_store(path)
+
+
+def test_a_term_that_starts_at_an_impossible_index_is_reported_as_damage(stored, path):
+    edit(path, "terms", b"\xff" * 8, lambda _: b"\xff" * 9)
+    with closing(open_store(path)) as store, pytest.raises(DamagedStoreError, match="of terms"):
+        store.term_starts()
