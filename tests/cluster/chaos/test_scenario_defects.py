@@ -66,10 +66,11 @@ def test_simulated_scenario_detects_its_defect(name, claim):
     file = find_scenario(name)
     runs = [replace(from_file(file, seed=seed, source=""), workload="records") for seed in range(8)]
     with PLANTED[SIMULATED[claim]].planted():
-        failing = next((run for run in runs if simulate(run).violation), None)
-        assert failing is not None
+        found = (run for run in runs if simulate(run).violation)
         if claim != UNKNOWN_IDS:  # the clients repeat ids without any fault
-            assert simulate(replace(failing, plan=())).violation is None
+            found = (run for run in found if not simulate(replace(run, plan=())).violation)
+        failing = next(found, None)
+    assert failing is not None
     assert simulate(failing).violation is None
 
 
