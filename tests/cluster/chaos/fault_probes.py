@@ -91,6 +91,13 @@ def healthy(site):
     for node in site.nodes.values():
         committed(node.client_url)
     until(lambda: not silences(site) and abs(clock_offset_s(site)) < 60)
+    # A member that has not reported since it connected is `unknown`, and never becomes `silent`.
+    for name in site.names:
+        until(
+            lambda name=name: (
+                "unknown" not in {one["state"] for one in status(site, name)["members"]}
+            )
+        )
 
 
 def state_of(pid):
