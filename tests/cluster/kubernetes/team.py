@@ -141,12 +141,20 @@ class Team:
         yield
         self.wait_for(lambda pod: pod.uid != before[pod.name], *names)
 
+    def delete_pods(self, *names):
+        """Delete pods. kubectl's own wait can hang if a pod is recreated at once."""
+        pods = " ".join(names)
+        columns = "--no-headers --output custom-columns=UID:.metadata.uid"
+        show = f"kubectl get pod {pods} --ignore-not-found {columns}"
+        before = set(self.run(show).split())
+        self.run(f"kubectl delete pod {pods} --wait=false")
+        until(lambda: before.isdisjoint(self.run(show).split()))
+
     def lose_volumes(self, *names):
         with self.recreating(*names):
             claims = " ".join(f"volume-{name}" for name in names)
-            self.run(
-                f"kubectl delete pvc {claims} --wait=false; kubectl delete pod {' '.join(names)}"
-            )
+            self.run(f"kubectl delete pvc {claims} --wait=false")
+            self.delete_pods(*names)
 
     def restore(self, snapshots):
         """Give each named pod a new claim with a snapshot, as the page describes."""
