@@ -6,6 +6,7 @@ suite's command as the arguments. Each suite is a `Step` with its own log and re
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import sys
@@ -38,21 +39,22 @@ def step_of(suite: Sequence[str]) -> release.Step:
 
 def run_suite(suite: Sequence[str]) -> bool:
     """Run a suite unless it has passed, and add the totals of its last run to those of the step."""
-    step, all_totals = step_of(suite), Path(os.environ[check.TOTALS])
-    totals = release.log_of(step).with_suffix(".totals")
-    if release.has_passed(step):
+    step = step_of(suite)
+    # Git does not track the coverage data, so another checkout must measure it again.
+    lacks_coverage = suite[0] == "coverage" and not Path(os.environ["COVERAGE_FILE"]).exists()
+    if has_passed := release.has_passed(step) and not lacks_coverage:
         print(f"{step.name}: has passed with the same files")
     else:
-        totals.unlink(missing_ok=True)
-        release.run_step(step, {check.TOTALS: str(totals)})
-    if totals.exists():
-        with all_totals.open("a") as file:
-            file.write(totals.read_text())
-    return release.has_passed(step)
+        has_passed = release.run_step(step)
+    with Path(os.environ[check.TOTALS]).open("a") as file:
+        file.writelines(
+            f"{json.dumps(one)}\n" for one in release.last_result(step).get("totals", ())
+        )
+    return has_passed
 
 
 def run_suites() -> bool:
-    """Run all suites and the coverage gate, whose data is kept with the result of its suite."""
+    """Run all suites and the coverage gate, whose data is kept with the log of its suite."""
     (measured,) = (one for one in check.BACKGROUND_SUITES if one[0] == "coverage")
     os.environ["COVERAGE_FILE"] = str(release.log_of(step_of(measured)).with_suffix(".coverage"))
     return check.check_tests([check.THOROUGH], through=("tools.release_suites",))
