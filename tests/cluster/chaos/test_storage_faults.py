@@ -15,7 +15,7 @@ import pytest
 
 from bitnexus.cluster.chaos import disk as disk_module
 from bitnexus.cluster.chaos.disk import LIBRARY, Disk, Store, flip_bits, lose_unsynced
-from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader, Observation
+from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import PRELOAD_FAULTS, FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
@@ -260,8 +260,17 @@ def test_overlapping_faults_of_a_scenario_keep_their_effects(disk, tmp_path):
 
     assert (True, True) == (verdict.is_sound, verdict.is_complete), verdict.sentence
     assert "Input/output error" in (tmp_path / "out/data/node1.log").read_text()
-    cuts = [one for one in lines if isinstance(one, FaultRecord) and one.kind == "power-cut"]
-    began_us = max(cut.start_us for cut in cuts)
-    seen = [one for one in lines if isinstance(one, Observation) and one.at_us > began_us]
-    died = next(place for place, one in enumerate(seen) if not one.is_alive)
-    assert next(one.at_us for one in seen[died:] if one.is_alive) > began_us + 900_000
+    recorded = [one for one in lines if isinstance(one, FaultRecord) and any(one.effect.values())]
+    assert sorted(one.kind for one in recorded) == sorted(fault.kind for fault in faults)
+
+
+@pytest.mark.cluster
+def test_a_shorter_power_cut_does_not_restart_a_node(disk, ledger_cluster, nemesis):
+    """A scenario cannot ensure this overlap, because each cut first waits for a write."""
+    with nemesis.cut_power("follower") as (name,):
+        process = ledger_cluster.context.site.nodes[name].process
+        starts = process.starts
+        with nemesis.cut_power(name):
+            pass
+        assert process.starts == starts
+    assert process.starts == starts + 1
