@@ -85,8 +85,9 @@ async def test_a_transfer_shows_the_amounts_of_each_changed_account_in_the_scope
             async for one in ledger.entries(name)
         }
         for names in (everything, ADA, ["shop"]):
-            client = ledger if names is everything else ledger.client(may="read", users=names)
-            transfers = await streamed(client, last) + [one async for one in client.activity()]
+            scope = {} if names is everything else {"may": "read", "users": names}
+            async with ledger.client(**scope) as client:
+                transfers = await streamed(client, last) + [one async for one in client.activity()]
             assert {"void", "expire", "capture"} <= {one.kind for one in transfers if one.released}
             for one in transfers + written * (names is everything):
                 changed = {name for name in names if (one.id, name) in entries}
