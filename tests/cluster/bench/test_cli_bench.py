@@ -24,8 +24,9 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.bench.figures import Result
 
-KEPT = sorted((Path(__file__).parents[3] / "tools/bench/results").glob("*.json"))
-GROWTH = [file for file in KEPT if "growth" in file.stem][-1]
+RESULTS = Path(__file__).parents[3] / "tools/bench/results"
+KEPT = sorted(RESULTS.glob("*.json"))
+GROWTH = RESULTS / "growth.json"
 
 
 @pytest.mark.cluster
@@ -177,7 +178,7 @@ def test_a_file_without_results_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("file", KEPT, ids=lambda file: file.stem)
 def test_every_result_that_was_kept_is_shown(file: Path) -> None:
-    """Results of any command and date are shown with their commit."""
+    """Results of any command are shown with their commit."""
     shown = run("bench", "show", file)
 
     assert ExitCode.OK == shown.code, shown.stderr
@@ -186,7 +187,7 @@ def test_every_result_that_was_kept_is_shown(file: Path) -> None:
 
 def test_growth_result_cannot_be_compared(tmp_path: Path) -> None:
     """A growth result can be neither compared nor drawn, and the error says what the file is."""
-    for files in ((KEPT[0], GROWTH), (GROWTH, GROWTH)):
+    for files in ((RESULTS / "loopback.json", GROWTH), (GROWTH, GROWTH)):
         refused = run("bench", "compare", *files)
         assert ExitCode.INPUT == refused.code
         assert f"{GROWTH} is a growth result" in refused.error
