@@ -24,7 +24,12 @@ from bitnexus.cluster.bookkeeping.imports.former import misdated_rows
 from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, may_use_id
 from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy
-from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions, file_options
+from bitnexus.cluster.bookkeeping.imports.options import (
+    CONSTANT,
+    TransferOptions,
+    UndoOptions,
+    file_options,
+)
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
@@ -142,7 +147,7 @@ async def _find_imported(readings: list[TransferImport], ledger: LedgerClient) -
 def _options(request: TransfersRequest) -> TransferOptions:
     """Merge the flags with the mapping file, and select the columns of both accounts."""
     flags = {name: getattr(request, name) for name in TransferOptions.__struct_fields__}
-    options = file_options(flags, request.mapping, TransferOptions)
+    options = file_options(flags, request.mapping, UndoOptions if request.undo else TransferOptions)
     if options.account is None and options.counter_account is None:
         user, kind = options.user or "to", options.kind or "from"
     elif (

@@ -65,11 +65,6 @@ class MoneyColumns:
         """Whether an amount is explicitly marked as money in or money out, as in `+5` or `5 DR`."""
         return not self._signs["amount"].isdisjoint({"+", "CR", "DR"})
 
-    @property
-    def has_signs(self) -> bool:
-        """Whether any amount has a sign or a mark such as `CR`."""
-        return bool(self._signs["amount"] - {""})
-
     def amount_cells(self, cells: list[str]) -> list[tuple[str, str]]:
         """Return the role and the cell of each non-empty amount column in a row."""
         found = ((role, self._columns.value(role, cells)) for role in self._roles)
@@ -102,7 +97,8 @@ class MoneyColumns:
             raise TableError(f"the amounts mix the symbols {symbols}. Add a currency column.")
         if self._options.unsigned is not None:
             return
-        if "" in plain and "DR" not in plain and ("CR" in plain or plain & {"+", "-"} == {"+"}):
+        has_credits = "CR" in plain or plain & {"+", "-"} == {"+"}
+        if has_credits and "" in plain and "DR" not in plain and not self._options.is_undo:
             raise QuestionError(
                 "some amounts are marked as credits and the others have no sign. Pass "
                 "`--unsigned debit` if the others are money out, or else `--unsigned credit`.",

@@ -32,6 +32,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     moves_money: ClassVar[bool] = False
     """Whether an open question about the amounts stops the import, rather than being a warning."""
+    is_undo: ClassVar[bool] = False
 
     user: str | None = None
     kind: str | None = None
@@ -96,6 +97,15 @@ class TransferOptions(FileOptions, frozen=True, kw_only=True):
     account: str | None = None
     counter_account: str | None = None
     fee_account: str | None = None
+
+
+class UndoOptions(TransferOptions, frozen=True, kw_only=True):
+    """How to read transfers for `--undo`, which ignores the questions of the review.
+
+    The version that imported the file may not have asked them. A wrong reading reverses nothing.
+    """
+
+    is_undo: ClassVar[bool] = True
 
 
 _Options = TypeVar("_Options", bound=FileOptions)

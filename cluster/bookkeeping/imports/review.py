@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from itertools import pairwise, permutations
+from itertools import pairwise, permutations, product
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.bookkeeping.imports import arithmetic
@@ -17,10 +17,10 @@ from bitnexus.cluster.bookkeeping.imports.balances import BalanceCheck, rounded
 from bitnexus.cluster.bookkeeping.imports.dates import DateColumn, split_date
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, QuestionError
 from bitnexus.cluster.bookkeeping.imports.header import is_money, is_serial_number, split_unit
-from bitnexus.cluster.bookkeeping.imports.marks import MarkReview
 from bitnexus.cluster.bookkeeping.imports.money import fee_sign
 from bitnexus.cluster.bookkeeping.imports.names import (
     CREDIT_WORDS,
+    DEBIT_WORDS,
     SETTLED_WORDS,
     UNSETTLED_WORDS,
     USUAL_NAMES,
@@ -57,6 +57,11 @@ _CENTS: Final = 100
 _MAX_PLACEHOLDERS: Final = 2
 _CODE: Final = re.compile(r" *(?:0+[1-9]|.*[^\W\d])")
 """Matches a number with leading zeros or with a letter."""
+_CREDIT_MARKS: Final = CREDIT_WORDS | {*USUAL_NAMES["credit"]}
+_DEBIT_MARKS: Final = (DEBIT_WORDS | {*USUAL_NAMES["debit"]}) - {"-"}
+_CLEAR_MARKS: Final = frozenset({"cr", "crdt", "+"})
+"""Unlike `Credit`, `Income` or `C`, these marks are not also card types, categories or codes."""
+_BLANKS: Final = frozenset({"", "-"})
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
 
 
@@ -143,7 +148,7 @@ class Review:
             is_confirmed=bool(self._checked),
         ):
             self.questions.append(question)
-            if self._options.moves_money:
+            if self._options.moves_money and not self._options.is_undo:
                 return  # The other questions depend on the selected rows.
         self._review_sign_values()
         self._review_marks()
@@ -260,7 +265,8 @@ class Review:
         if not options.debit_values or options.unsigned:
             return
         others = words.keys() - self._money.debit_values
-        is_unused = len(others) == len(words) > 1
+        values = others if others & _DEBIT_MARKS else others - _BLANKS
+        is_unused = len(others) == len(words) and len(values) > 1
         if is_unused or (others & CREDIT_WORDS and others - CREDIT_WORDS and not self._checked):
             unclear = [words[word] for word in sorted(others - CREDIT_WORDS)]
             self._ask(
@@ -282,13 +288,49 @@ class Review:
             )
 
     def _review_marks(self) -> None:
-        columns, options, checked = self._columns, self._options, set(self._checked)
-        is_decided = options.sign is not None or "sign" in columns.roles
+        """Ask if a known word for a direction, such as `CR`, contradicts the amounts as read."""
+        columns = self._columns
+        is_decided = self._options.sign is not None or "sign" in columns.roles
         if is_decided or not columns.is_statement or "amount" not in columns.roles:
             return
-        rows = [(self._rows[at], value, at in checked) for at, value in enumerate(self._values)]
-        review = MarkReview(columns, options, rows, has_signs=self._money.has_signs)
-        self.questions += filter(None, [review.question()])
+        texts = [columns.roles[role] for role in ("memo", "reference") if role in columns.roles]
+        for at, is_credit in product([*columns.unassigned(), *texts], (True, False)):
+            cells = {row: one[at] for row, one in enumerate(self._rows) if self._values[row]}
+            words = {sign_word(cell): cell.strip() for cell in cells.values()}
+            marks = words.keys() & (_CREDIT_MARKS if is_credit else _DEBIT_MARKS)
+            if words.keys() - marks - _BLANKS and (at in texts or len(words) > _SHOWN):
+                continue  # Free text can contain any word.
+            if marks and self._contradicts_marks(cells, marks, is_credit=is_credit):
+                debits = (words.keys() - marks or {""}) if is_credit else marks
+                values = ",".join(word or EMPTY_CELL for word in sorted(debits))
+                self._ask(
+                    f"Column {columns.names[at]!r} has {words[min(marks)][:40]!r}, which usually "
+                    f"means money {'in' if is_credit else 'out'}. If the column gives the "
+                    "direction, list the values for money out, as in `--sign-column "
+                    f"{self._word(at)} --debit-values {shlex.quote(values)}`. Otherwise pass "
+                    f"`--sign-column {NO_COLUMN}`.",
+                    sign=str(at + 1),
+                    debit_values=values,
+                )
+                return
+
+    def _contradicts_marks(
+        self, cells: dict[int, str], marks: set[str], *, is_credit: bool
+    ) -> bool:
+        """Return whether a column's marks give another direction to rows without a confirmation."""
+        others = {row: word for row, one in cells.items() if (word := sign_word(one)) not in marks}
+        is_alone, is_clear = set(others.values()) <= _BLANKS, marks <= _CLEAR_MARKS
+        doubted = [row for row in cells.keys() - others if (self._values[row] > 0) != is_credit]
+        if is_clear and is_alone and others:
+            doubted += [row for row in others if self._values[row] > 0]
+        elif is_credit != (self._options.unsigned == "debit"):
+            return False  # Only an explicit sign contradicts the word, and the sign decides.
+        elif not is_clear:
+            # The same word in every row is a label, and `IN` among other values is a code.
+            is_word = is_credit and any(len(mark) > len("IN") for mark in marks)
+            if not (others and (is_alone or is_word)):
+                return False
+        return bool(doubted) and set(doubted).isdisjoint(self._checked)
 
     def _review_direction(self) -> None:
         columns, options = self._columns, self._options

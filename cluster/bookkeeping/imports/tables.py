@@ -288,6 +288,8 @@ class Table:
             row, reason = min(self._reasons.items())
             advice = "Check `--header-row`, `--date`, `--amount` and `--settled-values`"
             questions = [QuestionError(f"no row is a transaction (row {row}: {reason}). {advice}.")]
+        if self.options.is_undo:
+            return
         if questions and self.options.moves_money:
             assumed = {name: value for one in questions for name, value in one.assumed.items()}
             raise QuestionError("\n".join(map(str, questions)), **assumed)

@@ -1,4 +1,4 @@
-"""A column that marks only one direction is never ignored without an option."""
+"""A known mark of one direction, such as CR, is a question. Other optional columns are not."""
 
 import random
 import re
@@ -43,12 +43,8 @@ MARKED = {
     "CR": ("Amount,Type", ["8,", "9,CR"], "-8 9"),
     "no heading": ("Amount,", ["8,", "9, cr. "], "-8 9"),
     "plus": ("Amount,Amount sign", ["8,", "9,+"], "-8 9"),
-    "German": ("Betrag,Art", ["8,", "9,Gutschrift"], "-8 9"),
-    "unknown words": ("Amount,Type", ["8,", "9,Payment", "1,Refund"], "-8 9 1"),
-    "dash for an empty cell": ("Amount,Type", ["8,-", "9,Payment"], "-8 9"),
+    "dash for an empty cell": ("Amount,Type", ["8,-", "9,CR"], "-8 9"),
     "reversed charge": ("Amount,Type", ["8,", "-8,", "-1,", "9,CR"], "-8 8 1 9"),
-    "asterisk": ("Amount,Type", ["8,", "9,*"], "-8 9"),
-    "repeated amount": ("Amount,Credit", ["8.00,", "9.00,9.00"], "-8.00 9.00"),
     "omitted trailing cells": ("Amount,Type", ["8", "1", "9,CR"], "-8 -1 9"),
     "last of many rows": ("Amount,Type", [*["8,"] * 1_200, "9,CR"], "-8 " * 1_200 + "9"),
 }
@@ -64,6 +60,7 @@ def test_advice_for_a_marked_credit_gives_the_right_amounts(header, rows, expect
 
 
 CONTRADICTED = {
+    "German": ("Betrag,Art", ["8,", "9,Gutschrift"], "-8 9"),
     "only a payment": ("Amount,Type", ["9,CR"], "9"),
     "labeled charges": ("Amount,Type", ["8,Sale", "9,Credit", "1,Fee"], "-8 9 -1"),
     "mark in the memo": ("Amount,Note", ["8,", "9,CR"], "-8 9"),
@@ -92,7 +89,7 @@ def test_unsigned_debit_does_not_override_a_credit_mark(header, rows, expected, 
             "--unsigned credit",
             "--sign-column Art --debit-values belastung",
         ),
-        ("Amount,Type", ["8,-", "9,"], "--unsigned credit", "--sign-column Type --debit-values -"),
+        ("Amount,Sign", ["8,Debit", "9,"], "--debit-values DR", "--debit-values Debit"),
         ("Amount,Type", ["8,", "-9,CR"], "", "--unsigned debit"),
         ("Amount,Sign", ["8,", "9,CR"], "--unsigned debit", "--debit-values empty"),
         ("Amount,Sign", ["8,DR", "9,-"], "", "--debit-values DR"),
@@ -113,9 +110,15 @@ def test_other_one_sided_column_is_asked_about(header, rows, given, answer, prev
         ("Amount,Funding", ["-8,Credit", "-9,Credit"], "", "-8 -9"),
         ("Amount,Tag", ["8,", "1,Travel", "-9,"], "--unsigned debit", "-8 -1 9"),
         ("Amount,Text", ["8,Hotel", "9,Deposit"], "--unsigned debit", "-8 -9"),
-        ("Amount,Tag,Balance", ["8,,8", "1,x,9", "3,,12"], "--unsigned debit", "-8 -1 -3"),
-        ("Amount,Tag", ["8,", "9,x"], "--unsigned debit --sign-column none", "-8 -9"),
-        ("Amount,Tag", ["8,", "9,x"], "--unsigned debit --ignore-columns Tag", "-8 -9"),
+        ("Amount,Tag,Balance", ["8,,8", "1,CR,9", "3,,12"], "--unsigned debit", "-8 -1 -3"),
+        ("Amount,Tag", ["8,", "9,CR"], "--unsigned debit --sign-column none", "-8 -9"),
+        ("Amount,Tag", ["8,", "9,CR"], "--unsigned debit --ignore-columns Tag", "-8 -9"),
+        ("Amount,Funding", ["8,Credit", "9,Credit"], "--unsigned debit", "-8 -9"),
+        ("Amount,Funding", ["8,credit", "9,"], "--unsigned credit", "8 9"),
+        ("Amount,Category", ["8,Income", "1,", "-9,"], "", "8 1 -9"),
+        ("Amount,Category", ["-8,Deposit", "-9,"], "", "-8 -9"),
+        ("Amount,Country", ["8,IN", "9,DE"], "--unsigned debit", "-8 -9"),
+        ("Amount,Type", ["8,Sale", "9,"], "--sign-column Type --debit-values Payout", "8 9"),
         ("Amount,Type", ["8,", "9,"], "--sign-column Type --debit-values empty", "-8 -9"),
     ],
 )
@@ -128,16 +131,29 @@ def test_column_that_cannot_change_the_direction_is_not_asked_about(
 @pytest.mark.parametrize("seed", range(40))
 def test_generated_statement_with_one_mark_is_never_misread(seed, preview):
     choose = random.Random(seed).choice
-    mark = choose(["CR", "C", "H", "+", "DR", "D", "-", "Af", "Payment", "x", "Y", "1", "返金"])
-    is_credit = mark not in {"DR", "D", "-", "Af"}
+    mark = choose(["CR", "C", "H", "+", "DR", "D", "Af", "Credit", "入金"])
+    is_credit = mark not in {"DR", "D", "Af"}
     header = f"Amount,{choose(['Type', '', 'Sign', 'D/C', 'Credit', 'Flag', 'Info'])}"
     marked = [True, False, *(choose([True, False]) for _ in range(choose(range(5))))]
     rows = [f"{3**at}.50,{mark * one}" for at, one in enumerate(marked)]
     expected = " ".join(f"{'-' * (one != is_credit)}{3**at}.50" for at, one in enumerate(marked))
-    for given in ("", "--unsigned debit", "--unsigned credit"):
+    for given in ("", "--unsigned debit" if is_credit else "--unsigned credit"):
         assert ExitCode.INPUT == preview(header, rows, given).code, (header, rows, given)
     answer = f"--sign-column 3 --debit-values {'empty' if is_credit else mark}"
     assert expected == amounts(preview(header, rows, answer))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_generated_optional_column_does_not_change_the_amounts(seed, preview):
+    choose = random.Random(seed).choice
+    header = f"Amount,{choose(['Type', '', 'Notes', 'coupon (metadata)', 'Customer'])}"
+    words = ["SPRING", "trade fair", "x", "*", "-", "Y", "出張"]
+    notes = ["", *(choose(words) for _ in range(choose(range(1, 5))))]
+    rows = [f"{3**at}.50,{note}" for at, note in enumerate(notes)]
+    assert "--unsigned credit" == first_advice(preview(header, rows))
+    for given, sign in (("--unsigned debit", "-"), ("--unsigned credit", "")):
+        expected = " ".join(f"{sign}{3**at}.50" for at in range(len(rows)))
+        assert expected == amounts(preview(header, rows, given))
 
 
 @pytest.mark.cluster
@@ -150,7 +166,7 @@ def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(served, c
     command(f"{line} {wrong}")
     assert f"`{right}`" in command(f"{reconcile} --unsigned debit", ExitCode.INPUT).stderr
     assert "row 3: " in command(f"{line} {right}", ExitCode.REFUSED).stderr
-    command(f"{line} {wrong} --undo --yes")
+    command(f"{line} --unsigned debit --undo --yes")  # the command of version 0.8.0
     command(f"{line} {right}")
     command(f"{reconcile} {right}")
     with served.ledger() as ledger:
