@@ -1,4 +1,4 @@
-"""The manual's recipes for rotating keys and for a total loss, on three network namespaces.
+"""The manual's recipes for members, keys and a total loss, on three network namespaces.
 
 Each test types the commands of its recipe as the manual prints them. Run it as root:
 
@@ -7,7 +7,6 @@ Each test types the commands of its recipe as the manual prints them. Run it as 
 
 import ctypes
 import json
-import re
 import shlex
 import sys
 import threading
@@ -18,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.disasters.machines import script
 from tests.cluster.test_host_names_real import NAMES
 from tests.cluster.test_host_names_real import pytestmark as needs_namespaces
 from tests.cluster.test_new_cluster_real import base
@@ -32,7 +32,6 @@ from tests.cluster.test_operator_real import (
     load,
     say,
 )
-from tests.house_rules import ROOT
 from tests.s3_fixture import BUCKET, KEY, SECRET, S3Proxy, s3_port
 
 __all__ = ["base", "s3_port"]
@@ -44,11 +43,11 @@ WRITER = shlex.join((sys.executable, str(Path(__file__).with_name("run_payer.py"
 
 
 def recipe(page, heading):
-    """Return the commands of the first shell block under a heading, with the test's addresses."""
-    section = (ROOT / "docs" / page).read_text().partition(f"# {heading}\n")[2]
-    block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
-    block = block.replace("\\\n", "").replace("10.0.0.", "10.77.0.")
-    return block.replace("s3://acme-backups/ledger", REPOSITORY).splitlines()
+    """Return the commands under a heading, with the test's addresses. node3 stands in for node4."""
+    block = "".join(script(page, heading)).rstrip().replace("node4", "node3")
+    block = block.replace("10.0.0.4", "10.0.0.3").replace("10.0.0.", "10.77.0.")
+    block = block.replace("s3://acme-backups/ledger", REPOSITORY)
+    return [line.strip() for line in block.splitlines()]
 
 
 def follow(machines, desk, page, heading):
@@ -61,6 +60,34 @@ def follow(machines, desk, page, heading):
 def keys(desk):
     members = json.loads(desk.ask("bitnexus member list --json"))["members"]
     return {one["name"]: one["public_key"] for one in members if one["role"] != "learner"}
+
+
+def test_nodes_are_removed_added_and_replaced_under_load(base):
+    with ExitStack() as stack:
+        machines = Machines(stack, base, {"bitnexus": TODAY})
+        desk = Terminal(stack, machines)
+
+        def change_members(heading):
+            *commands, status = recipe("members.md", heading)
+            with machines.step(heading):
+                for command in commands:
+                    desk.type(command)
+                # A member's first status report can arrive after the change has returned.
+                desk.type(f"timeout 120 sh -c 'until {status}; do :; done'")
+            return keys(desk)
+
+        begin(machines, desk, "ledger")
+        before = keys(desk)
+        with load(machines, desk) as recorded:
+            desk.ask("bitnexus transfer-leadership --to node3 --if-needed")
+            desk.ask("sed -i 's|,https://10.77.0.3:8001||' client.sh")
+            assert {"node1", "node2"} == change_members("Remove a node").keys()
+            machines.make_fresh("node3")
+            assert set(NAMES) == change_members("Add a node").keys()
+            machines.make_fresh("node2")
+            after = change_members("Replace a node")
+        assert ["node2", "node3"] == [name for name in NAMES if before[name] != after[name]]
+        check(desk, recorded)
 
 
 def test_a_node_key_and_the_authority_are_rotated_under_load(base):
