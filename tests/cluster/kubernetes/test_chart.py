@@ -3,7 +3,9 @@
 import json
 import os
 import re
+import shutil
 import subprocess
+import textwrap
 
 import pytest
 
@@ -20,9 +22,9 @@ NOT_SETTINGS = {
 """The keys of node.toml that the chart sets, or that contradict it."""
 
 
-def render(*changes, values="", name="books"):
+def render(*changes, values="", name="books", chart=CHART):
     required = ("image=registry.example:5000/ledger:v1", f"recoveryPublicKey={'ab' * 32}")
-    command = [require_program("helm"), "template", name, CHART, "--namespace=pay", "--values=-"]
+    command = [require_program("helm"), "template", name, chart, "--namespace=pay", "--values=-"]
     command += [f"--set={one}" for one in (*required, *changes)]
     env = {"KUBECONFIG": os.devnull}
     return subprocess.run(
@@ -61,14 +63,24 @@ def test_release_name_must_fit_into_the_labels_of_its_pods():
 
 
 def test_pod_template_is_merged_with_the_other_values():
-    changes = ("nodeSelector.disk=ssd", "podTemplate.spec.securityContext.fsGroup=1000680000")
+    changes = ("nodeSelector.disk=ssd", "podTemplate.spec.securityContext.fsGroup=2000")
     text = render(*changes, values=page_blocks("Customize the pods", "yaml")[0]).stdout
     template = " ".join(text.split("  template:")[1].split())
     assert "labels: app: books team: treasury " in template
     assert "nodeSelector: disk: ssd priorityClassName: ledger " in template
     assert re.search(r'checksum/settings: \w+ karpenter\S+ "true"', template)
-    assert re.search("fsGroup: 1000680000 .* runAsNonRoot: true", template)
+    assert re.search("fsGroup: 2000 .* runAsNonRoot: true", template)
     assert "10001" not in template
+
+
+def test_ids_for_openshift_survive_a_parent_chart(tmp_path):
+    values = f"image: ledger:v1\nrecoveryPublicKey: {'ab' * 32}\n"
+    values += page_blocks("Customize the pods", "yaml")[0]
+    shutil.copytree(CHART, tmp_path / "charts/bitnexus-ledger")
+    (tmp_path / "Chart.yaml").write_text("apiVersion: v2\nname: platform\nversion: 1.0.0\n")
+    (tmp_path / "values.yaml").write_text("bitnexus-ledger:\n" + textwrap.indent(values, "  "))
+    text = render(chart=tmp_path).stdout
+    assert ["1000680000"] * 3 == re.findall(r"(?:runAsUser|runAsGroup|fsGroup): (\S+)", text)
 
 
 def test_only_an_explicit_initial_format_overrides_the_format_that_init_records():
