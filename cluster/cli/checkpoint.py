@@ -48,9 +48,9 @@ def prepare(
         typer.Option(
             min=1,
             max=MAX_CHAIN_FORMAT,
-            help="The chain format to prepare for. Format 2 adds the tables for accounts, which "
-            "version 0.2 cannot use. Format 3 adds columns, which version 0.3 cannot use. "
-            "Format 4 uses the tables of format 3.",
+            help="The chain format to prepare for. Format 2 adds the tables for accounts, and "
+            "format 3 adds columns. Format 4 uses the tables of format 3. Every node must support "
+            "the format.",
         ),
     ] = 1,
     search_indexes: Annotated[

@@ -26,8 +26,8 @@ AnyIdOption = Annotated[
     bool,
     typer.Option(
         "--any-id",
-        help="With --user: accept derived ids without an idempotency key, as version 0.2 "
-        "importers send them. The token can then probe and claim other users' transaction ids.",
+        help="With --user: accept derived ids without an idempotency key. "
+        "The token can then probe and claim other users' transaction ids.",
     ),
 ]
 ExpiresOption = Annotated[

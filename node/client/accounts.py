@@ -510,7 +510,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         or an account below it. These exclude declines and incoming holds.
 
         The filters are `metadata`, `min_amount`, `max_amount`, `currency`, `memo`, and the booking
-        dates `since` and `until`. A node older than 0.6.0 rejects them with RejectedError.
+        dates `since` and `until`.
         """
         read = partial(
             self.activity_page,
