@@ -22,6 +22,7 @@ PACKAGES = {
     "kube-apiserver": "kubernetes-server (conda-forge)",
     "kubectl": "kubernetes-client (conda-forge)",
     "kubernetes-validate": "kubernetes-validate (PyPI)",
+    "mix": "elixir 1.19 (conda-forge)",
     "node": "nodejs",
     "openapi-generator-cli": "openapi-generator-cli (PyPI)",
     "pdftotext": "poppler-utils",

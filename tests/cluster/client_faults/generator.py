@@ -74,6 +74,7 @@ class Driver:
     def __init__(self, process, greeting):
         self.modes, self.owns_connections = greeting["modes"], greeting["owns_connections"]
         self.aborting_modes, self.burst_mode = greeting["aborting_modes"], greeting["burst_mode"]
+        self.operations = greeting.get("operations", OPERATIONS)
         self._process, self._numbers, self._replies = process, count(), {}
         self.reading = asyncio.create_task(self._read_replies())
 
@@ -262,7 +263,7 @@ class Run:
 
     def _draw_call(self):
         random = self.random
-        operation = random.choice(OPERATIONS)
+        operation = random.choice(self._driver.operations)
         if operation == "account":
             return {"op": operation, "account": random.choice([*ACCOUNTS, "shop:a-missing"])}
         if operation == "get_transfer":

@@ -25,7 +25,8 @@ class Nodes:
         access, paying = base / "access.toml", frozenset({Right.READ, Right.PAY})
         self.token = add_client(access, "shop", paying, ["shop:*"])
         self.narrow_token = add_client(access, "narrow", paying, ["shop:a*"])
-        operator = add_client(access, "operator", paying | {Right.MANAGE})
+        operator = add_client(access, "operator", paying | {Right.MANAGE, Right.RECORD})
+        self.operator_token = operator
         directory = open_directory(base / "data", Shape(nodes=3, http_port=FREE_PORT))
         settings = {"access_file": str(access), "tls_certificate": str(self.key_pair)}
         directory.write_node_files(settings | {"initial_chain_format": 3}, postgres_dsn=None)

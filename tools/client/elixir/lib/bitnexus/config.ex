@@ -1,0 +1,69 @@
+defmodule BitNexus.Config do
+  @moduledoc false
+  # Merges and validates the settings of one call. Messages omit values, which can be secrets.
+
+  @derive {Inspect, except: [:token]}
+  defstruct urls: [],
+            token: nil,
+            ca_file: nil,
+            cluster_id: nil,
+            incarnation: nil,
+            timeout_ms: 30_000,
+            attempt_timeout_ms: 2_000,
+            json_library: JSON
+
+  @type t :: %__MODULE__{}
+
+  @spec load!([BitNexus.option()]) :: t()
+  def load!(options) do
+    config = Enum.into(options, Map.new(Application.get_all_env(:bitnexus)))
+
+    for {name, value} <- Map.merge(Map.from_struct(%__MODULE__{}), config) do
+      {valid?, rule} = check(name, value)
+      valid? || raise ArgumentError, "the :bitnexus setting #{inspect(name)} #{rule}"
+    end
+
+    struct!(__MODULE__, config)
+  end
+
+  defp check(:urls, urls) do
+    {is_list(urls) and urls != [] and Enum.all?(urls, &url?/1),
+     ~s(must be a list of URLs such as ["http://127.0.0.1:8001"], without credentials or queries)}
+  end
+
+  defp check(name, value) when name in [:token, :cluster_id, :incarnation] do
+    {is_nil(value) or (is_binary(value) and value =~ ~r/\A[!-~]+\z/),
+     "must be nil, or a non-empty ASCII string without spaces or line breaks"}
+  end
+
+  defp check(name, value) when name in [:timeout_ms, :attempt_timeout_ms],
+    do: {is_integer(value) and value > 0, "must be a positive integer"}
+
+  defp check(:ca_file, path),
+    do:
+      {is_nil(path) or (is_binary(path) and File.regular?(path, [:raw])), "must name a PEM file"}
+
+  defp check(:json_library, module) do
+    {is_atom(module) and Code.ensure_loaded?(module),
+     "must be an installed module such as Jason. The default, JSON, needs Elixir 1.18"}
+  end
+
+  defp check(_name, _value), do: {false, "does not exist"}
+
+  defp url?(url) do
+    is_binary(url) and
+      match?(
+        {:ok,
+         %URI{
+           scheme: scheme,
+           host: <<_, _::binary>>,
+           port: port,
+           userinfo: nil,
+           query: nil,
+           fragment: nil
+         }}
+        when scheme in ~w(http https) and port in 1..65_535,
+        URI.new(url)
+      )
+  end
+end

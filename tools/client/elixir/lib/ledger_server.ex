@@ -1,0 +1,22 @@
+defmodule :ledger_server do
+  @moduledoc """
+  Replaces an Erlang ledger service that has the same call. New code should use `BitNexus`.
+  """
+
+  @doc """
+  Records `data` for its `user_id`. The optional `kind` defaults to `"transaction"`, and the
+  optional `key` makes a repeated call safe. All other fields become the payload.
+  """
+  @spec record_transaction(BitNexus.fields()) :: BitNexus.write_result()
+  def record_transaction(data) do
+    with {:ok, data} <- BitNexus.Fields.normalize(data) do
+      key = data["key"] || BitNexus.Id.generate()
+      kind = data["kind"] || "transaction"
+      payload = Map.drop(data, ~w(user_id kind key))
+      record = %{user_id: data["user_id"], kind: kind, key: key, payload: payload}
+
+      with {:unknown, error} <- BitNexus.record_transaction(record),
+           do: {:unknown, %{error | fields: Map.put(data, "key", key)}}
+    end
+  end
+end
