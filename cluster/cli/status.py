@@ -27,7 +27,7 @@ from bitnexus.node.client.errors import (
     UnavailableError,
 )
 from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
-from bitnexus.node.client.retrying import HttpNodes, Request, problem_of
+from bitnexus.node.client.retrying import HttpNodes, Request, is_from_node, problem_of
 from bitnexus.node.config import join_address, url_of
 from bitnexus.node.peers.history_probe import SPLIT_BRAIN, SUPERSEDED, fetch_history
 from bitnexus.node.process.errors import (
@@ -68,6 +68,10 @@ _NODE_FIELDS: Final = (
 
 class SilentError(UnavailableError):
     """A node did not respond while others did. It may be frozen or on a slow link."""
+
+
+class NotReadyError(UnavailableError):
+    """A node runs, but is not ready and returns no status, usually because it lacks the token."""
 
 
 class CertificateError(UnavailableError):
@@ -147,10 +151,13 @@ class StatusSnapshot:
         line = f"cluster {best.name} ({best.cluster_id[:16]}): {leader}"
         if (verdict := self._verdict()) is None:
             return line
-        absent = [member.name for member in best.members if member.name not in self.own]
+        absent = [one for one in best.members if one.name not in self.own]
         if absent and verdict.state == "healthy":
+            if all(isinstance(self._error(one.http), NotReadyError) for one in absent):
+                states = (f"{one.name} is {_unready_role(one)}" for one in absent)
+                return f"{line}. {', '.join(states)}"
             # The other nodes may still reach it, or have not detected the failure yet.
-            return f"{line}. No response from {' and '.join(absent)}"
+            return f"{line}. No response from {' and '.join(one.name for one in absent)}"
         return f"{line}. {verdict.text}"
 
     def history_lines(self) -> list[str]:
@@ -205,11 +212,13 @@ class StatusSnapshot:
         )
 
     def _node_document(self, member: MemberState) -> dict[str, object]:
-        name, view = member.name, self.own.get(member.name)
+        name, http, view = member.name, member.http, self.own.get(member.name)
+        document: dict[str, object] = {"name": name, "reachable": view is not None, "http": http}
         if view is None:
-            error = _explained(self._error(member.http))
-            return {"name": name, "reachable": False, "http": member.http, "error": error}
-        document: dict[str, object] = {"name": name, "reachable": True, "http": member.http}
+            document["error"] = _explained(error := self._error(member.http))
+            if isinstance(error, NotReadyError):
+                document |= {"role": _unready_role(member), "applied_index": _progress(member)}
+            return document
         document |= {key: getattr(member, key) for key in ("max_chain_format", "read_replica")}
         fields = {one: getattr(view, one) for one in _NODE_FIELDS}
         return document | {"role": _role(member, view)} | fields
@@ -218,7 +227,12 @@ class StatusSnapshot:
         name, http, view = member.name, member.http, self.own.get(member.name)
         if view is None:
             error = self._error(http)
-            return (name, _absence(error), "-", "-", "-", "-", "-", http, _explained(error))
+            role, applied = _absence(error), "-"
+            if isinstance(error, NotReadyError):
+                role = _unready_role(member)
+                if (index := _progress(member)) is not None:
+                    applied = f"{index} of {self.best.commit_index}"
+            return (name, role, "-", "-", "-", applied, "-", http, _explained(error))
         commit = str(view.commit_index)
         if view.catching_up_to is not None:
             commit += f" of {view.catching_up_to}"
@@ -253,6 +267,9 @@ def status_command(
     shows the rest as silent. If the cluster has two histories, it exits with code 9, and --json
     lists the URLs of each incarnation in `histories`. Otherwise it exits with 13 if there is no
     leader, and with 11 if a member reports CORRUPT, ROLLEDBACK or INDEXAHEAD.
+
+    A running node that cannot check the token yet is shown as "joining" or "not ready", with the
+    progress that the leader knows. In --json, it has that `role`, and `reachable` is false.
 
     Use --strict before you stop a node. Every voter must then respond, pass /readyz, and be in
     contact with the other voters. --json lists the voters that fail in `unready`.
@@ -299,6 +316,18 @@ def format_advice(cluster: Cluster) -> str | None:
 def _role(member: MemberState, view: Cluster) -> str:
     """Return the node's own role, unless the member list shows it as a learner."""
     return member.role if member.role == "learner" else view.role
+
+
+def _unready_role(member: MemberState) -> str:
+    """Return the text of the role column for a running node that returned no status."""
+    return "joining" if member.role == "learner" else "not ready"
+
+
+def _progress(member: MemberState) -> int | None:
+    """Return a member's last block according to another node, or None if it is unknown."""
+    if member.applied_index is not None:
+        return member.applied_index
+    return member.match_index or None
 
 
 def _absence(error: LedgerClientError | str) -> str:
@@ -352,7 +381,7 @@ async def take_snapshot(urls: Sequence[str], *, timeout_s: float) -> StatusSnaps
     # Two histories can use the same name for different nodes.
     own |= {view.node: view for view in views.values() if view.incarnation == best.incarnation}
     incarnations = {url: view.incarnation for url, view in views.items()}
-    refusals = (AccessError, CertificateError, ClusterMismatchError)
+    refusals = (AccessError, CertificateError, ClusterMismatchError, NotReadyError)
     for url in sorted(asked):
         if isinstance(errors.get(url.partition("://")[2]), refusals):
             incarnations |= await _incarnation_at(url, best.cluster_id, timeout_s / SILENT_SHARE)
@@ -388,6 +417,11 @@ def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> Comma
             and error.problem.type.endswith(ProblemKind.INCARNATION_MISMATCH)
         ):
             return command_error(error)
+    for address, error in errors.items():
+        if isinstance(error, NotReadyError):
+            detail = f"the node at {address.rpartition('@')[2]} returns no status: {error}"
+            advice = "Try another node, or a token of the node's access file"
+            return CommandError(f"{detail}. {advice}", ExitCode.UNREACHABLE)
     why = error_text(next(iter(errors.values())))
     return CommandError(f"no node responds at {', '.join(urls)}; {why}", ExitCode.UNREACHABLE)
 
@@ -429,32 +463,38 @@ async def _ask(
     address = url.partition("://")[2]
     try:
         async with open_client([url], timeout_s=timeout_s) as ledger:
-            if await _is_refused(url, timeout_s=timeout_s / SILENT_SHARE):
+            if failure := await _probe_failure(url, timeout_s=timeout_s / SILENT_SHARE):
                 # The node may be starting. This error remains if the retries are cancelled.
-                errors[address] = UnavailableError(f"connection refused at {hide_passwords(url)}")
+                errors[address] = failure
             view = await ledger.cluster()
     except LedgerClientError as error:
-        errors[address] = error
+        is_unready = isinstance(errors.get(address), NotReadyError)
+        if not (is_unready and isinstance(error, UnavailableError)):
+            errors[address] = error
         return None
     errors.pop(address, None)
     return view
 
 
-async def _is_refused(url: str, *, timeout_s: float) -> bool:
-    """Return True if the node refuses connections. Raises CertificateError for a bad certificate.
+async def _probe_failure(url: str, *, timeout_s: float) -> UnavailableError | None:
+    """Return an error if the node refuses connections or is not ready. Raises CertificateError.
 
-    The ledger client retries both failures until its timeout, which would show the node as silent.
+    The ledger client retries these failures until its timeout, which would show the node as silent.
     """
     try:
-        await _probe(url, "/livez", timeout_s=timeout_s)
+        response = await _probe(url, "/readyz", timeout_s=timeout_s)
     except RequestError as error:
         if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
             raise CertificateError(
                 f"CERTIFICATE_VERIFY_FAILED at {hide_passwords(url)}: "
                 + cause.verify_message.removesuffix(".")
             ) from error
-        return isinstance(cause, ConnectionRefusedError)
-    return False
+        if isinstance(cause, ConnectionRefusedError):
+            return UnavailableError(f"connection refused at {hide_passwords(url)}")
+        return None
+    problem = problem_of(response)
+    is_unready = problem.status == HTTPStatus.SERVICE_UNAVAILABLE and is_from_node(problem)
+    return NotReadyError(problem.detail) if is_unready else None
 
 
 async def _readiness_failure(url: str, *, timeout_s: float) -> str | None:

@@ -52,10 +52,9 @@ class ValidTokens(Mapping[bytes, ApiClient]):
         """Return a valid token's client. Raises KeyError for any other token."""
         state = self.state
         client = self.file.listed.get(digest)
-        if client is None and digest not in self.file.revoked:
+        if client is None and digest not in self.file.revoked and state.damage is None:
             client = state.chain.live.get(digest)
-        is_doubted = state.damage is not None or digest in state.doubted
-        if client is None or is_doubted or state.chain.is_revoked(digest):
+        if client is None or digest in state.doubted or state.chain.is_revoked(digest):
             raise KeyError(digest)
         if client.is_expired(self.now_s()):
             raise KeyError(digest)
@@ -69,17 +68,15 @@ class ValidTokens(Mapping[bytes, ApiClient]):
         """Return the number of valid tokens."""
         return sum(1 for _ in self)
 
-    def must_catch_up(self, digest: bytes, *, needs_quorum: bool) -> bool:
-        """Return True if a starting node must catch up before it accepts or rejects a token.
-
-        A known token can make a request that needs no quorum, because a recovery depends on it.
-        """
+    def is_uncertain(self, digest: bytes) -> bool:
+        """Return True if this node may lack a record that changes whether a token is valid."""
         state = self.state
         if state.damage is not None:
             return True
-        if state.is_current or state.chain.is_revoked(digest):
+        if (state.is_current and not state.is_behind) or state.chain.is_revoked(digest):
             return False
-        return needs_quorum or digest not in self
+        is_known = digest in self.file.listed or digest in state.chain.entries
+        return not is_known or digest in state.doubted or digest in self
 
     def with_blocked(self, file_digest: bytes) -> bytes:
         """Extend the digest of the access file by the valid issued tokens that the file blocks."""

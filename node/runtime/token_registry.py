@@ -41,6 +41,7 @@ MEMBERS_WAIT_S: Final = 2.0
 """How long a change waits for the reachable members to apply it."""
 _POLL_S: Final = 0.005
 _RETRY_S: Final = 1.0
+_LAG_CHECK_S: Final = 0.25
 _PAGE_ROWS: Final = 1_000
 
 
@@ -53,6 +54,8 @@ class TokenState:
         """The reason why the records could not be loaded yet, or None."""
         self.is_current = True
         """False while the node may lack records that were committed before its start."""
+        self.is_behind = False
+        """True from the time at which the node lags or has no leader until it has caught up."""
         self.doubted: set[bytes] = set()
         """The tokens that unapplied blocks revoked at startup. It is cleared with the catch-up."""
         self.listeners: list[Callable[[], None]] = []
@@ -102,11 +105,25 @@ class TokenRegistry:
                 state.doubted |= named_revocations(records_in(log.block(index)))
         await self._load()
 
-    async def run(self) -> None:
-        """Finish an interrupted load after the repair of a damaged block."""
-        while self._state.damage is not None:
+    async def run(self, read: Callable[[Callable[[int], None]], object]) -> None:
+        """Finish a load that a damaged block has interrupted, and then maintain `is_behind`.
+
+        `read` starts a read barrier. A new leader alone does not show what this node has missed.
+        """
+        state = self._state
+        while state.damage is not None:
             await asyncio.sleep(_RETRY_S)
             await self._load()
+        while True:
+            has_lagged = state.is_behind or self._lags()  # one check would count every election
+            await asyncio.sleep(_LAG_CHECK_S)
+            if state.is_behind:
+                applied: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+                read(resolver(applied))
+                await applied
+            if has_lagged and state.is_behind != self._lags():
+                state.is_behind = not state.is_behind
+                state.announce()
 
     async def record(self, change: Issue | Revoke, *, timeout_s: float) -> Objection | None:
         """Commit a change, and return why the fold has ignored it, or None.
@@ -132,6 +149,14 @@ class TokenRegistry:
             if not any(behind.values()) or time.monotonic() >= deadline_s:
                 return sorted(behind)
             await asyncio.sleep(_POLL_S)
+
+    def _lags(self) -> bool:
+        """Return True if the other members may have committed records that this node lacks."""
+        raft = self._replica.raft
+        if raft.log.roster.format_at(raft.log.last_index) < TOKENS_FORMAT:
+            return False
+        is_halted = self._replica.halt_reason is not None
+        return is_halted or raft.leader is None or self._watch().is_behind
 
     async def _load(self) -> None:
         """Fold the stored records. A history would also list conditional records as plain."""

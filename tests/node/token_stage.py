@@ -41,7 +41,9 @@ class TokenCluster:
             config = self.configs[number]
             self.nodes[number] = node = Node(config)
             await node.start()
-            self.servers[number] = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
+            self.servers[number] = HttpServer(
+                node, "127.0.0.1", config.http_port, credentials=Credentials(config)
+            )
             await self.servers[number].start()
 
     async def stop(self, *numbers):
@@ -82,6 +84,11 @@ class TokenCluster:
     async def read(self, number, name, **query):
         path = "/api/v1/ledger/transactions/ada"
         return (await self.send(number, name, "GET", path, **query)).status_code
+
+    async def leader_first(self):
+        """Return the numbers of the nodes, starting with the leader."""
+        await self.catch_up()
+        return sorted(self.nodes, key=lambda at: self.nodes[at].status().role != "leader")
 
     async def catch_up(self):
         for node in self.nodes.values():

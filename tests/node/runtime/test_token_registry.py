@@ -189,7 +189,7 @@ async def _nothing(_self):
 @pytest.mark.parametrize(
     ("owner", "name", "defect"),
     [
-        (ValidTokens, "must_catch_up", lambda *_, **__: False),
+        (ValidTokens, "is_uncertain", lambda *_, **__: False),
         (TokenRegistry, "_load", _nothing),
         (ChainTokens, "is_revoked", lambda *_: False),
     ],
