@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import resource
+import secrets
 import shlex
 import sys
 from dataclasses import dataclass
@@ -28,7 +29,7 @@ from bitnexus.cluster.chaos import disk, netns
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader, Outcome
 from bitnexus.cluster.chaos.joined import faults_at
 from bitnexus.cluster.chaos.judge import judge
-from bitnexus.cluster.chaos.kinds import PRELOAD_FAULTS, FaultKind
+from bitnexus.cluster.chaos.kinds import POSTGRES_FAULTS, PRELOAD_FAULTS, FaultKind
 from bitnexus.cluster.chaos.report import write_report
 from bitnexus.cluster.chaos.run import Network, Run, RunOptions
 from bitnexus.cluster.chaos.scenario import (
@@ -53,6 +54,7 @@ from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
 from bitnexus.cluster.cli.output import print_result, print_table, write_json
 from bitnexus.cluster.cli.up import catch_signals
+from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.staged import names_in
@@ -68,6 +70,7 @@ REPORT_FILE: Final = "report.html"
 _REFRESH_S: Final = 0.25
 _LINE_S: Final = 5.0
 _CHOSEN_CLIENTS: Final = 4
+_SEEDS: Final = 1_000_000_000
 _OTHER_DESCRIPTORS: Final = 256
 """The file descriptors needed for peer links, the observer and files, excluding clients."""
 EVERYTHING: Final = Scenario(
@@ -126,7 +129,7 @@ class ChaosOptions:
     ] = None
     seed: Annotated[
         int | None,
-        typer.Option(help="Random seed for the faults. (default: from the scenario)"),
+        typer.Option(help="Random seed for the faults. (default: from the scenario, or random)"),
     ] = None
     workload: Annotated[
         list[str] | None,
@@ -185,7 +188,7 @@ def run_command(*, options: ChaosOptions) -> None:
     run_options = RunOptions(
         scenario=scenario,
         out=out,
-        again=_replay_command(options),
+        again=_replay_command(options, scenario),
         join=options.join,
         network=network,
     )
@@ -274,6 +277,8 @@ def _scenario(options: ChaosOptions) -> Scenario:
         raise CommandError("--network cannot be used with --join", ExitCode.USAGE)
     overrides = {"nodes": options.nodes, "duration_s": options.seconds, "seed": options.seed}
     given: dict[str, object] = {key: value for key, value in overrides.items() if value is not None}
+    if options.scenario is None:
+        given.setdefault("seed", secrets.randbelow(_SEEDS))
     if options.workload:
         given["workload"] = list(map(_workload, options.workload))
     name = options.scenario or EVERYTHING.name
@@ -306,12 +311,30 @@ def _fitting(scenario: Scenario, options: ChaosOptions) -> Scenario:
         scenario = msgspec.structs.replace(scenario, postgres=False, workload=plain)
         where = "to a cluster that this command did not start"
         return fitting(scenario, faults_at(options.join), where)
+    if scenario.postgres:
+        try:
+            find_programs()
+        except PostgresMissingError:
+            scenario = _without_postgres(scenario, options)
     if disk.LIBRARY is None:
         scenario = _without_preload(scenario)
     if options.network == "netns":
         possible = frozenset(FaultKind) - netns.IMPOSSIBLE
         return fitting(scenario, possible, "with --network netns")
     return scenario
+
+
+def _without_postgres(scenario: Scenario, options: ChaosOptions) -> Scenario:
+    """Omit PostgreSQL and report that on stderr, unless a file or a scheduled fault requires it."""
+    cause = "the extra `bitnexus-ledger[postgres]` is not installed"
+    is_file = options.scenario not in {None, *names()}
+    if is_file or any(fault.kind in POSTGRES_FAULTS for fault in scenario.fault):
+        advice = ". Install it, or set postgres = false" if is_file else ""
+        raise CommandError(
+            f"{scenario.name} needs PostgreSQL, but {cause}{advice}", ExitCode.POSTGRES
+        )
+    sys.stderr.write(f"The run omits PostgreSQL, its faults and its checks, because {cause}.\n")
+    return msgspec.structs.replace(scenario, postgres=False)
 
 
 def _without_preload(scenario: Scenario) -> Scenario:
@@ -357,14 +380,14 @@ def _output_directory(chosen: Path | None, scenario: Scenario) -> Path:
     return out
 
 
-def _replay_command(options: ChaosOptions) -> str:
+def _replay_command(options: ChaosOptions, scenario: Scenario) -> str:
     words = ["bitnexus", "chaos", "run"]
     if options.scenario is not None:
         words.append(shlex.quote(options.scenario))
     for option, value in (
         ("--nodes", options.nodes),
         ("--seconds", options.seconds),
-        ("--seed", options.seed),
+        ("--seed", scenario.seed if options.scenario is None else options.seed),
         ("--network", None if options.network == "proxies" else options.network),
         ("--join", options.join),
         *(("--workload", kind) for kind in options.workload or ()),
@@ -397,6 +420,7 @@ async def _watch(run: Run, *, is_quiet: bool) -> None:
     console = Console(file=sys.stderr, highlight=False)
     if is_quiet:
         return
+    console.print(f"running: {run.options.again}", markup=False, soft_wrap=True)
     if not console.is_terminal:
         while True:
             console.print(_status_line(run), soft_wrap=True)
@@ -415,6 +439,7 @@ def _print_result(verdict: Verdict, breaches: tuple[str, ...], out: Path, *, as_
     console = Console(highlight=False, soft_wrap=True)
     console.print(f"history: {out / 'history.jsonl'}", markup=False)
     console.print(f"report:  {out / REPORT_FILE}", markup=False)
+    console.print(f"replay:  {verdict.header.command}", markup=False)
 
 
 def render_progress(run: Run) -> RenderableType:
