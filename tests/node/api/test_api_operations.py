@@ -1,5 +1,6 @@
 """`POST /operations`, and the lists of the embedded node, through a follower."""
 
+import json
 from uuid import uuid4
 
 import pytest
@@ -12,6 +13,7 @@ from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.protocol.input.operation_lists import member_id
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.runtime import dry_run
+from tests.node.access_stage import bearer
 from tests.node.books_stage import pay, served_books
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="module")]
@@ -271,3 +273,20 @@ async def test_only_a_rejected_follow_up_waits_for_a_read_barrier(books, monkeyp
     for count, original in enumerate((hold.id, late)):
         response = await send(books, {"capture": {"original": original}}, token="shop")
         assert (["posted"], count) == (statuses(response), len(barriers))
+
+
+@pytest.mark.parametrize("query", [{}, {"kind": "transfer"}])
+async def test_event_has_every_payment_of_its_block(books, query):
+    _, ada, shop = await books.open()
+    payments = [{"transfer": pay(ada, shop, amount)} for amount in "123"]
+    results = (await send(books, *payments, atomic=True)).json()["results"]
+    query = {"from": results[0]["index"], **query}
+
+    headers = bearer(books.tokens["admin"])
+    async with books.http.stream("GET", "events", params=query, headers=headers) as stream:
+        async for line in stream.aiter_lines():
+            if line.startswith("data: "):
+                break
+
+    event = json.loads(line.removeprefix("data: "))
+    assert results == event["transfers"]
