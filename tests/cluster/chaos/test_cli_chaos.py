@@ -11,8 +11,9 @@ from rich.console import Console
 from bitnexus.cluster.chaos.history import Header, HistoryWriter
 from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.run import Run, RunOptions
-from bitnexus.cluster.chaos.scenario import Scenario
-from bitnexus.cluster.cli.chaos import ChaosOptions, _scenario, render_progress
+from bitnexus.cluster.chaos.scenario import Scenario, find_scenario
+from bitnexus.cluster.cli.chaos import ChaosOptions, _replay_command, _scenario, render_progress
+from bitnexus.cluster.local import postgres
 from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.cluster.chaos.ledger_model import Model
 from tests.cluster.chaos.mutations import mutated_history
@@ -108,11 +109,35 @@ def test_a_report_that_cannot_be_written_is_named(good, tmp_path):
     assert "cannot write" in result.stderr
 
 
+def test_only_the_default_run_draws_a_seed():
+    drawn = [_scenario(ChaosOptions()) for _ in range(3)]
+
+    assert len({one.seed for one in drawn}) > 1
+    for one in drawn:
+        assert f"bitnexus chaos run --seed {one.seed}" == _replay_command(ChaosOptions(), one)
+        assert one == _scenario(ChaosOptions(seed=one.seed))
+    assert find_scenario("slack-2022").seed == _scenario(ChaosOptions(scenario="slack-2022")).seed
+
+
+def test_missing_postgres_is_omitted_unless_the_scenario_needs_it(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(postgres, "_WHEEL", "not_installed")
+    file = tmp_path / "own.toml"
+    file.write_text("name = 'own'\nstory = 'It has a copy.'\npostgres = true\n")
+
+    assert not _scenario(ChaosOptions()).postgres
+    assert "The run omits PostgreSQL" in capsys.readouterr().err
+    for name in ("joyent-2015-lock", str(file)):
+        result = run("chaos", "run", name, "--out", str(tmp_path / "out"))
+        assert ExitCode.POSTGRES == result.code
+        assert "needs PostgreSQL, but the extra `bitnexus-ledger[postgres]`" in result.error
+
+
 def test_repeated_run_uses_the_next_free_directory(tmp_path, monkeypatch):
     """Repeating a report's command in the same directory must not overwrite the earlier run."""
     monkeypatch.chdir(tmp_path)
     for _ in range(3):
-        assert "error: nowhere contains no nodes" in run("chaos", "run", "--join", "nowhere").stderr
+        result = run("chaos", "run", "--seed", "0", "--join", "nowhere")
+        assert "error: nowhere contains no nodes" in result.stderr
 
     names = ["chaos-everything-0", "chaos-everything-0-2", "chaos-everything-0-3"]
     assert names == sorted(path.name for path in tmp_path.iterdir())
