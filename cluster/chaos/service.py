@@ -7,6 +7,7 @@ commit counts from the moment that a client receives its acknowledgement.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -20,11 +21,11 @@ from bitnexus.cluster.chaos.conditions import (
     find_periods,
     was_hindered,
 )
-from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members
+from bitnexus.cluster.chaos.history import FaultRecord, Machine, Members, Observation
 from bitnexus.cluster.checker.check import Write, WriteOutcome
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from bitnexus.cluster.chaos.case import Case, Numbered
     from bitnexus.cluster.checker.check import Tally
@@ -65,6 +66,8 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True):
     longest_gap: Gap | None
     """The longest gap while a majority was connected."""
     recoveries: tuple[Recovery, ...]
+    leader_changes: tuple[Gap, ...]
+    """The longest gap around each observed election but the first, whatever caused it."""
     load: Load
 
     @property
@@ -104,6 +107,7 @@ def check_service(tally: Tally, case: Case) -> Availability:
         commits=len(work.commits),
         longest_gap=max((g for g in gaps if g), key=lambda gap: gap.length_us, default=None),
         recoveries=tuple(recoveries),
+        leader_changes=tuple(_leader_changes(case, work)),
         load=pace.load(case.end_us),
     )
 
@@ -139,6 +143,16 @@ class _Work:
             return time_us
         place = bisect_left(self._starts, time_us)
         return self._starts[place] if place < len(self._starts) else None
+
+    def longest_gap(self, start_us: int, end_us: int) -> Gap:
+        """Return the longest gap that overlaps an interval. It is empty if no client waited."""
+        first, last = bisect_right(self.times, start_us), bisect_right(self.times, end_us)
+        longest = Gap(end_us, 0)
+        for before_us, after_us in pairwise([0, *self.times, self.last_us][first : last + 2]):
+            wanted_us = self.wanted_from(before_us)
+            if wanted_us is not None and after_us - wanted_us > longest.length_us:
+                longest = Gap(wanted_us, after_us - wanted_us)
+        return longest
 
     def next_commit(self, time_us: int, *, of_new: bool = False) -> int | None:
         """Return the time of the next commit. With `of_new`, ignore writes submitted earlier."""
@@ -178,6 +192,21 @@ def _around(work: _Work, gap: Gap) -> tuple[int, ...]:
     commits = work.commits[max(0, place - 1) : place + 1]
     waited = min((each for each in work.asked if each.over_us > gap.start_us), default=None)
     return (*(each.line for each in commits), *(() if waited is None else (waited.number,)))
+
+
+def _leader_changes(case: Case, work: _Work) -> Iterator[Gap]:
+    """Yield the longest gap between each leader's last progress and the next leader's election."""
+    progress: Observation | None = None
+    for _, seen in case.every(Observation):
+        if seen.role != "leader" or seen.term is None:
+            continue
+        if progress is None or (
+            seen.term == progress.term and seen.commit_index != progress.commit_index
+        ):
+            progress = seen
+        elif seen.term > (progress.term or 0):
+            yield work.longest_gap(progress.at_us, seen.at_us)
+            progress = seen
 
 
 def _recovery_from(work: _Work, periods: list[Period], each: Numbered[FaultRecord]) -> Recovery:
