@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, HistoryError
+from bitnexus.cluster.chaos.views import Step, check_views
 from bitnexus.cluster.checker.bank import Replay
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
 from bitnexus.cluster.checker.check import NEVER_US, Write, WriteOutcome, known_indexes
@@ -31,9 +32,10 @@ def unrecorded_ids(case: Case) -> set[Id]:
 
 
 def check_accounts(tally: Tally, case: Case) -> None:
-    """Replay the chain through the model, and check the calls. Raise HistoryError."""
+    """Replay the chain through the model, and check the calls and views. Raise HistoryError."""
     replay = Replay(tally, bytes.fromhex(case.header.cluster_id) if case.decided else b"")
     switches = [(one.index, one.version) for _, one in case.every(ChainBlock) if one.version > 1]
+    steps: list[Step] = []
     for index, entries in groupby(case.chain if case.decided else (), lambda one: one.row.place[0]):
         decisions, timestamp_us = [], 0
         for entry in entries:
@@ -47,7 +49,11 @@ def check_accounts(tally: Tally, case: Case) -> None:
                 raise HistoryError(f"line {number}: invalid decision: {error}") from error
         # The histories of older releases record no switch, and have decisions of format 2.
         formats = [version for at, version in switches if at < index]
-        replay.add_decisions(decisions, index, timestamp_us, max(formats, default=ACCOUNTS_FORMAT))
+        chain_format = max(formats, default=ACCOUNTS_FORMAT)
+        effects = replay.add_decisions(decisions, index, timestamp_us, chain_format)
+        for one, effect in zip(decisions, effects, strict=True):
+            steps.append(Step(index, timestamp_us, one.request, one.verdict, effect))
+    check_views(tally, case, steps)
     replay.check_calls(case.operations)
     if case.decided:
         replay.check_expiries(_calm_block_time(case))

@@ -300,19 +300,25 @@ class Caller:
         return page
 
     async def events(
-        self, node: str, first: int, *, for_s: float, through: int | None = None
+        self,
+        node: str,
+        first: int,
+        *,
+        for_s: float,
+        through: int | None = None,
+        is_detailed: bool = False,
     ) -> StreamSegment:
         """Read one node's event stream from block `first`, for at most `for_s` seconds.
 
         Stop early if the stream breaks or block `through` arrives. The indexes come from the event
         ids, so that duplicates and gaps are visible.
         """
-        reader, piece = EventReader(), StreamSegment()
+        reader, piece = EventReader(), StreamSegment(details=[] if is_detailed else None)
         after = {"last-event-id": str(first - 1)} if first else {}
         request = self.http.build_request(
             "GET",
             self._site.nodes[node].client_url + _EVENTS,
-            params={"from": "0", "transactions": "false"},
+            params={"from": "0", "transactions": "true" if is_detailed else "false"},
             headers=after,
         )
         try:

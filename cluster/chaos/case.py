@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
 from fractions import Fraction
+from sys import intern
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -29,6 +30,7 @@ from bitnexus.cluster.chaos.history import (
     Outcome,
     Read,
     ReceiptRead,
+    View,
     Write,
     highest_index,
 )
@@ -147,6 +149,9 @@ class _Sorter:
                 self._take_operation(number, line)
             case ChainBlock():
                 self._take_block(number, line)
+            case View():
+                rows = tuple(tuple(map(intern, row)) for row in line.rows)
+                self.case.keep(number, replace(line, rows=rows))
             case End():
                 self.case.end = line
             case Header():
@@ -287,6 +292,9 @@ class RunRule(StrEnum):
     EVENTS_ORDER = "events come in order, each once and without a gap"
     EVENTS_CHAIN = "events are the chain's blocks"
     EVENTS_THROUGH = "a stream of events comes as far as it must"
+    EVENT_VIEWS = "events match the reference model"
+    REPORT_VIEWS = "statements and trial balances match the reference model"
+    POSTGRES_VIEWS = "PostgreSQL matches the reference model"
     TRANSFER = "a transfer stays as it was"
     BALANCE = "money is neither made nor lost"
     GAP = "a connected majority commits"

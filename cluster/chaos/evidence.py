@@ -19,7 +19,7 @@ from bitnexus.consensus.merkle import leaf_hash
 from bitnexus.consensus.payload import ENCODER
 from bitnexus.node.proofs.shapes import Proof as ProofDocument
 from bitnexus.node.proofs.verify import ProofError, verify_proof
-from bitnexus.node.protocol.shapes import BlockSummary, Receipt
+from bitnexus.node.protocol.shapes import BlockDetail, BlockSummary, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -35,6 +35,8 @@ class StreamSegment:
     """The index and hash of each block received from an event stream, and how the stream ended."""
 
     blocks: list[tuple[int, str]] = field(default_factory=list)
+    details: list[BlockDetail] | None = None
+    """The whole events, or None if the stream has only headers."""
     is_broken: bool = False
     is_refused: bool = False
     """True if the stream failed to open, for example because the node is at its stream limit."""
@@ -51,6 +53,8 @@ class StreamSegment:
                 raise ValueError(event.kind)
             if event.data is not None:
                 block = msgspec.json.decode(event.data, type=BlockSummary)
+                if self.details is not None:
+                    self.details.append(msgspec.json.decode(event.data, type=BlockDetail))
                 self.blocks.append((int(event.id), block.hash))
 
 

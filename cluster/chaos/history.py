@@ -357,6 +357,36 @@ class Postgres(Line, tag="postgres", frozen=True, kw_only=True, gc=False):
     """The first row that differs from the chain."""
 
 
+ViewTable = Literal[
+    "records",
+    "transfers",
+    "entries",
+    "updates",
+    "locks",
+    "holds",
+    "accounts",
+    "statement",
+    "totals",
+]
+
+
+class View(Line, tag="view", frozen=True, kw_only=True, gc=False):
+    """The rows that an application reads about the blocks from `first` to `through`."""
+
+    source: Literal["events", "filtered events", "statement", "trial balance", "postgres"]
+    node: str = ""
+    table: ViewTable = "accounts"
+    first: int = 0
+    through: int
+    account: str = ""
+    by: Literal["time", "date"] = "time"
+    since: str | None = None
+    until: str | None = None
+    """`since` and `until` are inclusive recording times or booking dates, depending on `by`."""
+    columns: tuple[str, ...] = ()
+    rows: tuple[tuple[str, ...], ...] = ()
+
+
 class End(Line, tag="end", frozen=True, kw_only=True, gc=False):
     """The last line of a history. If it is missing, the run died or the file was truncated."""
 
@@ -385,6 +415,7 @@ AnyLine = (
     | ChainBlock
     | ChainHashes
     | Postgres
+    | View
     | End
 )
 

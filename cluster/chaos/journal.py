@@ -6,7 +6,7 @@ import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.chaos.history import Operation, Outcome, Write, highest_index
+from bitnexus.cluster.chaos.history import Operation, Outcome, View, Write, highest_index
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.history import AnyLine, HistoryWriter
@@ -28,6 +28,8 @@ class Journal:
         """True if clients outside the history may have written to the cluster."""
         self.highest_reported = 0
         """The highest block index in any response."""
+        self.views = 0
+        """The number of `View` lines."""
         self.acknowledged: list[str] = []
         """A sample of the ids of acknowledged plain records, spread over the whole run."""
         self._acknowledged = 0
@@ -54,6 +56,8 @@ class Journal:
                 if line.verdict is None and line.user:
                     self._note_acknowledged(line.id)
             self.highest_reported = max(self.highest_reported, highest_index(line) or 0)
+        elif isinstance(line, View):
+            self.views += 1
         self._writer.append(line)
 
     def _note_acknowledged(self, identifier: str) -> None:

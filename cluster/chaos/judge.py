@@ -16,7 +16,14 @@ from bitnexus.cluster.chaos.case import Numbered, RunRule, rule_title, sort_line
 from bitnexus.cluster.chaos.chains import check_chains, check_events, check_money
 from bitnexus.cluster.chaos.effects import FaultTotals, missed_faults, total_effects
 from bitnexus.cluster.chaos.growth import Trend, check_growth
-from bitnexus.cluster.chaos.history import ChainBlock, FaultRecord, Header, HistoryReader, Operation
+from bitnexus.cluster.chaos.history import (
+    ChainBlock,
+    FaultRecord,
+    Header,
+    HistoryReader,
+    Operation,
+    View,
+)
 from bitnexus.cluster.chaos.service import Availability, check_service
 from bitnexus.cluster.checker import check as checker
 from bitnexus.cluster.checker.bank_invariants import BankRule
@@ -210,9 +217,14 @@ def _excerpt(
     ]
     return Excerpt(
         detail=breach.detail,
-        lines=tuple(Shown(number, shown[number]) for number in numbers),
+        lines=tuple(Shown(number, _abridged(shown[number])) for number in numbers),
         faults=tuple(meanwhile[:MAX_EXCERPT]),
     )
+
+
+def _abridged(line: AnyLine) -> AnyLine:
+    """Omit the thousands of rows of a view. The violation's detail has the wrong row."""
+    return msgspec.structs.replace(line, columns=(), rows=()) if isinstance(line, View) else line
 
 
 def _times(line: AnyLine) -> list[int]:

@@ -20,6 +20,7 @@ from bitnexus.cluster.chaos.history import (
     Read,
     ReceiptRead,
     Status,
+    View,
     Write,
 )
 from bitnexus.cluster.cli.output import print_fields, print_line, print_table
@@ -54,7 +55,7 @@ def who(line: AnyLine) -> str:
             return f"client {line.client} at {line.node}"
         case FaultRecord():
             return ", ".join(line.targets) or "all"
-        case Observation():
+        case Observation() | View():
             return line.node
         case _:
             return ""
@@ -69,6 +70,8 @@ def what(line: AnyLine) -> str:
             return f"block {line.index} of term {line.term}, {short(line.hash)}"
         case Operation():
             return _request(line)
+        case View():
+            return _view(line)
         case _:
             return str(type(line).__struct_config__.tag)
 
@@ -79,6 +82,13 @@ def result(line: AnyLine) -> str:
     if line.outcome is not Outcome.OK:
         return f"{line.outcome}: {line.problem}" if line.problem else line.outcome.value
     return _response(line)
+
+
+def _view(line: View) -> str:
+    words = f"{line.source} of {line.account}" if line.account else line.source
+    if line.since or line.until:
+        words += f" by {line.by} from {line.since or 'the start'} to {line.until or 'the end'}"
+    return f"{words}, table {line.table}, blocks {line.first} to {line.through}"
 
 
 def _request(line: Operation) -> str:
@@ -210,7 +220,8 @@ def facts_of(verdict: Verdict) -> list[tuple[str, str]]:
         ("connected", f"a majority for {share:.1f} % of {length(availability.run_us)}"),
         ("longest gap", f"{longest} (limit: {length(limits.commit_after_heal_us)})"),
         ("recovery", spread(availability.heals)),
-        ("failover", spread(availability.failovers)),
+        ("failover", spread([one.length_us for one in availability.leader_changes])),
+        *([("leader down", spread(availability.failovers))] if availability.failovers else []),
         ("machine", load(availability.load)),
     ]
 

@@ -66,10 +66,10 @@ class Replay:
 
     def add_decisions(
         self, decisions: Sequence[Recorded], index: int, timestamp_us: int, chain_format: int
-    ) -> None:
-        """Replay the decisions of block `index`, and compare their verdicts and their results."""
+    ) -> list[Effect]:
+        """Replay and check the decisions of block `index`. Return their effects in the model."""
         self.bank.now_us, self.bank.chain_format = timestamp_us, chain_format
-        start = 0
+        start, effects = 0, []
         while start < len(decisions):
             slot = decisions[start].slot
             run = decisions[start : start + (1 if slot is None else max(1, slot.size))]
@@ -80,6 +80,8 @@ class Replay:
                 run, self.bank.apply([one.request for one in run]), strict=True
             ):
                 self._compare(decision, effect, index)
+                effects.append(effect)
+        return effects
 
     def overdue(self, now_us: int) -> list[Id]:
         """Return the holds that are still open although their deadline is not after `now_us`."""

@@ -156,6 +156,26 @@ def no_floors():
     _replace(checks, "check_floors", lambda _changes: None)
 
 
+def wrong_views():
+    """Events lack captures, statements count their first day twice, and PostgreSQL lacks debits."""
+    from bitnexus.node.books import decision_reads, statements  # noqa: PLC0415 - a node's own modules load under its own clock
+    from bitnexus.storage.postgres import decision_rows  # noqa: PLC0415 - a node's own modules load under its own clock
+
+    in_block, postings_value = decision_reads.DecisionReader.in_block, decision_rows._postings_value
+
+    async def without_captures(self, block):
+        async for recorded in in_block(self, block):
+            if recorded.decision.operation.kind != "capture":
+                yield recorded
+
+    def without_debits(postings):
+        return postings_value([one for one in postings if not one.amount.startswith("-")])
+
+    _replace(decision_reads.DecisionReader, "in_block", without_captures)
+    _replace(statements, "moment_before", lambda first: first)
+    _replace(decision_rows, "_postings_value", without_debits)
+
+
 DEFECTS = {
     "none": lambda: None,
     "stale-reads": stale_reads,
@@ -167,6 +187,7 @@ DEFECTS = {
     "sync-off": sync_off,
     "meta-sync-off": meta_sync_off,
     "failed-sync-ignored": failed_sync_ignored,
+    "wrong-views": wrong_views,
 }
 
 

@@ -173,8 +173,22 @@ def test_valid_history_passes_and_exercises_the_rules():
 
     assert ((), True, True) == (verdict.broken, verdict.is_sound, verdict.is_complete)
     idle = {each.rule for each in verdict.rules if not each.looked_at} & set(RunRule)
-    assert {RunRule.MEMORY, RunRule.DESCRIPTORS, RunRule.FAILOVER, RunRule.SEEN} == idle
+    views = {RunRule.EVENT_VIEWS, RunRule.REPORT_VIEWS, RunRule.POSTGRES_VIEWS}
+    assert {*views, RunRule.MEMORY, RunRule.DESCRIPTORS, RunRule.FAILOVER, RunRule.SEEN} == idle
     assert verdict.sentence.startswith("Check passed: 9 operations and 1 fault, ")
+
+
+def test_every_leader_change_is_reported_as_a_failover():
+    """No fault takes these leaders down. The first still claims to lead after it is replaced."""
+    claims = (29, "a", 1), (31, "a", 1), (33, "a", 1), (33, "c", 2), (34, "a", 1), (41, "b", 5)
+    seen = [
+        Observation(node=node, at_us=at_s * S, role="leader", term=term, commit_index=3)
+        for at_s, node, term in claims
+    ]
+    verdict = judge(with_lines(*seen, write(3, 30, 32), write(3, 40, 40.5)))
+
+    assert [2 * S, 0.5 * S] == [one.length_us for one in verdict.availability.leader_changes]
+    assert dict(words.facts_of(verdict))["failover"].endswith("maximum 2.00 s, count 2")
 
 
 def test_verdict_measures_gap_heal_and_failover():

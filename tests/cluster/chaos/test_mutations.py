@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from bitnexus.cluster.chaos.case import RunRule
 from bitnexus.cluster.chaos.history import ChainBlock, Header
 from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.checker.bank_invariants import BankRule
@@ -53,6 +54,7 @@ def test_model_exercises_nearly_every_rule():
     # The first rule needs a longer run, and the second counts only violations.
     assert idle <= {
         *BankRule,  # the model of this test has no accounts
+        *(RunRule.EVENT_VIEWS, RunRule.REPORT_VIEWS, RunRule.POSTGRES_VIEWS),
         "a leader's end is overcome in time",
         "the harness sees nothing that must not be",
     }
