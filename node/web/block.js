@@ -4,7 +4,7 @@ import { html } from "./html.js";
 import { addressOf } from "./router.js";
 import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
-import { AccountLink, Author, QueryResult, Code, Day, Facts, Timestamp, PageLink, Title, TransactionLink, UserLink, useQuery } from "./components.js";
+import { AccountLink, Author, BlockLink, QueryResult, Code, Day, Facts, Timestamp, PageLink, Title, TransactionLink, UserLink, useQuery } from "./components.js";
 import { StatementCells } from "./user.js";
 import { AccountTags, Limit } from "./account_actions.js";
 import { TransferTable } from "./transfers.js";
@@ -20,20 +20,23 @@ export function BlockView({ subject, filters, clusterState }) {
   const found = useQuery(`block ${subject}`, () => fetchJson(`api/v1/ledger/blocks/${encodeURIComponent(subject)}`));
   return html`<${QueryResult} of=${found}>${(block) => html`
     <${Title} kind="Block">${number(block.index)}<//>
-    <p class="lead">Sealed ${block.index === 0 ? "when the ledger was created" : html`by <b>${nameOf(clusterState.cluster, block.sealer) ?? "a former member"}</b>`}
+    <p class="lead">Sealed ${block.index === 0 ? "when the ledger was created" : html`by <b>${nameOf(clusterState.cluster, block.sealer) ?? "a former member"}</b> in term ${number(block.term)}`}
       ${" "}on <${Timestamp} at=${block.timestamp} />, with ${count(block.transaction_count, "transaction")} in ${size(block.size_bytes)}.</p>
+    <div class="card"><${Facts} rows=${[
+      ["Block hash", html`<${Code} text=${block.hash} what="block hash" isWhole />`],
+      ["Previous block hash", block.index === 0 ? "None. This is the genesis block." : html`
+        <${Code} text=${block.previous_hash} what="previous block hash" isWhole />
+        <p class="soft">The hash of block <${BlockLink} index=${block.index - 1} />. Any change to that block would break this link.</p>`],
+    ]} /></div>
     <nav class="pages" aria-label="Blocks">
       <${PageLink} to=${block.index > 0 && addressOf("block", block.index - 1)}>Previous block<//>
       <${PageLink} to=${block.index < (clusterState.cluster?.applied_index ?? Infinity) && addressOf("block", block.index + 1)}>Next block<//>
     </nav>
-    <details class="fold"><summary>Hashes and signature</summary><${Facts} rows=${[
-      ["Block hash", html`<${Code} text=${block.hash} what="block hash" isWhole />`],
-      ["Previous block hash", html`<${Code} text=${block.previous_hash} what="previous block hash" isWhole />`],
+    <details class="fold"><summary>Merkle roots and signature</summary><${Facts} rows=${[
       ["Transactions root", html`<${Code} text=${block.transactions_root} what="transactions root" isWhole />`],
       ["History root", html`<${Code} text=${block.history_root} what="history root" isWhole />`],
       ["Sealer's public key", html`<${Code} text=${block.sealer} what="public key" isWhole />`],
       ["Signature", html`<${Code} text=${block.signature} what="the signature" isWhole />`],
-      ["Term", number(block.term)],
     ]} /></details>
     ${LISTS.map(([name, title, Table]) => block[name]?.length > 0 && html`
       <${PagedList} key=${name} block=${block} name=${name} title=${title} Table=${Table} filters=${filters} />`)}`}<//>`;

@@ -2,15 +2,13 @@
 
 import { html } from "./html.js";
 import { addressOf, go } from "./router.js";
-import { fetchJson } from "./api.js";
 import { HeadCheck } from "./head_check.js";
-import { BlockTable } from "./latest_blocks.js";
+import { BlockTable, LatestBlocks, fetchBlocks, firstBlock } from "./latest_blocks.js";
 import { fetchFresh, historyPath } from "./history.js";
 import { QueryResult, BlockLink, Timestamp, PageLink, Title, ErrorNote, useQuery, useAction } from "./components.js";
 import { count, day } from "./format.js";
 
 const PAGE_BLOCKS = 50;
-const PATH = "api/v1/ledger/blocks";
 const MAX_CHANGES = 100;
 const CHANGES = new Map([
   ["add", "joined as a learner"], ["promote", "was promoted to voter"], ["remove", "was removed"],
@@ -23,22 +21,32 @@ export function ChainView({ filters, clusterState, access }) {
     return html`<${Title}>Chain<//><p>Viewing blocks requires a token that can read all users.</p><${HeadCheck} />`;
   }
   const top = /^\d+$/.test(filters.from ?? "") ? Number(filters.from) : null;
-  const found = useQuery(`chain ${top}`, async () => {
-    const first = top === null ? null : Math.max(0, top - PAGE_BLOCKS + 1);
-    return fetchJson(PATH, { query: { first, limit: top === null ? PAGE_BLOCKS : top - first + 1 } });
-  });
+  const { cluster } = clusterState;
+  const footer = (blocks) => html`<nav class="pages" aria-label="Pages"><${OlderLink} than=${blocks.at(-1)} /></nav>`;
   return html`
     <${Title}>Chain<//>
     <p class="lead">Each block contains the hash of the previous block. Changing one block invalidates all later blocks.</p>
     <div class="side-by-side"><${HeadCheck} /><${MemberHistory} /></div>
+    ${top === null
+      ? html`<${LatestBlocks} cluster=${cluster} limit=${PAGE_BLOCKS} more=${html`<${Jump} />`} footer=${footer} />`
+      : html`<${OlderBlocks} cluster=${cluster} top=${top} />`}`;
+}
+
+const OlderLink = ({ than }) => html`<${PageLink} to=${than?.index > 0 && addressOf("chain", null, { from: than.index - 1 })}>Older<//>`;
+
+/** The page of blocks that ends at the index `top`. */
+function OlderBlocks({ cluster, top }) {
+  const first = Math.max(0, top - PAGE_BLOCKS + 1);
+  const found = useQuery(`chain ${top}`, () => fetchBlocks({ first, limit: top - first + 1 }));
+  return html`
     <section aria-labelledby="blocks-title">
       <div class="heading"><h2 id="blocks-title">Blocks</h2><${Jump} /></div>
       <${QueryResult} of=${found}>${({ blocks, last_index: last }) => html`
         ${blocks.length === 0 && html`<p class="empty">The chain has ${count(last + 1, "block")}.</p>`}
-        <div class="panel"><${BlockTable} blocks=${blocks.toReversed()} cluster=${clusterState.cluster} /></div>
+        <div class="panel"><${BlockTable} blocks=${blocks.toReversed()} cluster=${cluster} /></div>
         <nav class="pages" aria-label="Pages">
-          <${PageLink} to=${top !== null && addressOf("chain")}>Newest<//>
-          <${PageLink} to=${blocks[0]?.index > 0 && addressOf("chain", null, { from: blocks[0].index - 1 })}>Older<//>
+          <${PageLink} to=${addressOf("chain")}>Newest<//>
+          <${OlderLink} than=${blocks[0]} />
         </nav>`}<//>
     </section>`;
 }
@@ -76,7 +84,8 @@ function describeChange({ kind, payload }) {
 /** A form that jumps to a block number or to the first block of a day. */
 function Jump() {
   const [jump, isBusy, problem] = useAction(async ({ number, date }) => {
-    if (number || date) go(addressOf("chain", null, { from: number || await firstSince(Date.parse(date)) }));
+    const isSince = ({ timestamp }) => Date.parse(timestamp) >= Date.parse(date);
+    if (number || date) go(addressOf("chain", null, { from: number || (await firstBlock(isSince)).index }));
   });
   const submit = (event) => {
     event.preventDefault();
@@ -90,16 +99,4 @@ function Jump() {
       <button disabled=${isBusy}>Go</button>
     </form>
     ${problem && html`<${ErrorNote} problem=${problem} />`}`;
-}
-
-/** Binary-search for the first block sealed at or after `time`, or else the last block. Timestamps never decrease. */
-async function firstSince(time) {
-  const blockAt = async (first) => (await fetchJson(PATH, { query: { first, limit: 1 } })).blocks[0];
-  let [low, high] = [0, (await fetchJson(PATH, { query: { limit: 1 } })).last_index];
-  while (low < high) {
-    const middle = Math.floor((low + high) / 2);
-    if (Date.parse((await blockAt(middle)).timestamp) < time) low = middle + 1;
-    else high = middle;
-  }
-  return low;
 }

@@ -1,16 +1,18 @@
 // The health view: cluster health, node status, throughput and the latest blocks.
 
+import { useRef } from "./vendor/preact.js";
 import { html } from "./html.js";
 import { mayBeStale, pageOf, recordingOf, verdictOf } from "./cluster.js";
 import { StaleNotice, OtherNodes } from "./stale_notice.js";
-import { LatestBlocks } from "./latest_blocks.js";
-import { StatusIcon, Title } from "./components.js";
-import { count, duration, number, size } from "./format.js";
+import { LatestBlocks, firstBlock } from "./latest_blocks.js";
+import { BlockLink, StatusIcon, Timestamp, Title, useLiveQuery } from "./components.js";
+import { clock, count, duration, number, size } from "./format.js";
 
 const TONES = new Map([["in step", "good"], ["behind", "warn"], ["silent", "bad"]]);
 const LOW_DISK = 0.1;
 const CHART_WIDTH = 600;
 const CHART_HEIGHT = 110;
+const SHOWN_BLOCKS = 10;
 const BARS = 60;
 const BAR_GAP = 2;
 
@@ -19,7 +21,7 @@ export function HealthView({ clusterState, access }) {
   if (cluster === null) return html`<${Title}>Health<//><${StaleNotice} clusterState=${clusterState} />`;
   const mayRead = access.may.includes("read") && access.users.length === 0;
   return html`
-    <${Verdict} clusterState=${clusterState} />
+    <${Verdict} clusterState=${clusterState} mayRead=${mayRead} />
     <section aria-labelledby="nodes-title"><h2 id="nodes-title">Nodes</h2>
       <div class="nodes">${cluster.members.map((member) => html`
         <${NodeCard} key=${member.public_key} member=${member} cluster=${cluster} isUnreachable=${clusterState.isUnreachable} />`)}</div>
@@ -29,22 +31,32 @@ export function HealthView({ clusterState, access }) {
       <${PostgresCopy} checkpoint=${cluster.checkpoint} />
     </div>
     <${Backup} backup=${cluster.backup} />
-    ${mayRead && html`<${LatestBlocks} cluster=${cluster} />`}`;
+    ${mayRead && html`<${LatestBlocks} cluster=${cluster} limit=${SHOWN_BLOCKS} show=${clock} />`}`;
 }
 
-function Verdict({ clusterState }) {
+function Verdict({ clusterState, mayRead }) {
   const { tone, text } = verdictOf(clusterState);
   const { cluster } = clusterState;
-  const leader = cluster.leader === null ? "There is no leader" : `${cluster.leader} is the leader`;
   return html`
     <section class="verdict ${tone}"><${StatusIcon} tone=${tone} />
       <div><${Title}>${text}<//>
         <p><b>${recordingOf(clusterState)}</b></p>
-        ${mayBeStale(clusterState) ? html`<${OtherNodes} cluster=${cluster} />` : html`
-          <p>${leader}. The chain has ${count(cluster.applied_index + 1, "block")}.</p>`}
+        ${mayBeStale(clusterState) ? html`<p>The last known term is ${number(cluster.term)}.</p><${OtherNodes} cluster=${cluster} />` : html`
+          <p>${cluster.leader} is the leader in term ${number(cluster.term)}${mayRead && html`<${TermStart} cluster=${cluster} />`}.
+            ${" "}The chain has ${count(cluster.applied_index + 1, "block")}.</p>`}
         ${cluster.alarms.length > 0 && html`<ul class="alarms" role="alert">${cluster.alarms.map((alarm) => html`<li key=${alarm}>${alarm}</li>`)}</ul>`}
       </div>
     </section>`;
+}
+
+/** When the current term began. A new leader seals a block at once, so the chain has this time even after a restart. */
+function TermStart({ cluster: { term, applied_index: applied } }) {
+  const start = useRef(null);
+  const { data: block } = useLiveQuery(`term ${term}`, applied, async () => {
+    if (start.current?.term !== term) start.current = await firstBlock((one) => one.term >= term);
+    return start.current;
+  });
+  return block?.term === term && html`, which began on <${Timestamp} at=${block.timestamp} /> with block <${BlockLink} index=${block.index} />`;
 }
 
 function NodeCard({ member, cluster, isUnreachable }) {
@@ -85,11 +97,13 @@ const Disk = ({ free, total }) => html`
 /** Format a rate. Rates below 10 keep one decimal place, so that a low rate is not shown as 0. */
 const rateOf = (rate) => number(rate < 10 ? Math.round(10 * rate) / 10 : Math.round(rate));
 
-/** Transactions per second over the last ten minutes, with one bar per ten seconds. */
+/** Transactions per second over the last ten minutes, with one bar per ten seconds. A node keeps no rates across a restart. */
 function RateChart({ rates }) {
   if (!rates) return null;
   const peak = Math.max(0, ...rates);
-  const now = rateOf(rates.at(-1) ?? 0);
+  const now = rates.length === 0 ? "–" : rateOf(rates.at(-1));
+  const period = rates.length < BARS ? "since this node started" : "in the last ten minutes";
+  const summary = rates.length === 0 ? "not measured yet" : `now, ${peak === 0 ? "none" : `peak ${rateOf(peak)}`} ${period}`;
   const step = CHART_WIDTH / BARS;
   const bars = rates.map((rate, place) => {
     const height = rate > 0 ? Math.max(2, (rate / peak) * CHART_HEIGHT) : 0;
@@ -100,9 +114,10 @@ function RateChart({ rates }) {
   return html`
     <section class="card rates" aria-labelledby="rate-title">
       <h2 id="rate-title">Transactions per second</h2>
-      <p class="large">${now}<span>now, ${peak === 0 ? "none in the last ten minutes" : `peak ${rateOf(peak)}`}</span></p>
+      <p class="large">${now}<span>${summary}</span></p>
       <svg class="chart" viewBox="0 0 ${CHART_WIDTH} ${CHART_HEIGHT}" preserveAspectRatio="none" role="img"
-        aria-label="Currently ${now} per second, with a peak of ${rateOf(peak)} in the last ten minutes">
+        aria-label="Transactions per second: ${now} ${summary}">
+        <rect class="unmeasured" width=${(BARS - rates.length) * step} height=${CHART_HEIGHT}><title>Before this node started</title></rect>
         <path class="line" d="M0 ${CHART_HEIGHT - 0.5}H${CHART_WIDTH}" />${bars}</svg>
       <p class="axis" aria-hidden="true"><span>10 minutes ago</span><span>now</span></p>
     </section>`;

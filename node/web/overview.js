@@ -72,7 +72,7 @@ function Nothing({ of: { data, problem }, noun }) {
 function LatestTransfers({ version }) {
   const found = useLatest(version, { outcome: "accepted", limit: SHOWN_TRANSFERS });
   return html`
-    <${LiveList} title="Latest transfers" latest=${found.data?.transfers} news=${news} more=${html`<a href="#transfers">All transfers</a>`}>${(rows) => (
+    <${LiveList} title="Latest transfers" latest=${found.data?.transfers} news=${news} isManualOnTouch more=${html`<a href="#transfers">All transfers</a>`}>${(rows) => (
       rows.length ? html`<${TransferTable} rows=${rows} />` : html`<${Nothing} of=${found} noun="transfers" />`)}<//>`;
 }
 
@@ -80,7 +80,7 @@ function LatestDeclines({ version }) {
   const found = useLatest(version, { outcome: "declined", limit: SHOWN_DECLINES });
   const more = html`<a href=${addressOf("transfers", null, { outcome: "declined" })}>All declines</a>`;
   return html`
-    <${LiveList} title="Latest declines" latest=${found.data?.transfers} news=${news} more=${more}>${(rows) => (rows.length ? html`
+    <${LiveList} title="Latest declines" latest=${found.data?.transfers} news=${news} isManualOnTouch more=${more}>${(rows) => (rows.length ? html`
       <ul class="declines">${rows.map((row) => html`<li key=${row.id}>
         <a href=${transferAddress(row.id)}>${declineText(row)}</a><b><${TransferAmount} transfer=${row} /></b>
         <small><bdi>${row.account}</bdi></small><small><bdi>${row.reference}</bdi></small></li>`)}</ul>` : html`<${Nothing} of=${found} noun="declines" />`)}<//>`;

@@ -6,7 +6,7 @@ import { fetchText } from "./api.js";
 import { readSelected, selectionOf } from "./history.js";
 import { QueryResult, ErrorNote, Freshness, Timestamp, Logo, Title, useQuery } from "./components.js";
 import { periodProblem, periodText } from "./period.js";
-import { RecordDate, StatementCells, Totals } from "./user.js";
+import { AccountNotice, RecordDate, StatementCells, Totals } from "./user.js";
 import { count, number, zonedMoment } from "./format.js";
 
 export const MAX_PRINTED_ROWS = 5000;
@@ -24,6 +24,7 @@ export function StatementView({ subject: user, filters, clusterState }) {
       <button type="button" class="main" onClick=${() => print()}>Print</button></div>
     <${QueryResult} of=${loaded}>${(data) => html`
       <${Sheet} name=${user} period=${selection} data=${data} cluster=${clusterState.cluster}>
+        <${AccountNotice} user=${user} />
         <p>${count(data.rows.length, "transaction")}${selection.kind && html` of kind “<bdi>${selection.kind}</bdi>”`}, newest first.</p>
         ${!data.isWhole && html`<p class="note warn">Only the newest ${number(MAX_PRINTED_ROWS)} transactions are shown. Choose a date range to print older ones.</p>`}
         <${Totals} user=${user} selection=${selection} rows=${data.selected} />

@@ -21,11 +21,20 @@ export function UserView({ subject: user, filters }) {
   const problem = periodProblem(selection);
   return html`
     <${Title} kind="User"><bdi>${user}</bdi><//>
+    <${AccountNotice} user=${user} />
     <${PeriodForm} period=${selection} onChoose=${(chosen) => go(addressOf("user", user, chosen))}>
       <label>Kind<input type="text" name="kind" list="kinds" defaultValue=${selection.kind} placeholder="all" autocomplete="off" /></label>
       <datalist id="kinds">${KINDS.map((one) => html`<option value=${one} />`)}</datalist>
     <//>
     ${problem ? html`<${ErrorNote} problem=${problem} />` : html`<${History} key=${selection.by} user=${user} selection=${selection} filters=${filters} />`}`;
+}
+
+/** A link to the account with the user's name, if there is such an account in the token's scope. */
+export function AccountNotice({ user }) {
+  const { data } = useQuery(`account of ${user}`, () => fetchFresh("api/v1/ledger/accounts", { prefix: user, limit: 1 }));
+  return data?.accounts[0]?.account === user && html`
+    <div class="note"><div>This page lists only plain records, which move no money.
+      ${" "}See <a href=${addressOf("account", user)}>the transfers of the account <bdi>${user}</bdi></a>.</div></div>`;
 }
 
 function History({ user, selection, filters: { after, ...filters } }) {
@@ -44,7 +53,7 @@ function History({ user, selection, filters: { after, ...filters } }) {
       const nothing = `No transactions match these filters.${by === "time" ? " To select imported rows by their own dates, choose “Booking date”." : ""}`;
       return html`
         <${Freshness} data=${data} />
-        ${rows.length > 0 ? html`<${Statement} rows=${rows} zone=${tz} />` : html`<p class="empty">${from || to || kind ? nothing : "This user has no transactions."}</p>`}
+        ${rows.length > 0 ? html`<${Statement} rows=${rows} zone=${tz} />` : html`<p class="empty">${from || to || kind ? nothing : "This user has no plain records."}</p>`}
         <nav class="pages" aria-label="Pages">
           <${PageLink} to=${after && addressOf("user", user, filters)}>Newest<//>
           <${PageLink} to=${next && addressOf("user", user, { ...filters, after: next })}>Older<//>

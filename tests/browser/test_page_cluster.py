@@ -8,6 +8,12 @@ from playwright.sync_api import expect
 from bitnexus import Ledger
 
 pytestmark = pytest.mark.cluster
+PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "is_mobile": True}
+
+
+def new_block(cluster):
+    with Ledger(cluster.url("node2")) as ledger:
+        return ledger.block(ledger.record_transaction(user_id="live", kind="k", payload=1).index)
 
 
 def test_blocks_appear_and_hold_still_under_the_pointer(page, cluster):
@@ -15,15 +21,60 @@ def test_blocks_appear_and_hold_still_under_the_pointer(page, cluster):
     expect(page.get_by_role("heading", level=1)).to_have_text("All 3 nodes in sync")
     with Ledger(cluster.urls) as ledger:
         first = ledger.record_transaction(user_id="live", kind="order", payload=1).index
-        newest = page.locator(".blocks tbody tr").first
-        expect(newest).to_contain_text(f"{first:,}")
+        newest = page.locator(".blocks tbody td").first
+        expect(newest).to_have_text(f"{first:,}")
         newest.hover()
         second = ledger.record_transaction(user_id="live", kind="order", payload=2).index
         news = page.get_by_role("button", name=re.compile(r"\d+ new block"))
         expect(news).to_be_visible()
-        expect(newest).to_contain_text(f"{first:,}")
+        expect(newest).to_have_text(f"{first:,}")
         news.click()
-        expect(newest).to_contain_text(f"{second:,}")
+        expect(newest).to_have_text(f"{second:,}")
+    page.mouse.move(0, 0)
+    expect(page.locator(".blocks")).to_contain_text(new_block(cluster).hash[:8])
+
+
+@pytest.mark.parametrize("context_options", [PHONE])
+def test_the_chain_updates_on_a_phone_except_under_a_finger(page, cluster):
+    page.goto(cluster.url("node2") + "/#chain")
+    blocks, news = page.locator(".blocks"), page.get_by_role("button", name="new block")
+    expect(blocks.locator("code").first).to_be_visible()
+    expect(blocks).to_contain_text(new_block(cluster).hash[:8])
+    assert blocks.bounding_box()["width"] < PHONE["viewport"]["width"]
+    blocks.locator("th").first.scroll_into_view_if_needed()
+    box, screen = blocks.bounding_box(), page.context.new_cdp_session(page)
+    finger = {"x": box["x"] + 3, "y": box["y"] + 3}
+    screen.send("Input.dispatchTouchEvent", {"type": "touchStart", "touchPoints": [finger]})
+    waiting = new_block(cluster).hash[:8]
+    expect(news).to_be_visible()
+    expect(blocks).not_to_contain_text(waiting)
+    assert box == blocks.bounding_box()
+    screen.send("Input.dispatchTouchEvent", {"type": "touchEnd", "touchPoints": []})
+    expect(blocks).to_contain_text(waiting)
+
+
+def test_an_election_appears_in_health_and_in_the_chain(page, cluster):
+    before = new_block(cluster)
+    with Ledger(cluster.urls) as ledger:
+        leader = next(m.name for m in ledger.cluster().members if m.public_key == before.sealer)
+    follower = cluster.url("node1" if leader != "node1" else "node2")
+    with Ledger(follower) as ledger:
+        page.goto(follower + "/#health")
+        verdict = page.locator(".verdict")
+        expect(verdict).to_contain_text("which began on")
+        with cluster.nemesis.kill(leader):
+            expect(verdict).to_contain_text(re.compile(rf"term (?!{before.term},)\d+, which began"))
+            pattern = r'in term (\d+).*datetime="(.*?)".*#block/(\d+)'
+            term, began, index = re.search(pattern, verdict.inner_html()).groups()
+            first, previous = ledger.block(int(index)), ledger.block(int(index) - 1)
+            assert (first.term, first.timestamp) == (int(term), began)
+            assert previous.term < first.term
+            marker = page.get_by_role("row", name=f"Term {first.term} began with node")
+            expect(marker.locator("+ tr code").first).to_have_text(previous.hash[:8])
+            page.locator(".blocks").get_by_role("link", name=f"{first.index:,}", exact=True).click()
+            expect(page.get_by_text(first.hash)).to_be_visible()
+            link = page.locator("dd", has_text=previous.hash).get_by_role("link")
+            expect(link).to_have_attribute("href", f"#block/{previous.index}")
 
 
 def test_the_first_transactions_do_not_move_the_blocks(page, cluster):
@@ -33,7 +84,12 @@ def test_the_first_transactions_do_not_move_the_blocks(page, cluster):
     told = answer.value.json()
     page.route("**/api/v1/cluster*", lambda route: route.fulfill(json=told))
     places = []
-    for rates, text in (([], "none in the last"), ([0, 0], "none in the last"), ([7], "peak 7")):
+    for rates, text in (
+        ([], "not measured yet"),
+        ([0] * 59, "none since this node started"),
+        ([0] * 60, "none in the last ten minutes"),
+        ([7], "peak 7"),
+    ):
         told["transactions_per_second"] = rates
         page.reload()
         expect(page.locator(".rates")).to_contain_text(text)

@@ -182,3 +182,16 @@ def test_header_is_small_on_a_phone_but_shows_a_warning(page, books):
     expect(page.get_by_text("Signed in as admin")).to_be_visible()
     page.route("**/api/v1/**", lambda route: route.abort())
     expect(page.get_by_role("banner").get_by_text("is unreachable")).to_be_visible()
+
+
+def test_a_user_without_records_links_to_the_account_of_that_name(page, books):
+    _, ada, _ = books.run(books.open())
+    link = page.get_by_role("link", name="the transfers of the account")
+    with page.expect_response("**/accounts?prefix=*"):
+        visit(page, books, "user/ada-", token="ada")
+    expect(page.get_by_text("This user has no plain records")).to_be_visible()
+    expect(link).to_have_count(0)
+    for view in ("user", "statement"):
+        visit(page, books, f"{view}/{ada}", token="ada")
+        link.click()
+        expect(page.locator(".entries").first).to_contain_text("100.00")
