@@ -9,6 +9,7 @@ import re
 import sys
 from collections.abc import Iterator, Mapping
 from copy import copy
+from difflib import get_close_matches
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -33,6 +34,7 @@ _LINE_BREAK: Final = re.compile(r"(?<!\n)\n(?!\n)")
 _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 _REMOTE: Final = re.compile(r"[^/:]+:[/~]|[^/:]+@[^/:]+:(?![0-9])")
 """An scp target: `host:/path` or `user@host:path`. A name with a time of day does not match."""
+_UNKNOWN_COMMAND: Final = re.compile(r"No such command (['\"])(?P<name>.*?)\1\.")
 _DASH_MEANS: Final = {
     ("submit", "file"): Path("-"),
     ("operations", "file"): Path("-"),
@@ -172,7 +174,8 @@ class OneLineGroup(TyperGroup):
             sys.exit(error.exit_code)
         except typer.TyperException as error:
             if message := error.format_message():  # empty if help was shown instead
-                print_error(message.replace(": Value error, ", ": ", 1))  # pydantic's prefix
+                message = message.replace(": Value error, ", ": ", 1)  # pydantic's prefix
+                print_error(_with_next_step(message, getattr(error, "ctx", None)))
             sys.exit(error.exit_code)
         except UnicodeEncodeError as error:
             # Only a command-line argument can contain undecodable bytes.
@@ -190,6 +193,23 @@ class OneLineGroup(TyperGroup):
             print_error("aborted")
             sys.exit(ExitCode.INTERRUPTED)
         sys.exit(code if isinstance(code, int) else ExitCode.OK)
+
+
+def _with_next_step(message: str, ctx: Any) -> str:  # noqa: ANN401 - typer's class is private
+    """Add the valid choices, or where to find them, to typer's error about an unknown word."""
+    if ctx is None or not message.startswith(("No such ", "Got unexpected extra ")):
+        return message
+    help_command = f"`{ctx.command_path} --help`"
+    unknown = _UNKNOWN_COMMAND.match(message)
+    if unknown is None:
+        return f"{message}. See {help_command}"
+    names = ctx.command.list_commands(ctx)
+    if ctx.parent is not None:
+        return f"{unknown[0]} The commands are {', '.join(names)}. See {help_command}"
+    # typer's own cutoff suggests `status` for `start`.
+    similar = get_close_matches(unknown["name"].lower(), names, cutoff=0.8)
+    question = f" Did you mean {' or '.join(map(repr, similar))}?" if similar else ""
+    return f"{unknown[0]}{question} {help_command} lists all commands"
 
 
 class TableGroup(OneLineGroup):

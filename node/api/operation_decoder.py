@@ -234,7 +234,7 @@ def _envelope(body: bytes, decoder: msgspec.json.Decoder[Any], depth: int) -> An
     try:
         return decoder.decode(body)
     except DECODE_ERRORS as error:
-        raise explain(body[:MAX_TEXT_BYTES], error, "$", depth) from None
+        raise explain(body[:MAX_TEXT_BYTES], error, "$", depth, decoder.type) from None
 
 
 def _items(array: msgspec.Struct) -> list[Any]:
@@ -247,7 +247,7 @@ def _read_member(text: bytes, kind: str | None, path: str) -> Requested:
         try:
             bodies = _MEMBER_DECODER.decode(text)
         except DECODE_ERRORS as error:
-            raise explain(text, error, path, 2) from None
+            raise explain(text, error, path, 2, dict) from None
         kind = next(iter(bodies), "")
         if kind not in MEMBER_SHAPES or count_quotes(text) != 2 + count_quotes(bytes(bodies[kind])):
             detail = f"must have exactly one of the fields {', '.join(MEMBER_SHAPES)}"
@@ -297,7 +297,7 @@ def _decode(text: bytes, shape: type[_Body], path: str) -> _Body:
         new = msgspec.json.decode(text, type=shape)
         has_duplicate = has_duplicate_key(text, new)
     except DECODE_ERRORS as error:
-        raise _with_advice(explain(text, error, path, 1)) from None
+        raise _with_advice(explain(text, error, path, 1, shape)) from None
     fault = "has a duplicate key" if has_duplicate else None
     if getattr(new, "metadata", None) is not None and not are_exact(text):
         fault = "has a number that would lose precision: send it as a quoted string"

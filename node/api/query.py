@@ -134,7 +134,9 @@ def parse_query(raw: bytes, parameters: tuple[Parameter, ...]) -> Query:
     keyed = tuple(f"{one.name}." for one in parameters if isinstance(one, KeyedParam))
     for name in given:
         if name not in known and not name.startswith(keyed):
-            raise _fault(name, "is not a parameter of this endpoint")
+            names = [f"{one}.KEY" if f"{one}." in keyed else one for one in sorted(known)]
+            choices = ", ".join(names) or "no parameters"
+            raise _fault(name, f"is not a parameter of this endpoint, which accepts {choices}")
     return Query({parameter.name: _read(parameter, given) for parameter in parameters})
 
 

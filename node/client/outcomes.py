@@ -58,7 +58,7 @@ _NOT_ALLOWED: Final = frozenset(
     {TYPE_PREFIX + ProblemKind.UNAUTHENTICATED, TYPE_PREFIX + ProblemKind.FORBIDDEN}
 )
 _NOT_FOUND: Final = 404
-_WRONG_PATH: Final = re.compile("no endpoint at /.*/api/v1/")
+_WRONG_PATH: Final = re.compile(r"no endpoint at /\S*/api/v1/")
 """A node's 404 if its URL has a wrong path. The requested account or transfer may exist."""
 _CONFLICT: Final = 409
 _CHAIN_FORMAT: Final = TYPE_PREFIX + ProblemKind.CHAIN_FORMAT

@@ -37,6 +37,10 @@ _UNRESERVED: Final = re.compile(
 _MAX_SHOWN: Final = 200
 _SERVER: Final = "*"
 """The OPTIONS target that refers to the whole server."""
+_WORD: Final = re.compile("[a-z]{2,}")
+_COMMON_WORDS: Final = frozenset({"api", "ledger", "by", "id", "json", "html"})
+_MAX_SUGGESTIONS: Final = 3
+_LISTING: Final = "GET /openapi.json lists all routes"
 
 
 class RouteMatch(msgspec.Struct, frozen=True):
@@ -80,11 +84,13 @@ class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         self._places: dict[tuple[str, str], _PathRoutes] = {}
         """The routes, keyed by the text before and after the path parameter."""
+        self._words: list[tuple[Route, set[str]]] = []
         for route in routes:
             before, _, rest = route.path.partition("{")
             parameter, _, after = rest.partition("}")
             assert "{" not in after, "a path may have only one parameter"
             self._places.setdefault((before, after), _PathRoutes(parameter)).add(route)
+            self._words.append((route, _words_of(before + after)))
 
     def find(self, line: RequestLine) -> RouteMatch:
         """Match a request line, and parse its path parameter and query."""
@@ -93,42 +99,77 @@ class Router:
             path = _UNRESERVED.sub(lambda match: chr(int(match[1], 16)), path)
         fixed = self._places.get((path, ""))
         if fixed is not None and not fixed.parameter and line.method in fixed.routes:
-            return _call_at(fixed, line, {})
+            return self._call_at(fixed, line, {})
         prefix, slash, last = path.rpartition("/")
         place = self._places.get((prefix + slash, ""))
         # `GET /transfers/batch` reads the transfer with the text id "batch".
         if fixed and not fixed.parameter and (place is None or line.method not in place.routes):
-            return _call_at(fixed, line, {})
+            return self._call_at(fixed, line, {})
         if place is not None and place.parameter:
-            return _call_at(place, line, {place.parameter: last})
+            return self._call_at(place, line, {place.parameter: last})
         prefix, slash, part = prefix.rpartition("/")
         place = self._places.get((prefix + slash, f"/{last}"))
         if place is not None:
-            return _call_at(place, line, {place.parameter: part})
+            return self._call_at(place, line, {place.parameter: part})
         if path == _SERVER and line.method == "OPTIONS":
             return RouteMatch(
                 line, rejection=_options((b"allow", b"GET, HEAD, POST, PATCH, DELETE, OPTIONS"))
             )
-        problem = make_problem(ProblemKind.NOT_FOUND, f"no endpoint at {path[:_MAX_SHOWN]}")
-        return RouteMatch(line, rejection=problem_reply(problem))
+        # Clients distinguish a wrong URL from a missing account by the start of this detail.
+        detail = f"no endpoint at {path[:_MAX_SHOWN]}. {self._advice(line)}"
+        return RouteMatch(
+            line, rejection=problem_reply(make_problem(ProblemKind.NOT_FOUND, detail))
+        )
+
+    def _call_at(self, place: _PathRoutes, line: RequestLine, parts: dict[str, str]) -> RouteMatch:
+        found = place.routes.get(line.method)
+        if found is None:
+            if line.method == "OPTIONS":
+                return RouteMatch(line, rejection=_options(place.allow))
+            detail = (
+                f"{line.method} is not allowed for this path, which accepts "
+                f"{', '.join(place.routes)}. {self._advice(line)}"
+            )
+            problem = make_problem(ProblemKind.METHOD_NOT_ALLOWED, detail)
+            return RouteMatch(line, rejection=problem_reply(problem, (place.allow,)))
+        route, read_query = found
+        try:
+            for name, part in parts.items():
+                if "%" in part:
+                    parts[name] = _decode(name, part)
+            return RouteMatch(line, route, parts, read_query(line.query))
+        except ProblemError as error:
+            return RouteMatch(line, route, fault=error_reply(error))
+
+    def _advice(self, line: RequestLine) -> str:
+        """Name the routes with a request's method that lie next to its path or share most words.
+
+        The client is not authenticated yet, so an edit distance would cost too much.
+        """
+        path = line.path[:_MAX_SHOWN].decode("latin-1")
+        words, parent = _words_of(path), path.rsplit("/", 2)[0] + "/"
+        endings = [
+            f"{{{place.parameter}}}{after}"
+            for (before, after), place in self._places.items()
+            if before == parent and after and line.method in place.routes
+        ]
+        if endings:
+            return (
+                f"The {line.method} routes below {parent} include {', '.join(endings)}. {_LISTING}"
+            )
+        by_rank: dict[tuple[int, int], list[str]] = {}
+        for route, own in self._words:
+            if route.method == line.method and (shared := own & words):
+                rank = len(shared), -len(own)
+                by_rank.setdefault(rank, []).append(f"{route.method} {route.path}")
+        if not by_rank:
+            return _LISTING
+        return f"Did you mean {' or '.join(by_rank[max(by_rank)][:_MAX_SUGGESTIONS])}? {_LISTING}"
 
 
-def _call_at(place: _PathRoutes, line: RequestLine, parts: dict[str, str]) -> RouteMatch:
-    found = place.routes.get(line.method)
-    if found is None:
-        if line.method == "OPTIONS":
-            return RouteMatch(line, rejection=_options(place.allow))
-        detail = f"{line.method} is not allowed for this path; see the Allow header"
-        problem = make_problem(ProblemKind.METHOD_NOT_ALLOWED, detail)
-        return RouteMatch(line, rejection=problem_reply(problem, (place.allow,)))
-    route, read_query = found
-    try:
-        for name, part in parts.items():
-            if "%" in part:
-                parts[name] = _decode(name, part)
-        return RouteMatch(line, route, parts, read_query(line.query))
-    except ProblemError as error:
-        return RouteMatch(line, route, fault=error_reply(error))
+def _words_of(path: str) -> set[str]:
+    """Return the distinctive words of a path, without the endings of `batches` and `readyz`."""
+    return {word.rstrip("esz") for word in _WORD.findall(path.lower())} - _COMMON_WORDS
 
 
 def _decode(name: str, part: str) -> str:

@@ -19,6 +19,7 @@ from bitnexus.node.protocol.input.references import id_of_reference
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+KEY_ADVICE: Final = "To identify a plain record by your own text, use `key` instead"
 _COUNTER_BITS: Final = 12
 _COUNTER_MASK: Final = 0xFFF
 _SEED_MASK: Final = 0x7FF
@@ -124,13 +125,21 @@ def id_bytes(transaction_id: IdLike) -> bytes:
         raise InvalidTransactionError("id", str(error)) from None
 
 
+def new_record_id(given: IdLike) -> bytes:
+    """Like `id_bytes`, but the error points to `key`, because only transfers have text ids."""
+    try:
+        return to_uuid(given).bytes
+    except ValueError as error:
+        raise InvalidTransactionError("id", f"{error}. {KEY_ADVICE}") from None
+
+
 def choose_id(given: IdLike | None, *, user_id: str, key: str | None) -> uuid.UUID:
     """Return the id derived from `key` if it is set, otherwise `given` or a new UUIDv7.
 
     Raises InvalidTransactionError if `key` or `given` is invalid, or if they do not match.
     """
     if key is None:
-        return uuid7() if given is None else uuid.UUID(bytes=id_bytes(given))
+        return uuid7() if given is None else uuid.UUID(bytes=new_record_id(given))
     texts: dict[str, object] = {"user_id": user_id, "key": key}
     for field, text in texts.items():
         if not isinstance(text, str) or not text:

@@ -90,10 +90,25 @@ def test_no_command_at_all_shows_the_help(path):
     assert "Usage:" in result.stdout
 
 
-def test_an_unknown_command_is_one_line():
-    result = run("statos")
+@pytest.mark.parametrize(
+    ("guess", "advice"),
+    [
+        ("statos", "No such command 'statos'. Did you mean 'status'? `"),
+        ("Blocks", "Did you mean 'block'?"),
+        ("start", "No such command 'start'. `"),
+        ("it's", "--help` lists all commands"),
+        ("account create", "The commands are open, show, list,"),
+        ("token create", "The commands are issue, revoke,"),
+        ("node start", "The commands are init, genesis, run,"),
+        ("status now", " status --help`"),
+        ("-h", "No such option: -h. See `"),
+    ],
+)
+def test_an_unknown_word_gets_a_next_step_in_one_line(guess, advice):
+    result = run(*guess.split())
     assert result.code == ExitCode.USAGE
-    assert result.error == "No such command 'statos'. Did you mean 'status'?"
+    assert advice in result.error
+    assert "--help`" in result.error
 
 
 def test_a_wrong_choice_is_answered_with_the_right_ones():
