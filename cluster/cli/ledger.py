@@ -32,7 +32,8 @@ from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode
-from bitnexus.node.protocol.input.identifiers import id_to_uuid, warn_if_ambiguous
+from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid, warn_if_ambiguous
+from bitnexus.node.protocol.input.uuid7 import KEY_ADVICE, new_transaction_ids
 
 if TYPE_CHECKING:
     from bitnexus.node.client.http_calls import Consistency
@@ -173,7 +174,7 @@ def transactions(
     table = TextTable(("time", "block", "kind", "id", "payload"), right="block")
     items: list[HistoryItem] = []  # --json prints a single document
 
-    async def work(ledger: LedgerClient) -> tuple[int, str | None, int]:
+    async def work(ledger: LedgerClient) -> None:
         shown, following = 0, after
         while True:
             page = await ledger.history_page(
@@ -193,17 +194,17 @@ def transactions(
             shown += len(page.transactions)
             following = page.next
             if following is None or shown == wanted:
-                await point_to_statement(ledger, user, consistency)
-                return shown, following, page.read_index
+                break
+        if nodes.as_json:
+            write_json(msgspec.structs.replace(page, transactions=items))
+        elif not shown:
+            such = "matching " if after else selected.such
+            print_line(f"{user} has no {such}plain records")
+        elif following is not None:
+            print_line(f"to see more, pass --limit, --all or --after {following}")
+        await point_to_statement(ledger, user, consistency)
 
-    shown, following, read_index = nodes.call(work)
-    if nodes.as_json:
-        write_json({"transactions": items, "next": following, "read_index": read_index})
-    elif not shown:
-        such = "matching " if after else selected.such
-        print_line(f"{user} has no {such}transactions")
-    elif following is not None:
-        print_line(f"to see more, pass --limit, --all or --after {following}")
+    nodes.call(work)
 
 
 async def has_account(ledger: LedgerClient, name: str, consistency: Consistency) -> bool:
@@ -278,6 +279,10 @@ def receipt(
         write_json(lookup)
     elif lookup.receipt is UNSET:
         print_line(f"{transaction_id} is {lookup.status}")
+        if lookup.status == "unknown" and IdSource.of(transaction_id, None).text:
+            print_note(
+                "To find a plain record by its key, run: bitnexus transaction --user USER --key KEY"
+            )
     else:
         receipt = lookup.receipt
         print_fields(
@@ -376,7 +381,8 @@ def _parse_uuid(text: str, what: str) -> UUID:
     try:
         return UUID(text)
     except ValueError as error:
-        raise CommandError(f"{what}: {text!r} is not a UUID", ExitCode.USAGE) from error
+        advice = KEY_ADVICE.replace("`key`", "--key") if what == "--id" else "Use a receipt's id"
+        raise CommandError(f"{what}: {text!r} is not a UUID. {advice}", ExitCode.USAGE) from error
 
 
 def _parse_index(text: str) -> int | str:
@@ -404,7 +410,6 @@ def _read_closely(raw: bytes, option: str) -> object:
     import asyncio
 
     from bitnexus.node.api.transaction_decoder import read_submission
-    from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
     from bitnexus.node.protocol.problem_kinds import ProblemError
 
     try:

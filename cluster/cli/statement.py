@@ -415,7 +415,7 @@ def totals(
         write_json(found)
         return
     if not (found.totals or found.without_amount):
-        print_line(f"{user} has no {selected.such}transactions")
+        print_line(f"{user} has no {selected.such}plain records")
         nodes.call(lambda ledger: point_to_statement(ledger, user, "linearizable"))
         return
     if found.totals:

@@ -1,6 +1,6 @@
 """The support cases that end the demo's year. Each shows a payment rule (docs/payments.md).
 
-Every operation has a text id, so recording the cases again changes nothing.
+Every operation has a text id or a key, so recording the cases again changes nothing.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ async def record_cases(ledger: LedgerClient, last_day: dt.date) -> None:
     await _voucher_order(ledger, date)
     await _catering_order(ledger, date)
     await _declines(ledger, date)
+    await _plain_records(ledger)
     previous_month = last_day.replace(day=1) - dt.timedelta(days=1)
     through = previous_month.replace(day=1) - dt.timedelta(days=1)
     await ledger.lock_period(through.isoformat(), id="first-lock")
@@ -83,6 +84,22 @@ async def _catering_order(ledger: LedgerClient, date: str) -> None:
         group.transfer(_BAKERY, _FEES, "16.80", "EUR", date=date, memo=memo, reference=reference)
     await ledger.reverse(delivery, amount="35", date=date, memo="Late delivery", id=f"{order}:late")
     await ledger.void(order, amount="80", date=date, memo="No dessert", id=f"{order}:less")
+
+
+async def _plain_records(ledger: LedgerClient) -> None:
+    """Record the events of the two orders that move no money.
+
+    The users are not accounts, because `bitnexus statement NAME` prefers a user's records.
+    """
+    for user, kind, reference, memo in (
+        ("courier", "order_shipped", "ORD-1001", "Eight bags of beans"),
+        ("courier", "order_delivered", "ORD-1001", "Signed for at the kitchen door"),
+        ("helpdesk", "complaint", "ORD-1001", "Two bags arrived damaged"),
+        ("helpdesk", "order_changed", "ORD-1002", "20 more guests"),
+        ("courier", "order_delivered", "ORD-1002", "First day, 40 minutes late"),
+    ):
+        payload, key = {"reference": reference, "memo": memo}, f"{reference}:{kind}"
+        await ledger.record_transaction(user_id=user, kind=kind, payload=payload, key=key)
 
 
 async def _declines(ledger: LedgerClient, date: str) -> None:

@@ -13,8 +13,10 @@ import re
 import time
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from urllib.parse import quote
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from bitnexus.consensus.accounts.results import decode_decision
@@ -52,7 +54,7 @@ from bitnexus.node.api.witnessed import WITNESS_PARAMETERS, choose_head
 from bitnexus.node.books.account_views import raise_decline, signers_of
 from bitnexus.node.books.read_budget import RETURNED_BYTES, ReadBudget, charge
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
-from bitnexus.node.protocol.input.references import id_of_reference
+from bitnexus.node.protocol.input.references import id_of_reference, is_uuid8
 from bitnexus.node.protocol.input.user_names import spelling_fault
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import HistoryRow, Selection
@@ -194,10 +196,25 @@ async def read_history(api: ApiContext, request: ApiRequest) -> Reply:
     async with slot(api.pages, request, timeout_ms):
         wanted = await _selection(api, request, history)
         items, last = await _history_page(api, request, wanted, limit)
-        if not items:
-            await refuse_other_spelling(api.node, wanted.user_id)
+        notice = UNSET if items else await _explain_empty(api.node, request, read_index)
         cursor = None if last is None else encode_cursor(last, wanted.user_id)
-        return json_reply(_OK, HistoryPage(transactions=items, next=cursor, read_index=read_index))
+        page = HistoryPage(transactions=items, next=cursor, read_index=read_index, notice=notice)
+        return json_reply(_OK, page)
+
+
+async def _explain_empty(node: Node, request: ApiRequest, read_index: int) -> str | UnsetType:
+    """Return a notice if an account has the user's name. Raises ProblemError for a malformed name.
+
+    A token's scope covers users and accounts alike, so the client may read that account.
+    """
+    name = request.path["user_id"]
+    await refuse_other_spelling(node, name)
+    if request.query.text("after") or await node.books.decisions.state(name, read_index) is None:
+        return UNSET
+    return (
+        "This route covers only plain records. For the transfers of the account with this name, "
+        f"use GET /api/v1/ledger/accounts/{quote(name, safe=':')}/entries"
+    )
 
 
 async def _selection(api: ApiContext, request: ApiRequest, history: HistoryQuery) -> Selection:
@@ -273,7 +290,19 @@ async def _transaction_reply(
         elif decision.reason is not None:
             what = "a declined request"
         detail = f"{text} is {what}, not a plain record. Read it with /api/v1/ledger/{route}"
+    elif "id" in request.path:
+        detail = _with_key_advice(detail, identifier)
     raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail, transaction_id=text))
+
+
+def _with_key_advice(detail: str, unknown_id: bytes) -> str:
+    """Add advice to an error if the id was derived from text, which may be a record's key."""
+    if not is_uuid8(unknown_id):
+        return detail
+    return (
+        f"{detail}. To find a plain record by its key, use `bitnexus transaction --user USER"
+        " --key KEY` or /api/v1/ledger/transactions-by-key/USER?key=KEY"
+    )
 
 
 async def fetch_receipt_reply(node: Node, transaction_id: bytes, client: ApiClient) -> Reply:
@@ -553,18 +582,19 @@ async def read_totals(api: ApiContext, request: ApiRequest) -> Reply:
         end = Place(read_index + 1, 0)
         wanted = replace(wanted, until=min(wanted.until or end, end))
         totals, following = await _add_up(api, request, wanted, limit or MAX_ADDED)
+        has_records = totals or totals.without_amount
+        notice = UNSET if has_records else await _explain_empty(api.node, request, read_index)
     if following is not None and limit is None:
         advice = "Narrow `from` and `to`, or set `limit` and follow `next`."
         detail = f"{_describe_exceeded_limit(totals)} {advice}"
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.limit", detail)
-    if not (totals or totals.without_amount):
-        await refuse_other_spelling(api.node, user_id)
     page = TotalsPage(
         user_id=user_id,
         totals=totals.listed(),
         without_amount=totals.without_amount,
         next=None if following is None else encode_cursor(following, user_id),
         read_index=read_index,
+        notice=notice,
     )
     return json_reply(_OK, page)
 
@@ -657,7 +687,9 @@ async def find_provable(
     if status.receipt is None:
         reject_scoped(request.client, "no committed transaction in its scope has this id")
         detail = f"the transaction is not committed: its status is {status.state}"
-        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
+        raise ProblemError(
+            make_problem(ProblemKind.NOT_FOUND, _with_key_advice(detail, identifier))
+        )
     receipt, index, is_decision = status.receipt, status.receipt.index, bool(status.decision)
     del status  # thousands of waiting requests must not hold a decision each
     # The transaction may have been applied after the latest size was read above.

@@ -186,12 +186,22 @@ class HistoryItem(RecordedTransaction, Timestamped, frozen=True, kw_only=True):
     timestamp: Time
 
 
+_AccountNotice = Annotated[
+    str,
+    Meta(
+        description="Set if no record was found and an account has the user's name. It names the"
+        " route that lists the account's transfers"
+    ),
+]
+
+
 class HistoryPage(Shape, frozen=True, kw_only=True):
     """A page of a user's transactions. Pass `next` as `after` until `next` is null."""
 
     transactions: list[HistoryItem]
     next: str | None
     read_index: Index
+    notice: _AccountNotice | UnsetType = UNSET
 
 
 class Total(Shape, frozen=True, kw_only=True):
@@ -217,6 +227,7 @@ class TotalsPage(Shape, frozen=True, kw_only=True):
     without_amount: Annotated[int, Meta(ge=0)]
     next: str | None
     read_index: Index
+    notice: _AccountNotice | UnsetType = UNSET
 
 
 class User(Shape, frozen=True, kw_only=True):

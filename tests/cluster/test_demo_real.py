@@ -47,6 +47,8 @@ def transfers_of_one_run(data_dir, *, reconciles=False):
             page = httpx.get(url, params=query, timeout=DEADLINE_S, trust_env=False).json()
             transfers += page["transfers"]
             query["after"] = page["next"]
+        records = run("transactions", "courier", "--node", node, "--json").document
+        assert 3 == len(records["transactions"])
         up.process.terminate()
         assert 0 == up.process.wait(DEADLINE_S)
     return transfers

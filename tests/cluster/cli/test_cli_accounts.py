@@ -135,9 +135,16 @@ def test_names_and_amounts_may_start_with_a_dash(command):
     ]
 
 
+@pytest.mark.parametrize("name", ["receipt", "transaction", "proof"])
+def test_a_key_in_place_of_an_id_points_to_the_option(command, name):
+    result = command(f"{name} session-5", ExitCode.NOT_FOUND)
+    assert "bitnexus transaction --user USER --key KEY" in result.stderr
+
+
 def test_an_account_does_not_change_the_statement_of_a_user(served, command, tmp_path):
     _, ada, _ = served.open()
     assert f"statement --account {ada}" in command(f"transactions {ada}").stderr
+    assert f"accounts/{ada}/entries" in command(f"transactions {ada} --json").document["notice"]
     assert f"statement --account {ada}" in command(f"totals {ada}").stderr
     assert "no account is named 'adda'" in command("statement adda").stderr
     written = command(f"statement {ada} --kind transfer --output {tmp_path}/ada.txt")

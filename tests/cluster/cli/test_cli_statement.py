@@ -159,9 +159,9 @@ def test_totals_are_shown(url):
 
 @pytest.mark.parametrize("command", ["totals", "transactions"])
 def test_empty_history_and_empty_selection_have_different_messages(url, command):
-    assert "bob has no transactions\n" == run(command, "bob", "--node", url).stdout
+    assert "bob has no plain records\n" == run(command, "bob", "--node", url).stdout
     result = run(command, "ada", "--node", url, "--to", "2023-11-13")
-    assert (0, "ada has no matching transactions\n") == (result.code, result.stdout)
+    assert (0, "ada has no matching plain records\n") == (result.code, result.stdout)
 
 
 @pytest.mark.parametrize(
