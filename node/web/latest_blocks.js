@@ -3,7 +3,7 @@
 import { html } from "./html.js";
 import { fetchJson } from "./api.js";
 import { nameOf } from "./cluster.js";
-import { BlockLink, ErrorNote, Timestamp, useLiveQuery } from "./components.js";
+import { BlockLink, QueryResult, Timestamp, useLiveQuery } from "./components.js";
 import { LiveList } from "./live_list.js";
 import { count, number, size } from "./format.js";
 
@@ -14,10 +14,10 @@ export const fetchBlocks = (query) => fetchJson("api/v1/ledger/blocks", { query 
 /** The newest `limit` blocks. `show` formats their times, and the other properties are those of `LiveList`. */
 export function LatestBlocks({ cluster, limit, show, ...list }) {
   const load = async () => (await fetchBlocks({ limit })).blocks.toReversed();
-  const { data, problem, retry } = useLiveQuery(`latest ${limit} blocks`, cluster?.applied_index, load);
+  const found = useLiveQuery(`latest ${limit} blocks`, cluster?.applied_index, load);
   const news = ([latest], [shown]) => latest.index > shown.index && count(latest.index - shown.index, "new block");
-  return html`<${LiveList} title="Latest blocks" latest=${data} news=${news} ...${list}>${(blocks) => (problem && blocks.length === 0
-    ? html`<${ErrorNote} problem=${problem} retry=${retry} />`
+  return html`<${LiveList} title="Latest blocks" latest=${found.data} news=${news} ...${list}>${(blocks) => (blocks.length === 0
+    ? html`<${QueryResult} of=${found} />`
     : html`<${BlockTable} blocks=${blocks} cluster=${cluster} show=${show} />`)}<//>`;
 }
 
