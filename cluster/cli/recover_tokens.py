@@ -13,6 +13,7 @@ from bitnexus.cluster.cli.output import print_line, warn
 from bitnexus.cluster.offline.stored_tokens import read_tokens
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import block_tokens, revocations
+from bitnexus.node.keys.chain_tokens import entry_of
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.system.files.text import TextFileError, read_text
@@ -58,15 +59,18 @@ def plan_tokens(
             raise
         warn(f"the chain's tokens cannot be listed: {error}")
         return RecoveredTokens(None, ())
-    live, known = dict(tokens.live), set(tokens.entries)
+    live, known = dict(tokens.live), len(tokens.history)
     for record in discarded:
         tokens.apply(record)
-    blocked = {
-        digest: BlockedToken(entry.name, digest.hex(), entry.revoked.by)
-        for digest, entry in tokens.entries.items()
-        if entry.revoked is not None
-        and (digest in live or (digest not in known and entry.issued is None))
-    }
+    history, records = tokens.history, {record.place: record for record in discarded}
+    later = map(history.at, range(known, len(history)))
+    blocked = {}
+    for places in (*map(history.find, live), *(one for one in later if one.issued is None)):
+        assert places is not None
+        entry, digest = entry_of(places, records), places.digest
+        if entry.revoked is not None:
+            name = live[digest].name if digest in live else entry.name
+            blocked[digest] = BlockedToken(name, digest.hex(), entry.revoked.by)
     now_s = time.time()
     kept = [one for key, one in live.items() if key not in blocked and not one.is_expired(now_s)]
     kept.sort(key=lambda client: client.users is not None)

@@ -43,7 +43,7 @@ def read_tokens(chain: ChainStore, tail: Tail, index_secret: bytes) -> ChainToke
             for record in records_in(block):
                 tokens.apply(record)
     for record in tail.tokens:
-        if record.block_index >= first:
+        if record.place.index >= first:
             tokens.apply(record)
     return tokens
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from datetime import UTC
-from itertools import chain, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -45,7 +46,7 @@ from bitnexus.node.protocol.token_types import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from bitnexus.node.api.context import ApiContext, ApiRequest
     from bitnexus.node.api.query import Parameter
@@ -79,17 +80,17 @@ async def issue_token(api: ApiContext, request: ApiRequest) -> Reply:
     """Issue a token. A repeated request gets the same token."""
     tokens, grant = _tokens_of(api), _read_grant(request.body)
     await _catch_up(api, request)
-    digest, entries = bytes.fromhex(grant.digest), tokens.state.chain.entries
+    digest = bytes.fromhex(grant.digest)
 
-    def is_issued() -> bool:
-        entry = entries.get(digest)
+    async def is_issued() -> bool:
+        entry = await api.node.token_registry.entry(digest)
         return entry is not None and entry.grant == grant and entry.revoked is None
 
-    if not is_issued():
+    if not await is_issued():
         _check_new(tokens, grant)
         change = Issue(token=grant, by=request.client.name, by_digest=request.digest.hex())
         objection = await _record(api, request, change)
-        if objection is not None and not is_issued():  # a concurrent repetition can win
+        if objection is not None and not await is_issued():  # a concurrent repetition can win
             raise _refusal(objection)
     return await _changed(api, request, [digest], _CREATED)
 
@@ -98,7 +99,7 @@ async def revoke_token(api: ApiContext, request: ApiRequest) -> Reply:
     """Revoke the tokens with a name, or one digest. A repeated request gets the revoked token."""
     tokens = _tokens_of(api)
     await _catch_up(api, request)
-    name, digests = _find(tokens, request.path["name"])
+    name, digests = await _find(api, request.path["name"])
     if pending := [one.hex() for one in digests if not tokens.state.chain.is_revoked(one)]:
         change = Revoke(
             name=name,
@@ -118,14 +119,8 @@ async def list_tokens(api: ApiContext, request: ApiRequest) -> Reply:
     if cursor is None:
         raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", "is not the `next` of a page")
     read_index = await barrier(api.node, request)
-    entries, skipped = tokens.state.chain.entries, int(cursor[2])
-    in_file = enumerate(sorted(tokens.file.listed)) if cursor[1] == "file" else ()
-    in_chain = islice(enumerate(entries), skipped if cursor[1] == "chain" else 0, None)
-    places: Iterator[tuple[str, int, bytes]] = chain(
-        (("file", at, one) for at, one in in_file if at >= skipped and one not in entries),
-        (("chain", at, one) for at, one in in_chain),
-    )
     includes_ended = query.choice("all") == "true"
+    places = _candidates(tokens, cursor[1], int(cursor[2]), includes_ended=includes_ended)
     page: list[ApiToken] = []
     following, patterns = None, 0
     for scanned, (source, at, digest) in enumerate(places):
@@ -133,9 +128,29 @@ async def list_tokens(api: ApiContext, request: ApiRequest) -> Reply:
             following = f"{source}-{at}"
             break
         if includes_ended or _status(tokens, digest) in {"valid", "blocked"}:
-            page.append(token := _shape(tokens, digest))
+            page.append(token := await _shape(api, digest))
             patterns += len(token.users or ())
     return json_reply(_OK, TokenPage(tokens=page, next=following, read_index=read_index))
+
+
+def _candidates(
+    tokens: ValidTokens, source: str, first: int, *, includes_ended: bool
+) -> Iterator[tuple[str, int, bytes]]:
+    """Yield the cursor and the digest of each token that a listing may include, in order."""
+    chain, in_file = tokens.state.chain, sorted(tokens.file.listed)
+    if source == "file":
+        for at in range(first, len(in_file)):
+            if chain.history.find(in_file[at]) is None:
+                yield "file", at, in_file[at]
+        first = 0
+    numbers: Iterable[int] = range(first, len(chain.history))
+    if not includes_ended:
+        # The access file keeps a token valid that has expired in the chain.
+        in_both = filter(None, map(chain.history.find, in_file))
+        kept = sorted({*map(attrgetter("number"), (*chain.live_entries.values(), *in_both))})
+        numbers = kept[bisect_left(kept, first) :]
+    for number in numbers:
+        yield "chain", number, chain.history.at(number).digest
 
 
 def _tokens_of(api: ApiContext) -> ValidTokens:
@@ -173,19 +188,20 @@ def _check_new(tokens: ValidTokens, grant: NewToken) -> None:
         raise _refusal(name_in_use(grant.name))
 
 
-def _find(tokens: ValidTokens, text: str) -> tuple[str | None, list[bytes]]:
+async def _find(api: ApiContext, text: str) -> tuple[str | None, list[bytes]]:
     """Return the name and the digests of the tokens that a name or a digest identifies."""
+    tokens = _tokens_of(api)
     folded, listed = tokens.state.chain, tokens.file.listed
     if (found := _DIGEST.fullmatch(text)) is not None:
         digest = bytes.fromhex(found[1])
-        known = folded.entries.get(digest) or listed.get(digest)
+        known = await api.node.token_registry.entry(digest) or listed.get(digest)
         return None if known is None else known.name, [digest]
     digests = [key for key, one in listed.items() if one.name == text]
     digests = [key for key in digests if not folded.is_revoked(key)]
     if (live := folded.live_digest(text)) is not None and live not in digests:
         digests.append(live)
-    if not digests and text in folded.newest:
-        digests.append(folded.newest[text].digest)
+    if not digests and (newest := folded.history.newest(text)) is not None:
+        digests.append(newest.digest)
     if not digests:
         digests = [key for key, one in listed.items() if one.name == text]
     if not digests:
@@ -216,12 +232,9 @@ async def _changed(
     api: ApiContext, request: ApiRequest, digests: list[bytes], status: int
 ) -> Reply:
     """Wait briefly for the other members, and respond with the changed tokens."""
-    tokens = _tokens_of(api)
-    entries = [tokens.state.chain.entries[digest] for digest in digests]
-    changes = [one for entry in entries for one in (entry.issued, entry.revoked) if one]
-    index = max(change.block_index for change in changes)
+    shapes = [await _shape(api, digest) for digest in digests]
+    index = max(one.index for shape in shapes for one in (shape.issued, shape.revoked) if one)
     behind = await api.node.token_registry.members_behind(index, timeout_s=request.begin_submit())
-    shapes = [_shape(tokens, digest) for digest in digests]
     return json_reply(status, TokensChanged(tokens=shapes, behind=behind))
 
 
@@ -235,16 +248,19 @@ def _status(tokens: ValidTokens, digest: bytes) -> TokenStatus:
     return "blocked" if is_blocked else "valid"
 
 
-def _shape(tokens: ValidTokens, digest: bytes) -> ApiToken:
-    client = tokens.file.listed.get(digest)
-    entry = tokens.state.chain.entries.get(digest) or Entry(digest, None)
+async def _shape(api: ApiContext, digest: bytes) -> ApiToken:
+    tokens = _tokens_of(api)
+    client, status = tokens.file.listed.get(digest), _status(tokens, digest)
+    entry = Entry(0, None)
+    if tokens.state.chain.history.find(digest) is not None:
+        entry = await api.node.token_registry.entry(digest) or entry
     if client is None and entry.grant is not None:
         client = granted_client(entry.grant)
     expires = None if client is None else client.expires
     return ApiToken(
         name=entry.name if client is None else client.name,
         digest=digest.hex(),
-        status=_status(tokens, digest),
+        status=status,
         may=[right for right in Right if client is not None and right in client.may],
         users=None if client is None or client.users is None else client.users.patterns,
         strict_ids=client is not None

@@ -75,7 +75,7 @@ class ValidTokens(Mapping[bytes, ApiClient]):
             return True
         if (state.is_current and not state.is_behind) or state.chain.is_revoked(digest):
             return False
-        is_known = digest in self.file.listed or digest in state.chain.entries
+        is_known = digest in self.file.listed or state.chain.history.find(digest) is not None
         return not is_known or digest in state.doubted or digest in self
 
     def with_blocked(self, file_digest: bytes) -> bytes:
@@ -87,7 +87,7 @@ class ValidTokens(Mapping[bytes, ApiClient]):
 
     def next_expiry_s(self) -> int:
         """Return the Unix time at which the next token expires that needs a rotation, or 0."""
-        entries, ends = self.state.chain.entries, []
+        entries, ends = self.state.chain.live_entries, []
         for digest, client in self.items():
             if client.expires is None:
                 continue

@@ -17,6 +17,7 @@ from bitnexus.node.keys.chain_tokens import (
     ChainTokens,
     TokenRecord,
     encode_change,
+    entry_of,
     named_revocations,
     records_in,
 )
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.books.queries import QueryService
-    from bitnexus.node.keys.chain_tokens import Issue, Objection, Revoke
+    from bitnexus.node.keys.chain_tokens import Entry, Issue, Objection, Revoke
     from bitnexus.node.member.replica import Replica
     from bitnexus.node.protocol.outcomes import Outcome
     from bitnexus.node.runtime.calls import SubmissionTracker
@@ -141,6 +142,17 @@ class TokenRegistry:
             raise RefusedError(outcome)
         return self._state.chain.ignored.get(identifier)
 
+    async def entry(self, digest: bytes) -> Entry | None:
+        """Return a token's details, or None if the chain lacks the token.
+
+        The records of an ended token are read from the chain. Raises DamagedBlockError.
+        """
+        chain = self._state.chain
+        if digest in chain.live or (places := chain.history.find(digest)) is None:
+            return chain.live_entries.get(digest)
+        records = await self._read([one for one in (places.issued, places.revoked) if one])
+        return entry_of(places, {record.place: record for record in records})
+
     async def members_behind(self, index: int, *, timeout_s: float) -> list[str]:
         """Wait briefly until all members have applied a block. Return the names of the others."""
         deadline_s = time.monotonic() + min(timeout_s, MEMBERS_WAIT_S)
@@ -169,20 +181,27 @@ class TokenRegistry:
             if not (places := [place for place in listed if place < self._end]):
                 break
             try:
-                rows = await queries.rows_at(
+                records = await self._read(
                     [place for place in places if format_at(place.index) >= TOKENS_FORMAT]
                 )
             except DamagedBlockError as error:
                 state.damage = f"this node cannot read its tokens until the repair: {error}"
                 return
-            for place, row in rows.items():
-                if row is None:
-                    raise queries.index_mismatch(f"the index lists {place}, which does not exist")
-                if token_records([row.transaction]):
-                    state.chain.apply(TokenRecord(row.transaction, place.index, row.timestamp_us))
+            for record in records:
+                state.chain.apply(record)
             self._after = places[-1]
         state.damage = None
         self._apply_later()
+
+    async def _read(self, places: list[Place]) -> list[TokenRecord]:
+        """Return the token records among the transactions at these places."""
+        records = []
+        for place, row in (await self._queries.rows_at(places)).items():
+            if row is None:
+                raise self._queries.index_mismatch(f"the index lists {place}, which does not exist")
+            if token_records([row.transaction]):
+                records.append(TokenRecord(row.transaction, place, row.timestamp_us))
+        return records
 
     def _on_block(self, block: Block) -> None:
         format_at = self._replica.raft.log.roster.format_at

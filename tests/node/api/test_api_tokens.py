@@ -11,8 +11,10 @@ from bitnexus import AccessError, ChangeRefusedError, NotFoundError, RejectedErr
 from bitnexus.node.api import tokens as handlers
 from bitnexus.node.client.http import RequestError
 from bitnexus.node.keys.access import block_tokens
-from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Change, Entry, TokenRecord
-from bitnexus.node.protocol.token_types import digest_of
+from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, TokenRecord
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.protocol.token_types import NewToken, digest_of
+from bitnexus.storage.index.recent import Place
 from tests.node.api.work_meter import READ_LIMITS, WorkMeter
 from tests.node.api_fixture import api_stage
 from tests.node.token_stage import token_cluster
@@ -244,9 +246,9 @@ async def test_concurrent_listings_of_a_long_history_are_bounded(tmp_path, monke
     async with token_cluster(tmp_path, 1) as cluster:
         chain = cluster.servers[0].service.api.tokens.state.chain
         for digest in (number.to_bytes(32) for number in range(1, 150_001)):
-            chain.entries[digest] = Entry(digest, "former", revoked=Change("admin", 1, 1))
+            chain.history.add(digest, "former", Place(1, 0))
         for raw in records(live=MAX_LIVE_TOKENS):
-            chain.apply(TokenRecord(raw, 1, 1))
+            chain.apply(TokenRecord(raw, Place(1, 0), 1))
         cursors = ["file-0", "chain-150000"] * 10
         with meter.measure() as cost:
             pages = await asyncio.gather(
@@ -259,6 +261,28 @@ async def test_concurrent_listings_of_a_long_history_are_bounded(tmp_path, monke
         assert cost.step_units < READ_LIMITS["step_units"]
         assert cost.memory_bytes < READ_LIMITS["memory_bytes"]
         assert len(cluster.secrets) + MAX_LIVE_TOKENS == len(await cluster.tokens())
+
+
+async def test_ended_tokens_are_listed_from_the_chain_before_and_after_a_restart(tmp_path):
+    async with token_cluster(tmp_path, 1) as cluster:
+        registry, past = cluster.nodes[0].token_registry, datetime(2020, 1, 1, tzinfo=UTC)
+        grants = [
+            NewToken(name=f"c-{at}", digest=f"{at:064}", may=(Right.PAY,), expires=past)
+            for at in range(150)
+        ]
+        changes = (Issue(token=one, by="login", by_digest="f" * 64) for one in grants)
+        await asyncio.gather(*(registry.record(one, timeout_s=60) for one in changes))
+        revoked = (await cluster.revoke("c-7")).tokens
+        listed = await cluster.tokens(include_ended=True)
+        assert [(one.name, one.digest, ["pay"], "login") for one in grants] == [
+            (one.name, one.digest, one.may, one.issued.by) for one in listed[3:]
+        ]
+        assert revoked == [one for one in listed[3:] if one.status != "expired"]
+        await cluster.stop(0)
+        await cluster.start(0)
+        assert revoked == (await cluster.revoke("c-7")).tokens
+        assert listed == await cluster.tokens(include_ended=True)
+        assert listed[:3] == await cluster.tokens()
 
 
 async def test_node_without_an_access_file_refuses_the_routes():

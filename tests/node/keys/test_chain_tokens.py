@@ -2,21 +2,27 @@
 
 import hashlib
 import random
+import tracemalloc
 from datetime import UTC, datetime
 
 import pytest
+from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import encode_transaction
-from bitnexus.node.keys import chain_tokens
+from bitnexus.node.keys import chain_tokens, token_history
 from bitnexus.node.keys.chain_tokens import (
     ChainTokens,
+    Change,
+    Entry,
     Issue,
     Revoke,
     TokenRecord,
     encode_change,
+    entry_of,
 )
 from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import NewToken
+from bitnexus.storage.index.recent import Place
 
 ID = bytes(16)
 
@@ -42,7 +48,7 @@ def apply(tokens, change, at_s=0):
         raw = encode_change(ID, change)
     else:
         raw = encode_transaction(transaction_id=ID, user_id="cluster", kind="token", payload=change)
-    tokens.apply(TokenRecord(raw, 1, at_s * 1_000_000))
+    tokens.apply(TokenRecord(raw, Place(1, 0), at_s * 1_000_000))
     objection = tokens.ignored.pop(ID, None)
     return objection and objection.reason
 
@@ -87,6 +93,49 @@ def test_expiry_frees_the_name_and_the_slot_but_not_the_secret(monkeypatch):
     assert None is apply(tokens, revoke("in a file"), at_s=9)
     assert "digest-in-use" == apply(tokens, issue("c", "a"), at_s=10)
     assert (None, ["a", "b"]) == (apply(tokens, issue("a", "new"), at_s=10), names(tokens))
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_ended_token_takes_at_most_200_bytes(monkeypatch, is_revoked):
+    monkeypatch.setattr(token_history, "_BUCKETS", 16)  # their fixed cost would dominate
+    tokens, count = ChainTokens(), 2_000
+    apply(tokens, issue("warms-the-caches"))
+    tracemalloc.start()
+    try:
+        for step in range(count):
+            name = f"{step:063}"
+            apply(tokens, issue(name, expires_s=10**9 if is_revoked else step + 1), at_s=step)
+            if is_revoked:
+                apply(tokens, revoke(name), at_s=step)
+        assert count + 1 == len(tokens.history)
+        held_bytes = tracemalloc.get_traced_memory()[0]
+        del tokens
+        assert 32 < (held_bytes - tracemalloc.get_traced_memory()[0]) / count <= 200
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_history_restores_the_details_of_every_token(monkeypatch, seed):
+    monkeypatch.setattr(token_history, "_BUCKETS", 3)
+    choose, tokens = random.Random(seed).choice, ChainTokens()
+    records, entries, newest = {}, {}, {}
+    for step in range(3, 300):
+        name, secret, place = choose("abcde"), str(choose(range(step))), Place(*divmod(step, 3))
+        new = issue(name, secret, expires_s=step + choose([1, 5, 50]))
+        change = choose([new, replace(revoke(secret), name=choose([name, None]))])
+        records[place] = TokenRecord(encode_change(ID, change), place, step * 1_000_000)
+        tokens.apply(records[place])
+        key, made = bytes.fromhex(digest(secret)), Change("root", place.index, step * 1_000_000)
+        if change is not new:
+            entry = entries.setdefault(key, Entry(len(entries), change.name))
+            if entry.revoked is None:
+                entry.revoked, newest[entry.name] = made, key
+        elif tokens.ignored.pop(ID, None) is None:
+            assert key not in entries
+            entries[key], newest[name] = Entry(len(entries), name, new.token, made), key
+        assert all(newest[one] == tokens.history.newest(one).digest for one in filter(None, newest))
+    assert entries == {key: entry_of(tokens.history.find(key), records) for key in entries}
 
 
 def test_bytes_of_the_records_are_stable():
