@@ -40,6 +40,7 @@ from bitnexus.node.client.retrying import check_token
 from bitnexus.node.config import NODE_FILE, ConfigError, load_config, split_address
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.keys.access import STRICT_IDS, format_time
+from bitnexus.node.keys.chain_tokens import TOKENS_FORMAT
 from bitnexus.node.keys.file_modes import open_files
 from bitnexus.node.keys.identity import IdentityError, is_unused
 from bitnexus.node.peers.disk_ids import saved_refusal
@@ -133,16 +134,18 @@ def examine(data_dir: Path, *, timeout_s: float) -> list[CheckResult]:
             CheckResult("configuration", Severity.TROUBLE, f"{error}{_directory_hint(data_dir)}"),
             _compiled_part(),
         ]
+    reported = _node(config, bootstrap, timeout_s=timeout_s)
+    has_listed_tokens = any(one.check == "tokens" for one in reported)
     return [
         CheckResult("configuration", Severity.WELL, f"{config.name} in {config.data_dir}"),
         *_modes(config),
         *_certificate(config),
-        *_tokens(clients.values()),
+        *_file_tokens(() if has_listed_tokens else clients.values()),
         *_disk(config),
         *_memory(config, bootstrap),
         _open_files(),
         _compiled_part(),
-        *_node(config, bootstrap, timeout_s=timeout_s),
+        *reported,
     ]
 
 
@@ -247,14 +250,16 @@ def _compiled_part() -> CheckResult:
     return CheckResult("compiled", Severity.ADVICE, text)
 
 
-def _tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
+def _file_tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
+    """Check the access file's tokens, without knowledge of the chain's format and revocations."""
     now_s = time.time()
     for client in clients:
         if client.expires is not None and client.is_expired(now_s + EXPIRY_WARNING_S):
             verb = "expired" if client.is_expired(now_s) else "expires"
             text = (
                 f"the token of {client.name} {verb} at {format_time(client.expires)}: replace it "
-                "with `bitnexus token new` and `bitnexus token remove`"
+                "with `bitnexus token issue` and `token revoke`, or with `token new` and "
+                "`token remove` before chain format 4"
             )
             yield CheckResult("tokens", Severity.ADVICE, text)
         if Right.TRANSFER in client.rights_for_users:
@@ -280,10 +285,10 @@ def _tokens(clients: Iterable[ApiClient]) -> Iterator[CheckResult]:
             yield CheckResult("tokens", Severity.ADVICE, text)
 
 
-def _chain_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> Iterator[CheckResult]:
-    """Summarize the chain's tokens that need attention, if the caller may list them."""
-    issued: list[ApiToken] = []
-    after: str | None = "chain-0"
+def _valid_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> Iterator[CheckResult]:
+    """Check the valid tokens of the chain and of the access file, if the caller may list them."""
+    valid: list[ApiToken] = []
+    after: str | None = "file-0"
     with suppress(NoResponseError):
         while after is not None and config.access_file is not None:
             path = f"{TOKENS_PATH}?consistency=local&after={after}"
@@ -291,22 +296,28 @@ def _chain_tokens(config: NodeConfig, token: str | None, timeout_s: float) -> It
             if status != HTTPStatus.OK:
                 break
             page = msgspec.json.decode(body, type=TokenPage)
-            issued += [one for one in page.tokens if one.status == "valid"]
+            valid += [one for one in page.tokens if one.status == "valid"]
             after = page.next
     soon = time_text(int((time.time() + EXPIRY_WARNING_S) * 1_000_000))
-    paying = [one for one in issued if one.users and {Right.PAY, Right.TRANSFER} & {*one.may}]
+    paying = [one for one in valid if one.users and {Right.PAY, Right.TRANSFER} & {*one.may}]
     groups = {
-        "expire within 14 days": [one for one in issued if one.expires and one.expires <= soon],
+        "expire within 14 days": [one for one in valid if one.expires and one.expires <= soon],
         "are scoped but have `transfer` instead of `pay`": [
             one for one in paying if Right.TRANSFER in one.may
         ],
         "are scoped but have no booking days": [one for one in paying if one.booking_days is None],
+        "are scoped but lack strict ids": [
+            one for one in valid if one.users and not one.strict_ids
+        ],
     }
+    if after is None and not any(groups.values()):
+        yield CheckResult("tokens", Severity.WELL, "no valid token needs a replacement")
     for problem, found in groups.items():
         if found:
             names = ", ".join(str(one.name) for one in found[:_SHOWN_TOKENS])
             more = f" and {len(found) - _SHOWN_TOKENS:,} more" * (len(found) > _SHOWN_TOKENS)
-            text = f"these tokens {problem}: {names}{more}. Issue replacements, and revoke them"
+            advice = "Replace them with `bitnexus token issue` and `bitnexus token revoke`"
+            text = f"these tokens {problem}: {names}{more}. {advice}"
             yield CheckResult("tokens", Severity.ADVICE, text)
 
 
@@ -337,13 +348,14 @@ def _node(config: NodeConfig, bootstrap: Bootstrap, *, timeout_s: float) -> list
         other = "a program that is not a ledger node"
     else:
         if cluster.node == config.name:
+            has_tokens = cluster.chain_format >= TOKENS_FORMAT
             return [
                 *_answer(cluster),
                 _versions(cluster),
                 *_chain(cluster),
                 *_settings(cluster),
                 *_address(config, cluster),
-                *_chain_tokens(config, token, timeout_s),
+                *(_valid_tokens(config, token, timeout_s) if has_tokens else ()),
             ]
         other = f"the node {cluster.node}"
     text = f"HTTP port {config.http_port} is used by {other}: set another http_port in {NODE_FILE}"

@@ -1,5 +1,6 @@
 """`bitnexus doctor` finds a node's problems and suggests remedies."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 
 import msgspec
@@ -27,6 +28,7 @@ from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import cluster_folders, free_ports
+from tests.node.token_stage import token_cluster
 
 
 @pytest.fixture
@@ -352,3 +354,25 @@ def test_only_administrators_receive_the_settings(tmp_path, folder, monkeypatch,
         configure(folder, http_port=int(url.rpartition(":")[2]))
         assert (right == "read") == ("settings" in findings(folder, ExitCode.OK))
         assert "acme" not in run("member", "list", "--node", url, "--json").stdout
+
+
+@pytest.mark.asyncio
+async def test_advice_in_format_4_ends_the_warning_about_a_token_of_the_file(tmp_path, monkeypatch):
+    async with token_cluster(tmp_path, 1) as cluster:
+        config, server = cluster.configs[0], cluster.servers[0]
+        add_client(config.access_file, "payer", frozenset({Right.PAY}), ["ada*"])
+        server._renew()
+        await cluster.issue("loose", users="bob*", strict_ids=False)
+        configure(config.data_dir, http_port=server.port, access_file="access.toml")
+        monkeypatch.setenv("BITNEXUS_TOKEN", cluster.secrets["admin"])
+
+        async def advice():
+            found = await asyncio.to_thread(doctor.examine, config.data_dir, timeout_s=60)
+            return [one.text for one in found if one.check == "tokens"]
+
+        dates, ids = await advice()
+        assert "no booking days: payer. Replace them with `bitnexus token issue`" in dates
+        assert "lack strict ids: loose." in ids
+        await cluster.revoke("payer")
+        await cluster.revoke("loose")
+        assert ["no valid token needs a replacement"] == await advice()
