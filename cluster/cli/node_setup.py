@@ -24,7 +24,7 @@ from bitnexus.cluster.cli.node_options import (
     node_urls,
     with_options,
 )
-from bitnexus.cluster.cli.output import print_result
+from bitnexus.cluster.cli.output import print_result, warn
 from bitnexus.cluster.cli.repository import FromBackupOption, UntilOption
 from bitnexus.cluster.cli.restore import make_restored_node, open_source
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -66,6 +66,11 @@ def init_command(
         return
     source = open_source(from_backup, until)
     make_restored_node(new, source, join_url=url, cluster_id=cluster_id, as_json=as_json)
+    if until is not None and join is None:
+        warn(
+            "a recovery of this directory would accept the tokens that were revoked after --until. "
+            "To keep them blocked, pass --until to `cluster restore` or `node recover` instead"
+        )
 
 
 def genesis_command(

@@ -61,6 +61,11 @@ def test_an_invalid_until_creates_nothing(location, tmp_path, until, code):
     assert not (tmp_path / "new").exists()
 
 
+def test_only_until_warns_about_later_revocations(location, tmp_path):
+    assert "revoked" in try_restore(location, tmp_path / "earlier", "--until", 10).stderr
+    assert "revoked" not in try_restore(location, tmp_path / "whole").stderr
+
+
 def test_until_a_time_in_a_lost_segment_fails(location, member_chain, tmp_path):
     (location / segment_name(11)).unlink()
     until = time_text(member_chain.blocks[11].timestamp_us)
