@@ -20,6 +20,7 @@ import msgspec
 from bitnexus.node import VERSION
 from bitnexus.node.client.direct import is_outside, move_to_loop
 from bitnexus.node.client.lazy_imports import asyncio, ssl, urllib_parse
+from bitnexus.node.protocol.input.texts import plain_text
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -280,7 +281,7 @@ class HttpClient:
 
     def __init__(self, *, token: str | None, tls: TrustStore | None, keep_s: float) -> None:
         """Create the pool. `token` is a bearer token, and `keep_s` is the idle timeout."""
-        self._rights = {} if token is None else {"authorization": f"Bearer {token}"}
+        self._rights = {} if token is None else {"authorization": f"Bearer {plain_text(token)}"}
         self._tls = tls
         self._keep_s = keep_s
         self._idle: dict[Origin, list[_Connection]] = {}
@@ -471,7 +472,7 @@ def _describe(error: Exception) -> str:
 
 
 def _target(path: str, parameters: Mapping[str, str]) -> str:
-    query = "&".join([f"{name}={_quote(str(value))}" for name, value in parameters.items()])
+    query = "&".join([f"{name}={_quote(plain_text(value))}" for name, value in parameters.items()])
     return f"{path}?{query}" if query else path
 
 

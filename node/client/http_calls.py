@@ -18,6 +18,7 @@ from bitnexus.node.client.threads import to_thread
 from bitnexus.node.client.tracing import traced
 from bitnexus.node.protocol.input.identifiers import describe_id, id_to_bytes, warn_if_ambiguous
 from bitnexus.node.protocol.input.signing import sign_all
+from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.protocol.shapes import Cluster
 
 if TYPE_CHECKING:
@@ -143,14 +144,14 @@ async def all_pages(
 
 def query_of(**values: object) -> dict[str, str]:
     """Return the query parameters for the values that are not None."""
-    return {name: str(value) for name, value in values.items() if value is not None}
+    return {name: plain_text(value) for name, value in values.items() if value is not None}
 
 
 def as_text(name: str, value: object) -> str:
     """Return the argument called `name`. Raises UsageError if it is not a string."""
     if not isinstance(value, str):
         raise UsageError(f"{name} must be a string, not {value!r}")
-    return value
+    return plain_text(value)
 
 
 def as_uuid(given: IdLike) -> UUID:
@@ -199,7 +200,7 @@ def moment_text(moment: Moment | None) -> str | None:
 def path_segment(text: str) -> str:
     """Percent-encode one path segment, including `.` and `..`, which servers would resolve."""
     try:
-        encoded = urllib_parse.quote(text, safe="")
+        encoded = plain_text(urllib_parse.quote(text, safe=""))  # `quote` returns "" unchanged
     except TypeError as error:
         raise UsageError(f"a name must be text, not {text!r:.80}") from error
     except UnicodeEncodeError as error:

@@ -36,6 +36,7 @@ from bitnexus.node.protocol.input.operation_lists import (
     finish,
 )
 from bitnexus.node.protocol.input.signing import attach_signatures, keyed_signers, sign_all
+from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.protocol.json_types import Hash, load_unique
 from bitnexus.node.protocol.shapes import NewTransaction
 
@@ -269,4 +270,5 @@ def _draft(kind: str, body: object) -> Draft:
 
 def _quoted(text: str) -> str:
     """Quote and escape text. Also spell out letters beyond ASCII, which can look like others."""
+    text = plain_text(text)
     return repr(text) if repr(text) == ascii(text) else f"{text!r} ({text!a})"

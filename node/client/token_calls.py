@@ -19,6 +19,7 @@ from bitnexus.node.client.http_calls import (
     query_of,
 )
 from bitnexus.node.client.retrying import RETRIED, OutOfTimeError, Request
+from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.protocol.token_types import (
     DIGEST_PREFIX,
     TOKENS_PATH,
@@ -78,7 +79,7 @@ class TokenCalls(HttpCalls):
             )
         except (TypeError, UnicodeError) as error:
             raise UsageError(f"the token cannot be sent: {error}") from error
-        advice = f"{name} may have been issued. If its name is in use now, revoke it"
+        advice = f"{plain_text(name)} may have been issued. If its name is in use now, revoke it"
         made = await self._change_token("POST", TOKENS_PATH, body, timeout_s, advice)
         return IssuedToken(secret=secret, token=made.tokens[0], behind=made.behind)
 
@@ -93,7 +94,7 @@ class TokenCalls(HttpCalls):
             ChangeRefusedError: it is this client's own token.
             UnavailableError, UnknownChangeFateError: the call timed out. Repeat it.
         """
-        if not as_text("name", name):
+        if not (name := as_text("name", name)):
             raise UsageError("name must not be empty")
         if _SECRET.fullmatch(name):
             name = DIGEST_PREFIX + digest_of(name.encode()).hex()

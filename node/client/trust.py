@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from bitnexus.node.client.lazy_imports import ssl
+from bitnexus.node.protocol.input.texts import plain_text
 
 TRUST_VARIABLE: Final = "SSL_CERT_FILE"
 """The environment variable that names a CA file to trust instead of the system's CAs."""
@@ -20,7 +21,7 @@ class TrustStore:
         from pathlib import Path
 
         name = ca_file or os.environ.get(TRUST_VARIABLE) or None
-        self._path = Path(name).absolute() if name else None
+        self._path = Path(plain_text(os.fspath(name))).absolute() if name else None
         self._reloaded: bytes | None = None
         try:
             self.context = ssl.create_default_context(cafile=name)

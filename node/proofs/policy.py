@@ -10,6 +10,7 @@ import msgspec
 
 from bitnexus.node.proofs.cosignatures import MAX_WITNESSES, VerifierKey, parse_vkey
 from bitnexus.node.protocol.input.identifiers import to_hash
+from bitnexus.node.protocol.input.texts import plain_text
 from bitnexus.node.system.files.text import decode_text
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ def _witnesses(vkeys: Iterable[str | VerifierKey]) -> tuple[VerifierKey, ...]:
     if isinstance(vkeys, str):
         raise ValueError("witnesses: expected a list of vkeys")  # noqa: TRY004 - like the other arguments
     keys = []
-    for text in map(str, vkeys):
+    for text in map(plain_text, vkeys):
         try:
             keys.append(parse_vkey(text))
         except ValueError as error:

@@ -8,6 +8,8 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
+from bitnexus.node.protocol.input.texts import plain_text
+
 TimeLike = str | dt.date | dt.datetime
 """A day, or a time with a time zone."""
 
@@ -34,7 +36,7 @@ class Moment(NamedTuple):
 def parse_zone(name: str) -> dt.tzinfo:
     """Return the IANA time zone with this name. Raises ValueError."""
     try:
-        return dt.UTC if name == "UTC" else ZoneInfo(name)
+        return dt.UTC if name == "UTC" else ZoneInfo(plain_text(name))
     except (KeyError, ValueError, OSError, TypeError):
         raise ValueError("must be an IANA time zone such as UTC or America/New_York") from None
 
@@ -46,7 +48,7 @@ def local_time(timestamp: str, zone: dt.tzinfo) -> dt.datetime:
 
 def parse_moment(value: TimeLike, *, needs_day: bool = False, zone: dt.tzinfo = dt.UTC) -> Moment:
     """Parse a day in `zone`, or a time. Raises ValueError."""
-    text = value.isoformat() if isinstance(value, dt.date) else str(value)
+    text = value.isoformat() if isinstance(value, dt.date) else plain_text(value)
     is_day = _DAY.fullmatch(text) is not None
     if needs_day and not is_day:
         raise ValueError("must be a day such as 2026-12-20, because it selects a booking date")
