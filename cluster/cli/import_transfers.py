@@ -236,7 +236,8 @@ class TransferImport(TableImport):
         existing = await self._check_accounts(ledger, rights)
         await self._keep_recorded_dates(ledger)
         posted = PostedEntries(has_unique_references=self._table.has_unique_references)
-        await posted.read(ledger, {row.account for row in self._rows()} & existing, self._days)
+        names = {row.account for row in self._rows()} & existing
+        await posted.read(ledger, names, self._days, is_statement=self._statement_of is not None)
         matches = await self._matcher.match(
             ledger,
             posted,
@@ -348,7 +349,13 @@ class TransferImport(TableImport):
 
     @cached_property
     def _recorder(self) -> TransferRecorder:
-        return TransferRecorder(self._matcher, self._accounts, self._mark, self._copy)
+        return TransferRecorder(
+            self._matcher,
+            self._accounts,
+            self._mark,
+            self._copy,
+            is_statement=self._statement_of is not None,
+        )
 
     @cached_property
     def _mark(self) -> str:

@@ -11,5 +11,6 @@ ids, `matching` compares them with the ledger, and `legacy` recognizes the impor
 recorded under another reading. `selection` filters the rows of one account and one currency.
 
 For transfers, `accounts` checks the rows against their accounts, `transfer_matching` finds the rows
-that are recorded, and `transfer_recording` records the others.
+that are recorded, and `transfer_recording` records the others. `writers` recognizes the entries
+from another account's statement.
 """

@@ -106,6 +106,10 @@ class Columns:
         self._find_currency()
         self.status_at = self._find_status()
         """The column of statuses. Only `import` gives it the role if its name is unknown."""
+        self.fallback_memos = (
+            self._named("memo") if options.moves_money and options.memo is None else []
+        )
+        """The columns that replace an empty memo. A plain record's content must never change."""
         if self._questions:
             raise QuestionError("\n".join(self._questions), **self._assumed)
 

@@ -82,9 +82,20 @@ ACCOUNT_NAMES: Final = _words(
     "Auftragskonto, IBAN Auftragskonto, own account, merchant account, connected account,"
     "account number, account no, account nr, account id, account, bank account, account name,"
     "IBAN/BBAN, rekening, rekeningnummer, Konto, Kontonummer, compte, numéro de compte, cuenta,"
-    "número de cuenta, conto, conta, číslo účtu, номер счета, 账号, 口座番号, IBAN"
+    "número de cuenta, conto, conta, číslo účtu, номер счета, 账号, 口座番号, IBAN,"
+    "account IBAN, bank account number, account num, acct, acct no, acct number, account nickname,"
+    "Kontoname, Kontobezeichnung, Bezeichnung Auftragskonto"
 )
 """The names of a column with the statement's own account. Later names can mean the counterparty."""
+SOURCE_NAMES: Final = _words(
+    "source account, source account number, source account name, from account, funding account,"
+    "Quellkonto"
+)
+"""The names of a column with either the statement's own account or the payer's account."""
+TARGET_NAMES: Final = _words(
+    "destination account, destination account number, destination account name, target account,"
+    "to account, Zielkonto"
+)
 DEBIT_WORDS: Final = frozenset(
     _words("-, d, dr, db, dbit, debit, debet, s, Soll, af, out, outflow, expense, withdrawal, 支出")
 )

@@ -9,7 +9,12 @@ from bitnexus.cluster.bookkeeping.imports.amounts import currency_code, split_am
 from bitnexus.cluster.bookkeeping.imports.columns import AMOUNT_ROLES
 from bitnexus.cluster.bookkeeping.imports.errors import QuestionError, TableError
 from bitnexus.cluster.bookkeeping.imports.header import typed_name
-from bitnexus.cluster.bookkeeping.imports.names import ACCOUNT_NAMES, fold
+from bitnexus.cluster.bookkeeping.imports.names import (
+    ACCOUNT_NAMES,
+    SOURCE_NAMES,
+    TARGET_NAMES,
+    fold,
+)
 from bitnexus.cluster.bookkeeping.imports.rows import CurrencyCell, HiddenRow
 
 if TYPE_CHECKING:
@@ -75,10 +80,24 @@ class RowFilter:
         places = {fold(name): at for at, name in enumerate(columns.names)}
         for at in (places[name] for name in ACCOUNT_NAMES if name in places):
             values = {typed_name(cells[at]) for _, cells in rows} - {""}
+            if len(values) == 1 or at in self._wanted:
+                return None
+            if values and at in columns.unassigned():
+                return at
             if values:
-                is_open = at in columns.unassigned() and at not in self._wanted
-                return at if is_open and len(values) > 1 else None
-        return None
+                break
+        return self._source_column(places, rows)
+
+    def _source_column(self, places: dict[str, int], rows: list[Row]) -> int | None:
+        """Return a column such as `Source Account` if no account is a party to every row."""
+        sources = [places[name] for name in SOURCE_NAMES if name in places]
+        if not sources or any(at in self._wanted for at in sources):
+            return None
+        sides = [sources[0], *(places[name] for name in TARGET_NAMES if name in places)]
+        parties = [{typed_name(cells[at]) for at in sides} - {""} for _, cells in rows]
+        # A column that is filled in only some rows names the payers.
+        is_mixed = all(parties) and not set.intersection(*parties)
+        return sources[0] if is_mixed and sources[0] in self._columns.unassigned() else None
 
     def _choice(self, noun: str, at: int | None, rows: Iterable[Row], advice: str) -> QuestionError:
         values = dict.fromkeys(filter(None, (self._value(at, cells) for _, cells in rows)))

@@ -190,6 +190,8 @@ class Table:
             found["date"] += f", {orders[0]}"
         for role in found.keys() & {"amount", "debit", "credit"} if self._money.mark else ():
             found[role] += f", decimal {self._money.mark}"
+        for at in columns.fallback_memos:
+            found["memo"] += f", or else {columns.names[at]!r}"
         fields = self.options.__struct_fields__
         return [(self.options.flag(role)[2:], found[role]) for role in fields if role in found]
 

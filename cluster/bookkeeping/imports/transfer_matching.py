@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from operator import eq
 from typing import TYPE_CHECKING, BinaryIO, Final
 from uuid import UUID
 
 from bitnexus.cluster.bookkeeping.imports.former import match_former_readings
 from bitnexus.cluster.bookkeeping.imports.kept_ids import add_kept_attempts
+from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, doubt_undated
 from bitnexus.cluster.bookkeeping.imports.transfers import (
     Attempt,
@@ -15,10 +17,12 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     Row,
     latest_attempts,
 )
+from bitnexus.cluster.bookkeeping.imports.writers import OtherImports
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
+    from decimal import Decimal
 
     from bitnexus.cluster.bookkeeping.imports.staging import Staging
     from bitnexus.cluster.bookkeeping.imports.tables import Table
@@ -88,7 +92,7 @@ class TransferMatcher:
             for match in matches.known.values():
                 if match.identifier is not None and self._statement_of is not None:
                     posted.take(self._statement_of, uuid_text(match.identifier))
-        self._match_similar(posted, matches, retries_declined=retries_declined)
+        await self._match_similar(ledger, posted, matches, retries_declined=retries_declined)
         doubt_undated(self._table, self._staging, matches)
         for line in self.declined.keys() - matches.similar.keys():
             matches.known.setdefault(line, DECLINED)
@@ -107,8 +111,13 @@ class TransferMatcher:
         """Return whether a new row is recorded under the value of its column `id`."""
         return self._keeps_ids and not copy and row.line not in self.spent_ids
 
-    def _match_similar(
-        self, posted: PostedEntries, matches: Matches, *, retries_declined: bool
+    async def _match_similar(
+        self,
+        ledger: LedgerClient,
+        posted: PostedEntries,
+        matches: Matches,
+        *,
+        retries_declined: bool,
     ) -> None:
         """Match by date and amount first, so that a reused id cannot take another row's entry."""
 
@@ -125,6 +134,10 @@ class TransferMatcher:
         for row in open_rows() if self._table.has_unique_references else ():
             if match := posted.take_referenced(row):
                 matches.similar[row.line] = match
+        if self._statement_of is not None and not posted.is_empty:
+            matches.similar |= await _match_in_transit(
+                ledger, self._statement_of, open_rows(), posted
+            )
 
     async def _attempts(
         self, ledger: LedgerClient, matches: Matches, missing: set[str]
@@ -143,6 +156,34 @@ class TransferMatcher:
 
     def _rows(self, copy: int = 0) -> Iterator[Row]:
         return (Row.of(one.entry) for one in self._staging.rows(copy))
+
+
+async def _match_in_transit(
+    ledger: LedgerClient, account: str, rows: Iterable[Row], posted: PostedEntries
+) -> dict[int, Match]:
+    """Match rows with the transfers that the counter-account's statement has on a nearby day."""
+    lines: defaultdict[tuple[str, str, Decimal], list[int]] = defaultdict(list)
+    for row in rows:
+        if row.date and any(
+            posted.in_transit(account, *(place := (row.other, row.date, row.amount)))
+        ):
+            lines[place].append(row.line)
+    imports, foreign = OtherImports(ledger, account), set()
+
+    async def check_writer(transfer_id: str) -> None:
+        if await imports.include(await ledger.get_transfer(transfer_id)):
+            foreign.add(transfer_id)
+
+    await for_each(
+        {one for place in lines for one in posted.in_transit(account, *place)}, check_writer
+    )
+    found: dict[int, Match] = {}
+    for place in sorted(lines):
+        ids = (one for one in posted.in_transit(account, *place) if one in foreign)
+        for line, transfer_id in zip(lines[place], ids, strict=False):
+            if match := posted.take(account, transfer_id):
+                found[line] = match
+    return found
 
 
 def _one_contains_other(first: str, second: str) -> bool:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.entries import batches
-from bitnexus.cluster.bookkeeping.imports.transfers import Attempt, Row
+from bitnexus.cluster.bookkeeping.imports.transfers import STATEMENT_KEY, Attempt, Row
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
@@ -27,13 +27,22 @@ class TransferRecorder:
     """Sends each row as its next attempt, with the `mark` by which `--undo` finds it."""
 
     def __init__(
-        self, matcher: TransferMatcher, accounts: ImportAccounts, mark: str, copy: int
+        self,
+        matcher: TransferMatcher,
+        accounts: ImportAccounts,
+        mark: str,
+        copy: int,
+        *,
+        is_statement: bool,
     ) -> None:
         self._matcher, self._accounts, self._mark, self._copy = matcher, accounts, mark, copy
+        self._is_statement = is_statement
 
     def request(self, entry: Entry) -> NewTransfer:
         """Return the transfer that records a row."""
         row, matcher = Row.of(entry), self._matcher
+        if self._is_statement:
+            row.metadata = {**(row.metadata or {}), STATEMENT_KEY: row.account}
         last = matcher.declined.get(row.line) or matcher.undone.get(row.line)
         new = row.transfer(
             self._accounts.currency_of(row), last.number + 1 if last else 0, self._mark

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from datetime import date
 from decimal import Decimal
+from functools import lru_cache
 from itertools import count, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
@@ -21,6 +22,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import Match
 from bitnexus.cluster.bookkeeping.imports.series import series_key
 from bitnexus.cluster.bookkeeping.imports.staging import normalized
 from bitnexus.cluster.bookkeeping.imports.tables import ROLE_KEYS
+from bitnexus.consensus.accounts.operations import MAX_MEMO_BYTES
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.account_requests import NewPosting, NewTransfer
@@ -28,7 +30,7 @@ from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Table
@@ -41,6 +43,10 @@ MOVED_MEMO: Final = f"{OPENING_MEMO} moved to "
 """The start of the memo of a transfer that cancels an opening balance. The new date follows."""
 MARK_KEY: Final = "bitnexus_import"
 """The metadata key that identifies the import of a transfer, or the undo of a reversal."""
+STATEMENT_KEY: Final = "bitnexus_statement"
+"""The metadata key for the account from whose statement a transfer was imported."""
+TRANSIT_DAYS: Final = 5
+"""Covers a payment that is sent on the day before a weekend with two bank holidays."""
 _REDATED_DAYS: Final = 7
 """How far a bank may move the date of an entry that keeps its id."""
 _COMPARED_TEXTS: Final = 100
@@ -62,6 +68,8 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     currency: str | None = None
     date: str | None = None
     memo: str | None = None
+    has_fallback_memo: bool = False
+    """Whether `memo` replaces an empty cell. Version 0.9 and earlier read no memo for the row."""
     reference: str | None = None
     metadata: dict[str, str] | None = None
     fee: Decimal = Decimal(0)
@@ -127,7 +135,8 @@ class Row(msgspec.Struct, kw_only=True, gc=False):
     def equals(self, transfer: Transfer) -> bool:
         """Return whether a recorded transfer has this row's accounts, amount and details."""
         amounts = {one.account: one.amount for one in transfer.postings}
-        details = (self.date or transfer.date, row_memo(self.memo), self.reference)
+        memo = transfer.memo if self.has_fallback_memo and not _folded(transfer.memo) else self.memo
+        details = (self.date or transfer.date, row_memo(memo), self.reference)
         is_equal = amounts == self.changes
         return is_equal and details == (transfer.date, row_memo(transfer.memo), transfer.reference)
 
@@ -144,6 +153,10 @@ def staged_record(table: Table, record: Record, fee_account: str | None = None) 
     omitted = {*ROLE_KEYS, *map(columns.name, (*_SHOWN_ROLES, "balance"))}
     metadata = {name: cell for name, cell in payload.items() if cell and name not in omitted}
     fields = {name: payload[name] for name in ROLE_KEYS if payload.get(name)}
+    texts = (record.cells[at].strip() for at in columns.fallback_memos)
+    if not fields.get("memo", "").strip() and (text := next(filter(None, texts), None)):
+        memo = text.encode()[:MAX_MEMO_BYTES].decode(errors="ignore")
+        fields |= {"memo": memo, "has_fallback_memo": True}
     if record.day is None:
         fields.pop("date", None)
     fields |= {"account": record.user, "other": record.kind}
@@ -213,11 +226,14 @@ class PostedEntries:
         self._referenced: defaultdict[tuple[object, ...], list[str]] = defaultdict(list)
         """By account, reference, and either the date or the amount."""
 
-    async def read(self, ledger: LedgerClient, accounts: Iterable[str], days: set[str]) -> None:
-        """Read the statements of the accounts from the first to the last of `days`."""
+    async def read(
+        self, ledger: LedgerClient, accounts: Iterable[str], days: set[str], *, is_statement: bool
+    ) -> None:
+        """Read the entries of the accounts during `days`, and for a statement also around them."""
         since, until = min(days, default=None), max(days, default=None)
-        if since and until and self._has_unique_references:
-            since, until = _shifted(since, -_REDATED_DAYS), _shifted(until, _REDATED_DAYS)
+        if since and until and (is_statement or self._has_unique_references):
+            margin = _REDATED_DAYS if self._has_unique_references else TRANSIT_DAYS
+            since, until = _shifted(since, -margin), _shifted(until, margin)
 
         async def scan(name: str) -> None:
             async for page in ledger.statement(name, since=since, until=until, page_size=PAGE_SIZE):
@@ -271,6 +287,14 @@ class PostedEntries:
                     return Match(UUID(transfer_id).bytes, entry.description, len(texts) > 1)
         return None
 
+    def in_transit(self, account: str, other: str, day: str, amount: Decimal) -> Iterator[str]:
+        """Yield the ids of the entries with these accounts and amount near a day, oldest first."""
+        for days in range(-TRANSIT_DAYS, TRANSIT_DAYS + 1):
+            for transfer_id in self._near.get((account, _shifted(day, days), amount), ()):
+                entry = self._entries.get((account, transfer_id))
+                if entry is not None and other in entry.others:
+                    yield transfer_id
+
     def amounts_on(self, day: str | None) -> list[Decimal]:
         """Return the amounts of the remaining entries of a day."""
         return [one.amount for one in self._entries.values() if one.date == day]
@@ -304,6 +328,7 @@ def row_memo(memo: str | None) -> str | None:
     return memo[0].lower() + memo[1:] if memo and memo.startswith(OPENING_MEMO) else memo
 
 
+@lru_cache(maxsize=4096)
 def _shifted(day: str, days: int) -> str:
     ordinal = date.fromisoformat(day).toordinal() + days
     return date.fromordinal(min(max(1, ordinal), date.max.toordinal())).isoformat()

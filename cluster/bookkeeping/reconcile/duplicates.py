@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.bookkeeping.imports.transfers import mark_of
+from bitnexus.cluster.bookkeeping.imports.writers import OtherImports
 from bitnexus.cluster.bookkeeping.reconcile.items import (
     DEFAULT_DAYS,
     Window,
@@ -62,12 +63,15 @@ async def find_duplicates(
             counter_accounts.add(row.other)
     references, books = References(lines, entries), books._replace(entries=entries)
     imported: set[str] = set()
+    other_imports = OtherImports(ledger, account)
 
     async def check_writer(entry: Item) -> None:
         # Within the period, an import with other counter-accounts counts as another writer.
         is_inside = window.first <= entry.day <= window.last
-        is_plausible = not is_inside or counter_accounts.intersection(entry.details)
-        if is_plausible and mark_of(await ledger.get_transfer(entry.transfer)):
+        if is_inside and counter_accounts.isdisjoint(entry.details):
+            return
+        transfer = await ledger.get_transfer(entry.transfer)
+        if mark_of(transfer) and not await other_imports.include(transfer):
             imported.add(entry.transfer)
 
     results = []

@@ -18,7 +18,7 @@ import msgspec
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.lookups import PAGE_SIZE
-from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO
+from bitnexus.cluster.bookkeeping.imports.transfers import OPENING_MEMO, TRANSIT_DAYS
 from bitnexus.node.protocol.amounts import EXACT
 
 if TYPE_CHECKING:
@@ -28,8 +28,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Entry, Statement
 
-DEFAULT_DAYS: Final = 5
-"""Covers a payment that is sent on the day before a weekend with two bank holidays."""
+DEFAULT_DAYS: Final = TRANSIT_DAYS
 _MEMO_CHARACTERS: Final = 50
 
 
@@ -245,7 +244,9 @@ def bank_line(row: Row, page: Statement) -> Item:
             f"{page.currency}"
         )
     amount = units(row.amount, page.decimals, f"row {row.line}:")
-    texts = row.reference or "", row.memo or "", tuple((row.metadata or {}).values())
+    # A fallback memo is among the details. As the memo, it would change the keys of saved reports.
+    memo = None if row.has_fallback_memo else row.memo
+    texts = row.reference or "", memo or "", tuple((row.metadata or {}).values())
     return Item(day_of(row.date or ""), amount, *texts, row.line, fee=row.fee)
 
 

@@ -63,7 +63,7 @@ def test_overlapping_bank_statements_reconcile(served, load, bank, step):
     assert [True, True, True, False, False][::step] == ["known" in one for one in results]
     rent = results[::step][3]["transfer"]
     del rent["metadata"]["bitnexus_import"]
-    assert ["2026-03-14", "Miete", {"IBAN": "DE3"}] == [
+    assert ["2026-03-14", "Miete", {"IBAN": "DE3", "bitnexus_statement": bank}] == [
         rent[n] for n in ("date", "memo", "metadata")
     ]
     assert ["1000.00", "2500.00", "-4.50", "-4.50", "-800.00", "0.09"] == amounts(served, bank)
