@@ -17,7 +17,7 @@ defmodule BitNexus.Call do
 
   @spec run(Request.t(), Config.t()) :: BitNexus.write_result()
   def run(request, config) do
-    {last, first} = Enum.split(config.urls, :persistent_term.get({__MODULE__, config.urls}, 0))
+    {last, first} = Enum.split(config.urls, preferred_index(config.urls))
     deadline = now() + config.timeout_ms
 
     attempt(%__MODULE__{
@@ -121,9 +121,16 @@ defmodule BitNexus.Call do
 
   defp error(type, message), do: %Error{type: type, message: message}
 
-  # Later calls start at the next node. Replacing a small integer causes no global garbage collection.
-  defp avoid(url, urls),
-    do: :persistent_term.put({__MODULE__, urls}, Enum.find_index(urls, &(&1 == url)) + 1)
+  # Later calls start at the next node, unless another call has already left this node.
+  # Replacing a small integer in :persistent_term causes no global garbage collection.
+  defp avoid(url, urls) do
+    index = preferred_index(urls)
+
+    if Enum.at(urls, index) == url,
+      do: :persistent_term.put({__MODULE__, urls}, rem(index + 1, length(urls)))
+  end
+
+  defp preferred_index(urls), do: :persistent_term.get({__MODULE__, urls}, 0)
 
   # The timeout doubles once all nodes have timed out, so that a slow request can complete.
   defp attempt_timeout_ms(call) do
