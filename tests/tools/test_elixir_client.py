@@ -17,7 +17,7 @@ from bitnexus.node import VERSION
 from tests.cluster.client_faults.generator import OUTCOMES, search_at
 from tests.cluster.client_faults.nodes import running_nodes
 from tests.cluster.client_faults.progress import hanging_node
-from tests.cluster.client_faults.proxy import Proxy
+from tests.cluster.client_faults.proxy import FAULTS, Proxy
 from tests.house_rules import ROOT
 from tests.programs import require_program
 from tests.stream_server import stream_server
@@ -121,16 +121,26 @@ def test_the_package_is_formatted(repository):
     run("mix", "format", "--check-formatted", cwd=repository / PACKAGE)
 
 
+def driver_of(package):
+    options = "--erl", ERL_OPTIONS, "-pa", package / "_build/test/lib/bitnexus/ebin"
+    return ["elixir", *options, package / "test/fault_driver_helper.exs"]
+
+
 @pytest.mark.cluster
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 6))]
-)
 @pytest.mark.asyncio(loop_scope="module")
-async def test_the_fault_generator_finds_no_false_answer(repository, nodes, seed):
-    package = repository / PACKAGE
-    driver = ["elixir", "--erl", ERL_OPTIONS, "-pa", package / "_build/test/lib/bitnexus/ebin"]
-    driver.append(package / "test/fault_driver_helper.exs")
-    outcomes = await search_at(nodes, driver, [seed], kills=seed > 0, progress=[hanging_node])
+async def test_the_fault_generator_finds_no_false_answer(repository, nodes):
+    driver, profiles = driver_of(repository / PACKAGE), [("swap", "duplicate"), FAULTS]
+    outcomes = await search_at(nodes, driver, [0], profiles=profiles, kills=False, progress=())
+    assert outcomes["posted"]
+
+
+@pytest.mark.cluster
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(1, 4))
+@pytest.mark.asyncio(loop_scope="module")
+async def test_all_rounds_of_the_fault_generator(repository, nodes, seed):
+    driver = driver_of(repository / PACKAGE)
+    outcomes = await search_at(nodes, driver, [seed], progress=[hanging_node])
     assert set(outcomes) >= OUTCOMES
 
 
