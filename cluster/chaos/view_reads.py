@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 _STALL_S: Final = 60.0
 """The effective time within which the next view must arrive."""
+_STALL_PER_OPERATION_S: Final = 0.002
+"""An addition to `_STALL_S`, because one view can have a row for every operation of the run."""
 _CLIENT_S: Final = 3_600.0
 """The client's timeout counts elapsed time, so it must not expire before `_STALL_S`."""
 _LINE_BLOCKS: Final = 500
@@ -120,15 +122,15 @@ async def _report_failure(
 ) -> None:
     """Run `reading`, and record a violation if it fails or stalls."""
     journal, task = context.journal, asyncio.create_task(reading, name=f"read {source}")
-    views = journal.views
+    views, limit_s = journal.views, _STALL_S + _STALL_PER_OPERATION_S * journal.operations
     try:
-        while await context.until(lambda: task.done() or journal.views > views, _STALL_S):  # noqa: B023 - awaited within the iteration
+        while await context.until(lambda: task.done() or journal.views > views, limit_s):  # noqa: B023 - awaited within the iteration
             if task.done():
                 task.result()
                 return
             views = journal.views
         if not context.site.is_stopping:
-            journal.breach(f"reading the books of {source} stalled for {_STALL_S:g} s")
+            journal.breach(f"reading the books of {source} stalled for {limit_s:.1f} s")
     except (LedgerClientError, psycopg.Error) as error:
         journal.breach(f"the books of {source} cannot be read: {error}")
     finally:
