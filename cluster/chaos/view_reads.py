@@ -7,6 +7,7 @@ Holds can still expire after the clients have stopped, so every view names its l
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from contextlib import aclosing
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -207,21 +208,32 @@ class _NodeReader:
         return rows
 
     async def _read_events(self, first: int, through: int) -> None:
-        """Read blocks from the plain stream, and from streams for all accounts and for one."""
+        """Read blocks from the plain stream, and then from filtered streams."""
         view = View(source="events", node=self._name, first=first, through=through)
         events = await self._stream(view, self._ledger.events(first))
-        # A filtered stream needs seconds to report that no further block matches.
-        last_changes = {
-            str(row["account"]): event.index
-            for event in events
-            for transfer in event.transfers
-            for row in _entry_rows(transfer)
-        }
-        if last_changes:
-            chosen = self._random.choice(sorted(last_changes.items()))
-            for account, last in (("", max(last_changes.values())), chosen):
-                view = replace(view, source="filtered events", account=account, through=last)
-                await self._stream(view, self._ledger.filtered_events(first, user_prefix=account))
+        for account, last in self._filters(events):
+            view = replace(view, source="filtered events", account=account, through=last)
+            await self._stream(view, self._ledger.filtered_events(first, user_prefix=account))
+
+    def _filters(self, events: Sequence[Event]) -> Iterator[tuple[str, int]]:
+        """Yield the empty prefix, and random accounts that together have every kind of transfer.
+
+        Each comes with its last block, because a stream needs seconds to report skipped blocks.
+        """
+        last: dict[str, int] = {}
+        kinds: defaultdict[str, set[str]] = defaultdict(set)
+        for event in events:
+            for transfer in event.transfers:
+                for account in (str(row["account"]) for row in _entry_rows(transfer)):
+                    last[account] = event.index
+                    kinds[account].add(transfer.kind)
+        if last:
+            yield "", max(last.values())
+        covered: set[str] = set()
+        for account in self._random.sample(sorted(last), len(last)):
+            if not kinds[account] <= covered:
+                covered |= kinds[account]
+                yield account, last[account]
 
     async def _stream(self, view: View, stream: AsyncGenerator[Event, None]) -> list[Event]:
         events = []
