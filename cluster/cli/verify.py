@@ -162,8 +162,19 @@ def show_verdicts(verdicts: Sequence[VerifyResult], *, as_json: bool) -> None:
                 own = f"{verdict.cluster_records:,} internal"
                 print_line(f"{verdict.where}: {counted(of_users, 'user transaction')}, {own}")
             _print_changes(verdict)
+        if bad is None:
+            _print_scope({verdict.subject for verdict in verdicts})
     if bad is not None:
         raise CommandError(f"{bad.where}: {bad.finding}", ExitCode.VERIFY_FAILED)
+
+
+def _print_scope(subjects: set[str]) -> None:
+    """Print which copies of a node's chain were checked, and the options that check the others."""
+    if subjects == {"node"}:
+        print_line("Checked the blocks that the nodes serve over HTTP, which may come from memory.")
+        print_line("To check a node's files, pass --data-dir DIR.")
+    if subjects & {"node", "chain"} and "postgres" not in subjects:
+        print_line("To check a PostgreSQL copy, pass --postgres DSN with --data-dir.")
 
 
 def _row(verdict: VerifyResult) -> tuple[str, ...]:

@@ -76,6 +76,7 @@ def test_a_valid_directory_reports_its_chain_and_index(stage):
         ["chain", str(stage.folder / "chain"), "5", "9", "valid"],
         ["index", str(stage.folder / "index"), "5", "9", "valid"],
         f"{stage.folder / 'chain'}: 8 user transactions, 1 internal".split(),
+        "To check a PostgreSQL copy, pass --postgres DSN with --data-dir.".split(),
     ]
 
 
@@ -239,6 +240,8 @@ def test_the_chain_that_a_node_serves_is_verified():
     assert (result.code, result.stderr) == (0, "")
     rows = [line.split() for line in result.stdout.splitlines()[1:3]]
     assert f"{two}: 20 user transactions, 1 internal" in result.stdout
+    for scope in ("serve over HTTP", "files, pass --data-dir", "pass --postgres"):
+        assert scope in result.stdout
     assert rows == [["node", one, "41", "41", "valid"], ["node", two, "21", "21", "valid"]]
 
 
