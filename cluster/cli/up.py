@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shlex
 import signal
 import sys
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, TextIO
 
 import typer
+from psycopg.conninfo import make_conninfo
 from rich.console import Console
 from rich.text import Text
 
@@ -25,6 +27,7 @@ from bitnexus.cluster.cli.output import counted
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
+from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.supervisor import LOG_FILE, NO_MEMBER, ClusterOptions, LocalCluster
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -330,7 +333,7 @@ def _lines(cluster: LocalCluster, view: ClusterView) -> list[Text]:
         *_client_lines(cluster),
         Text(),
         Text("Next, try this in another terminal:", style="bold"),
-        *(Text(f"  {line}") for line in _next_steps(cluster.urls)),
+        *(Text(f"  {line}") for line in _next_steps(cluster.urls, cluster.postgres_dsn)),
         Text(),
         Text("Press Ctrl-C to stop the cluster. Run the same command to resume it with its data."),
     ]
@@ -350,7 +353,7 @@ def _client_lines(cluster: LocalCluster) -> list[Text]:
     ]
 
 
-def _next_steps(urls: tuple[str, ...]) -> list[str]:
+def _next_steps(urls: tuple[str, ...], postgres_dsn: str | None) -> list[str]:
     bitnexus = _own_name()
     steps = [
         f"{bitnexus} account open bank --currency EUR --floor none",
@@ -361,6 +364,7 @@ def _next_steps(urls: tuple[str, ...]) -> list[str]:
             f"-d '{_EXAMPLE}'"
         ),
         f"{bitnexus} statement ada",
+        *([] if postgres_dsn is None else [_psql_command(postgres_dsn)]),
         f"{bitnexus} status --watch",
     ]
     if urls != DEFAULT_NODES[: len(urls)]:
@@ -368,9 +372,19 @@ def _next_steps(urls: tuple[str, ...]) -> list[str]:
     return steps
 
 
+def _psql_command(dsn: str) -> str:
+    """Return a shell command that queries the balances. psql prompts for any password."""
+    try:
+        psql = str(find_programs() / "psql")  # the machine may have no other psql
+    except PostgresMissingError:
+        psql = "psql"
+    resolved = without_passwords(make_conninfo(**parameters_of(dsn)))
+    return shlex.join([psql, "-d", resolved, "-c", "SELECT * FROM bitnexus.balances"])
+
+
 def _own_name() -> str:
     """Return the command that runs this program from the current directory without using PATH."""
     program = Path(sys.argv[0])
     if program.name != "bitnexus":
-        return f"{os.path.relpath(sys.executable)} -m bitnexus.cluster.cli.app"
-    return os.path.relpath(program)
+        return f"{shlex.quote(os.path.relpath(sys.executable))} -m bitnexus.cluster.cli.app"
+    return shlex.quote(os.path.relpath(program))

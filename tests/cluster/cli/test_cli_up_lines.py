@@ -1,5 +1,6 @@
 """The output of `bitnexus up` after the cluster has started."""
 
+import shlex
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
@@ -49,6 +50,13 @@ def test_the_password_of_a_database_is_not_printed():
     lines = lines_of("postgresql://ada:secret@h/db")
     assert "  PostgreSQL  user=ada dbname=db host=h" in lines
     assert "  PostgreSQL  none" in lines_of(None)
+
+
+@pytest.mark.parametrize("dsn", ["postgresql://ada:secret@h/db", "env:LEDGER_DSN"])
+def test_the_psql_command_names_the_database_without_its_password(dsn, monkeypatch):
+    monkeypatch.setenv("LEDGER_DSN", "postgresql://ada:secret@h/db")
+    (command,) = (shlex.split(line) for line in lines_of(dsn) if "psql" in line)
+    assert ["-d", "user=ada dbname=db host=h", "-c"] == command[1:-1]
 
 
 def test_a_removed_node_is_listed_but_not_counted():
