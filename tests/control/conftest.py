@@ -3,6 +3,7 @@
 import pytest
 
 from tests.control import raftos_adapter
+from tests.programs import report_missing
 
 
 @pytest.fixture
@@ -10,7 +11,7 @@ def raftos(tmp_path):
     """The patched library, with its logs in the test's temporary directory."""
     try:
         library = raftos_adapter.patched_raftos()
-    except raftos_adapter.ControlNotInstalledError as error:
-        pytest.fail(str(error), pytrace=False)
+    except raftos_adapter.ControlNotInstalledError:
+        report_missing("raftos with `./tools/dev test` or `uv sync`")
     raftos_adapter.configure(library, log_path=str(tmp_path))
     return library

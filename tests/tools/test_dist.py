@@ -10,7 +10,7 @@ from zipfile import ZipFile
 import pytest
 
 from tests.house_rules import ROOT
-from tests.programs import require_program
+from tests.programs import require_commit, require_program
 from tests.tools.environments import new_environment, pip
 from tools import dist
 from tools.manual import copy_tracked_files
@@ -30,6 +30,7 @@ fault = [{kind = "failed-sync", at_s = 0, for_s = 0.2}, {kind = "power-cut", at_
 
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
+    require_commit("HEAD")
     for processor in dist.PROCESSORS:
         require_program(f"{processor}-linux-gnu-gcc")
     directory = tmp_path_factory.mktemp("dist")

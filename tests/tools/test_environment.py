@@ -144,6 +144,17 @@ def test_untrusted_environment_is_rebuilt(checkout, recorder, spoil, argument):
     assert not leftover.exists()
 
 
+@pytest.mark.parametrize("installer", ["pip", "uv"])
+def test_an_environment_that_uv_has_synced_is_rebuilt(checkout, recorder, installer):
+    checkout.prepare(TO_RUN)
+    project = checkout.directory / "lib/python3.11/site-packages/bitnexus_ledger-1.dist-info"
+    project.mkdir(parents=True)
+    (project / "INSTALLER").write_text(installer)
+
+    checkout.prepare(TO_RUN)
+    assert (installer == "pip") == project.exists()
+
+
 def test_another_machine_or_place_has_another_digest(checkout, recorder, monkeypatch):
     """An environment in a shared directory works only on the architecture that built it."""
     checkout.prepare(TO_RUN)

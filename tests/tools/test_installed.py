@@ -11,6 +11,7 @@ from zipfile import ZipFile
 import pytest
 
 from tests.house_rules import ROOT
+from tests.programs import require_commit
 from tests.tools.environments import new_environment, pip
 from tools.packages import CLIENT, LAYERS, run, smoke_test
 
@@ -42,6 +43,7 @@ PYTEST_AFTER_IMPORT = "import bitnexus, pytest; raise SystemExit(pytest.main(['-
 
 def build_and_install(programs, project, output):
     """Build from a copy whose links are text files, as in a ZIP archive or on Windows."""
+    require_commit("HEAD")
     source = output.with_name("source")
     files = run("git", "ls-files", ":!tests", ":!docs", directory=ROOT).splitlines()
     for name in files:
