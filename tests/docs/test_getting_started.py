@@ -1,47 +1,69 @@
-"""Runs the examples of both READMEs, the tutorial and docs/accounts.md against `bitnexus up`."""
+"""Runs the examples of both READMEs, the tutorial and docs/accounts.md against `bitnexus up`.
+
+`tools/packages.py` runs the commands that install the ledger or run its tests, in a fresh clone.
+"""
 
 import json
 import os
 import re
 import subprocess
 import sys
+import tempfile
+import time
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.cli.up import _psql_command
+from bitnexus.cluster.local.postgres import find_programs
 from bitnexus.node.process.errors import ExitCode
 from tools.packages import cluster
 
-pytestmark = pytest.mark.cluster
-
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(sys.executable).parent
+FAILURES = {"declined": ExitCode.DECLINED, "error": ExitCode.VERIFY_FAILED}
+"""The exit code of an example, by the first word of its output."""
 
 
 class Terminal:
     """Runs commands in the directory of a local cluster, whose ports replace 8001 to 8003."""
 
-    def __init__(self, directory, urls):
-        self._directory, self._urls = directory, urls
-        self._variables = {
-            "PATH": f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}",
-            "BITNEXUS_NODES": ",".join(urls),
-        }
-        self._variables["CLUSTER_ID"] = json.loads(self.run("bitnexus status --json"))["cluster_id"]
+    def __init__(self, directory):
+        self._directory, self._running = directory, ExitStack()
+        self.variables = {"PATH": f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"}
+        (directory / ".venv").symlink_to(sys.prefix)
+
+    def up(self, *options):
+        ready = self._running.enter_context(cluster(PROGRAMS, self._directory, *options))
+        self._urls = [node["http"] for node in ready["nodes"]]
+        self.variables["BITNEXUS_NODES"] = ",".join(self._urls)
+        self.variables["CLUSTER_ID"] = json.loads(self.run("bitnexus status --json"))["cluster_id"]
+        return ready
+
+    def close(self):
+        self._running.close()
 
     def run(self, command, code=0):
         """Run a shell command, check its exit code, and return its output or its error."""
         ended = subprocess.run(
             ["/bin/sh", "-c", self._with_real_ports(command)],
             cwd=self._directory,
-            env=os.environ | self._variables,
+            env=os.environ | self.variables,
             capture_output=True,
             text=True,
             check=False,
         )
-        assert code == ended.returncode, f"{command}\n{ended.stderr}"
-        assert not (code and ended.stdout)
+        assert code == ended.returncode, f"{command}\n{ended.stdout}{ended.stderr}"
+        assert not (code == ExitCode.DECLINED and ended.stdout)
         return ended.stderr if code else ended.stdout
+
+    def expect(self, command, shown):
+        """Run a command, and compare its output with `shown`, in which `...` matches any text."""
+        output = self.run(command, FAILURES.get(shown.partition(":")[0], 0))
+        pattern = re.escape(shown.strip()).replace(r"\.\.\.", "(?s:.*)")
+        assert re.fullmatch(pattern, output.strip()), f"{command}\n{output}"
+        return output
 
     def run_program(self, program):
         """Run a Python program, and compare what it prints with its comments."""
@@ -49,14 +71,21 @@ class Terminal:
         expected = re.findall(r"print\(.*  # (.*)", program)
         assert expected == self.run("python program.py").splitlines()
 
+    def wait_for(self, command, text):
+        deadline = time.monotonic() + 60
+        while text not in self.run(command):
+            assert time.monotonic() < deadline, f"{command} did not print {text}"
+            time.sleep(0.1)
+
     def _with_real_ports(self, text):
         return re.sub(r"\b800([1-3])\b", lambda m: self._urls[int(m[1]) - 1].split(":")[-1], text)
 
 
 @pytest.fixture
-def terminal(tmp_path):
-    with cluster(PROGRAMS, tmp_path, "--postgres", "none") as ready:
-        yield Terminal(tmp_path, [node["http"] for node in ready["nodes"]])
+def terminal():
+    """The path is short enough for PostgreSQL's socket, and has a space that needs quotes."""
+    with tempfile.TemporaryDirectory(" x") as directory, closing(Terminal(Path(directory))) as one:
+        yield one
 
 
 def blocks(page, languages):
@@ -64,17 +93,27 @@ def blocks(page, languages):
     return re.findall(rf"(?s)```({languages})\n(.*?)```", text)
 
 
+@pytest.mark.postgres
+@pytest.mark.timeout(400)
 def test_the_readmes_and_the_accounts_page(terminal):
-    (quick_start,) = (text for _, text in blocks("README.md", "sh") if "order-17" in text)
-    *lines, conclusion = filter(None, quick_start.splitlines())
-    outputs = [terminal.run(line, ExitCode.DECLINED * ("# declined" in line)) for line in lines]
-    *_, payment, _, declined, balance, _, verified = outputs
-    assert declined.startswith(lines[-4].partition("# ")[2])
-    assert lines[-3].partition("# ")[2] + "\n" == balance
-    assert verified.splitlines()[-1].startswith(conclusion.removeprefix("# "))
-    replay, _, after_refund = terminal.run(lines[-6]).rpartition("\n\n")
+    ready = terminal.up()
+    terminal.variables["PATH"] += f"{os.pathsep}{find_programs()}"
+    setup, *examples = (text for _, text in blocks("README.md", "sh"))
+    assert ["up", "test"] == re.findall(r"(?m)^\./tools/dev (\S+) +#", setup)
+    payments = []
+    for line in "".join(examples).splitlines():
+        if line.startswith("leader="):
+            terminal.variables["leader"] = terminal.run(f'{line} && printf %s "$leader"')
+            continue
+        if line.startswith("psql"):  # the copy lags behind the ledger
+            terminal.wait_for(_psql_command(ready["postgres_dsn"]), "85.01")
+        output = terminal.expect(line, line.partition(" # ")[2] or "...")
+        if line.endswith("--id order-17"):
+            payments.append(output)
+    payment, repeated = payments
+    replay, _, after_refund = repeated.rpartition("\n\n")
     assert (payment, True) == (f"{replay}\n", "remaining" in after_refund)
-    assert balance == terminal.run(lines[-3])
+    assert "2\n" == terminal.run('grep -c event=node_started "data/$leader/log"')
 
     for _, program in blocks("README.md", "python") + blocks("tools/client/README.md", "python"):
         terminal.run_program(program)
@@ -83,16 +122,19 @@ def test_the_readmes_and_the_accounts_page(terminal):
         terminal.run("set -e\n" + text.replace("HEX", "$CLUSTER_ID"))
 
 
+@pytest.mark.timeout(400)
 def test_the_tutorial(terminal):
-    """tools/packages.py covers the installation and the section on testing."""
     for language, text in blocks("docs/tutorial.md", "sh|console|python"):
-        if re.search(r"pip install|bitnexus up|bitnexus simulate|ledger_cluster", text):
+        if re.search(r"pip install|bitnexus simulate|ledger_cluster", text):
             continue
-        if language == "python":
+        if "data.mdb" in text:
+            terminal.close()
+        if text == "bitnexus up\n":
+            terminal.up("--postgres", "none")
+        elif language == "python":
             terminal.run_program(text)
         elif language == "sh":
             terminal.run("set -e\n" + text)
         else:
             for command, shown in re.findall(r"(?m)^\$ (.*)\n((?:[^$].*\n)*)", text):
-                output = terminal.run(command, ExitCode.DECLINED * shown.startswith("declined"))
-                assert re.fullmatch(re.escape(shown).replace(r"\.\.\.", "(?s:.*)"), output)
+                terminal.expect(command, shown)
