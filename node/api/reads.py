@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -62,6 +62,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.shapes import BlockPage, HistoryPage, TotalsPage, User, UserPage
 from bitnexus.node.protocol.totals import Totals
 from bitnexus.node.system.limits.fair_scheduling import NoSlotError
+from bitnexus.storage.errors import BlockNotFoundError
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
@@ -359,9 +360,12 @@ async def _find_block(node: Node, text: str) -> Block:
 
 async def read_blocks(api: ApiContext, request: ApiRequest) -> Reply:
     """Respond with consecutive blocks in ascending order, without their transactions."""
-    last_index = api.node.applied_index
     limit = request.query.integer("limit")
     first = request.query.optional_integer("first")
+    if first is not None and first > api.node.applied_index:
+        with suppress(BlockNotFoundError):
+            await api.node.block(first)  # waits if the node is about to apply that block
+    last_index = api.node.applied_index
     if first is None:
         first = max(0, last_index - limit + 1)
     indexes = range(first, min(first + limit - 1, last_index) + 1)
