@@ -11,7 +11,7 @@ import asyncio
 from bisect import bisect_right
 from functools import partial
 from itertools import accumulate, takewhile
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import msgspec
 from msgspec import UNSET
@@ -234,7 +234,9 @@ def _envelope(body: bytes, decoder: msgspec.json.Decoder[Any], depth: int) -> An
     try:
         return decoder.decode(body)
     except DECODE_ERRORS as error:
-        raise explain(body[:MAX_TEXT_BYTES], error, "$", depth, decoder.type) from None
+        raise explain(
+            body[:MAX_TEXT_BYTES], error, "$", depth, cast("type", decoder.type)
+        ) from None
 
 
 def _items(array: msgspec.Struct) -> list[Any]:

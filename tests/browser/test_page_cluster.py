@@ -64,6 +64,10 @@ def test_an_election_appears_in_health_and_in_the_chain(page, cluster):
         expect(verdict).to_contain_text("which began on")
         with cluster.nemesis.kill(leader):
             expect(verdict).to_contain_text(re.compile(rf"term (?!{before.term},)\d+, which began"))
+            for number in range(3):  # a later visitor must search for the term's first block
+                ledger.record_transaction(user_id="live", kind="k", payload=number)
+            page.reload()
+            expect(verdict).to_contain_text("which began on")
             pattern = r'in term (\d+).*datetime="(.*?)".*#block/(\d+)'
             term, began, index = re.search(pattern, verdict.inner_html()).groups()
             first, previous = ledger.block(int(index)), ledger.block(int(index) - 1)
