@@ -23,6 +23,14 @@ pytestmark = pytest.mark.asyncio
 HISTORY = "/api/v1/ledger/transactions/ada"
 RIGHTS = ("read", "record", "administer")
 PATIENT = {"election_timeout_min_ms": 700, "election_timeout_max_ms": 1000}
+REQUESTS = (
+    ("GET", "/api/v1/cluster", None, None),
+    ("GET", "/metrics", None, None),
+    ("GET", HISTORY, None, {"consistency": "local", "min_index": 0}),
+    ("GET", HISTORY, None, {}),
+    ("POST", "/api/v1/ledger/transactions", RECORD, {}),
+    ("POST", "/api/v1/cluster/confirm-clock", None, {}),
+)
 
 # `admin` is in the access file. The member has applied the issue of `issued` and the revocation of
 # `revoked`. After its fault has begun, the leader issues `new` and revokes `stolen`.
@@ -67,26 +75,19 @@ async def until(condition):
             await asyncio.sleep(0.01)
 
 
-async def statuses(cluster, at, names, timeout_ms):
-    """Return one row of the table for each token."""
+async def check_responses(cluster, at, expected):
+    """Check rows of the table. Only a request that must fail has a short deadline."""
 
-    async def row(name):
-        responses = await asyncio.gather(
-            cluster.send(at, name, "GET", "/api/v1/cluster"),
-            cluster.send(at, name, "GET", "/metrics"),
-            *(
-                cluster.send(at, name, *request, timeout_ms=timeout_ms, **query)
-                for *request, query in (
-                    ("GET", HISTORY, {"consistency": "local", "min_index": 0}),
-                    ("GET", HISTORY, {}),
-                    ("POST", "/api/v1/ledger/transactions", RECORD, {}),
-                    ("POST", "/api/v1/cluster/confirm-clock", {}),
-                )
-            ),
-        )
-        return [response.status_code for response in responses]
+    async def send(name, status, method, path, body, query):
+        timeout_ms = 100 if status == 503 else WAIT_S * 1000
+        query = {} if query is None else query | {"timeout_ms": timeout_ms}
+        return (await cluster.send(at, name, method, path, body, **query)).status_code
 
-    return dict(zip(names, await asyncio.gather(*map(row, names)), strict=True))
+    def row(name):
+        cells = zip(expected[name], REQUESTS, strict=True)
+        return asyncio.gather(*(send(name, status, *request) for status, request in cells))
+
+    assert expected == dict(zip(expected, await asyncio.gather(*map(row, expected)), strict=True))
 
 
 def cut_off(node, patch):
@@ -172,37 +173,37 @@ async def test_responses_during_a_fault_and_after_it(tmp_path, monkeypatch, stat
             tokens = cluster.nodes[at].token_state
             await until(lambda: tokens.is_behind or tokens.damage or not tokens.is_current)
             theft = asyncio.ensure_future(cluster.write(at, "stolen"))
-            assert EXPECTED[state] == await statuses(cluster, at, EXPECTED[state], 300)
+            await check_responses(cluster, at, EXPECTED[state])
             urls = [cluster.servers[one].url for one in (at, leader)]
             async with LedgerClient(urls, token=cluster.secrets["new"], timeout_s=WAIT_S) as ledger:
                 await ledger.record_transaction(**RECORD)
         assert {"full": 507, "halted": 503, "damaged": 503}.get(state, 401) == await theft
         if state != "halted":
             await until(lambda: tokens.is_current and not (tokens.is_behind or tokens.damage))
-            healthy = EXPECTED["healthy"]
-            assert healthy == await statuses(cluster, at, healthy, WAIT_S * 1000)
+            await check_responses(cluster, at, EXPECTED["healthy"])
 
 
 async def test_format_3_rejects_a_wrong_token_without_a_leader(tmp_path):
     async with token_cluster(tmp_path, 2, chain_format=3) as cluster:
         await cluster.stop(1)
         await until(lambda: cluster.nodes[0].metrics["leaderless_s"] > 1)
-        assert {"wrong": [401] * 6} == await statuses(cluster, 0, ["wrong"], 100)
+        await check_responses(cluster, 0, {"wrong": [401] * 6})
 
 
 async def test_election_fails_no_request(tmp_path, monkeypatch):
     async with token_cluster(tmp_path) as cluster:
         await cluster.issue("issued", may=RIGHTS)
+        served = {"issued": EXPECTED["healthy"]["issued"]}
         leader, at, other = await cluster.leader_first()
         with monkeypatch.context() as patch:
             cut_off(cluster.nodes[other], patch)  # prolongs the election
             cluster.nodes[leader].fail(RuntimeError("a crash"))
-            early = asyncio.ensure_future(statuses(cluster, at, ["issued"], WAIT_S * 1000))
+            early = asyncio.ensure_future(check_responses(cluster, at, served))
             await until(lambda: cluster.nodes[at].token_state.is_behind)
-            late = asyncio.ensure_future(statuses(cluster, at, ["issued"], WAIT_S * 1000))
+            late = asyncio.ensure_future(check_responses(cluster, at, served))
             connections = cluster.servers[at].connections
             await until(lambda: any(type(one.job) is deferred.DeferredJob for one in connections))
-        assert {"issued": EXPECTED["healthy"]["issued"]} == await early == await late
+        await asyncio.gather(early, late)
 
 
 async def test_status_shows_a_joining_member_to_an_issued_token(tmp_path, monkeypatch):
