@@ -16,6 +16,8 @@ from bitnexus.storage.index.recent import Place
 
 _KEY_BYTES: Final = 16
 _BUCKETS: Final = 4096
+_PAGE_ROWS: Final = 256
+"""Rows are kept in pages, because one growing buffer would leave large gaps in the heap."""
 _NUMBER: Final = struct.Struct("<I")
 _ROW: Final = struct.Struct(f"<32s{_KEY_BYTES}sQIQI")
 """The digest, the key of the name, and the places of the issue and of the revocation."""
@@ -37,17 +39,18 @@ class TokenHistory:
     """The tokens in the order of their first records."""
 
     def __init__(self) -> None:
-        self._rows = bytearray()
+        self._pages: list[bytearray] = []
+        self._count = 0
         self._by_digest = _PackedIndex()
         self._by_name = _PackedIndex()
 
     def __len__(self) -> int:
         """Return the number of tokens."""
-        return len(self._rows) // _ROW.size
+        return self._count
 
     def at(self, number: int) -> TokenPlaces:
         """Return the token with this number, which must exist."""
-        digest, _, *places = _ROW.unpack_from(self._rows, number * _ROW.size)
+        digest, _, *places = _ROW.unpack(self._row(number))
         issued, revoked = Place(*places[:2]), Place(*places[2:])
         return TokenPlaces(
             number,
@@ -69,16 +72,23 @@ class TokenHistory:
     def add(self, digest: bytes, name: str | None, issued: Place = _NOWHERE) -> int:
         """Append a token with a new digest, and return its number."""
         number, name_key = len(self), _NO_NAME if name is None else _key(name.encode())
-        self._rows += _ROW.pack(digest, name_key, *issued, *_NOWHERE)
+        if number % _PAGE_ROWS == 0:
+            self._pages.append(bytearray(_PAGE_ROWS * _ROW.size))
+        self._count += 1
+        self._row(number)[:] = _ROW.pack(digest, name_key, *issued, *_NOWHERE)
         self._by_digest.put(_key(digest), number)
         self._note_newest(name_key, number)
         return number
 
     def revoke(self, number: int, place: Place) -> None:
         """Record the place of a token's revocation."""
-        digest, name_key, *places = _ROW.unpack_from(self._rows, number * _ROW.size)
-        _ROW.pack_into(self._rows, number * _ROW.size, digest, name_key, *places[:2], *place)
+        digest, name_key, *places = _ROW.unpack(self._row(number))
+        self._row(number)[:] = _ROW.pack(digest, name_key, *places[:2], *place)
         self._note_newest(name_key, number)
+
+    def _row(self, number: int) -> memoryview:
+        page, row = divmod(number, _PAGE_ROWS)
+        return memoryview(self._pages[page])[row * _ROW.size : (row + 1) * _ROW.size]
 
     def _note_newest(self, name_key: bytes, number: int) -> None:
         if name_key != _NO_NAME:

@@ -118,6 +118,7 @@ def test_ended_token_takes_at_most_200_bytes(monkeypatch, is_revoked):
 @pytest.mark.parametrize("seed", range(5))
 def test_history_restores_the_details_of_every_token(monkeypatch, seed):
     monkeypatch.setattr(token_history, "_BUCKETS", 3)
+    monkeypatch.setattr(token_history, "_PAGE_ROWS", 7)
     choose, tokens = random.Random(seed).choice, ChainTokens()
     records, entries, newest = {}, {}, {}
     for step in range(3, 300):
