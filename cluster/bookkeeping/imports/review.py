@@ -275,6 +275,11 @@ class Review:
                 "with `--skip-rows`, or pass `--unsigned credit` if they are money in.",
                 unsigned="credit",
             )
+        elif len(others) == len(words) and (unknown := values - CREDIT_WORDS):
+            self.warnings.append(
+                f"No row has a value of `--debit-values` in column {columns.name('sign')!r}, so "
+                f"{_quoted([words[word] for word in sorted(unknown)])} counts as money in."
+            )
 
     def _review_dash(self, words: dict[str, str]) -> None:
         """Ask if the sign column has a dash and a word for money out, but no word for money in."""
@@ -296,41 +301,52 @@ class Review:
         texts = [columns.roles[role] for role in ("memo", "reference") if role in columns.roles]
         for at, is_credit in product([*columns.unassigned(), *texts], (True, False)):
             cells = {row: one[at] for row, one in enumerate(self._rows) if self._values[row]}
+            if at in self._numbers and sign_word(columns.names[at]) in _CREDIT_MARKS:
+                # A column such as `Credit` marks a row by repeating its amount.
+                repeated = (row for row in cells if self._numbers[at][row] == -self._values[row])
+                cells |= dict.fromkeys(repeated, columns.names[at])
             words = {sign_word(cell): cell.strip() for cell in cells.values()}
             marks = words.keys() & (_CREDIT_MARKS if is_credit else _DEBIT_MARKS)
-            if words.keys() - marks - _BLANKS and (at in texts or len(words) > _SHOWN):
+            others = words.keys() - marks
+            if others - _BLANKS and (at in texts or len(words) > _SHOWN):
                 continue  # Free text can contain any word.
-            if marks and self._contradicts_marks(cells, marks, is_credit=is_credit):
-                debits = (words.keys() - marks or {""}) if is_credit else marks
-                values = ",".join(word or EMPTY_CELL for word in sorted(debits))
-                self._ask(
-                    f"Column {columns.names[at]!r} has {words[min(marks)][:40]!r}, which usually "
-                    f"means money {'in' if is_credit else 'out'}. If the column gives the "
-                    "direction, list the values for money out, as in `--sign-column "
-                    f"{self._word(at)} --debit-values {shlex.quote(values)}`. Otherwise pass "
-                    f"`--sign-column {NO_COLUMN}`.",
-                    sign=str(at + 1),
-                    debit_values=values,
-                )
+            if not marks or not self._contradicts_marks(cells, marks, is_credit=is_credit):
+                continue
+            debits = (others or {""}) if is_credit else marks
+            values = ",".join(word or EMPTY_CELL for word in sorted(debits))
+            text = (
+                f"Column {columns.names[at]!r} has {words[min(marks)][:40]!r}, which usually "
+                f"means money {'in' if is_credit else 'out'}. If the column gives the "
+                "direction, list the values for money out, as in `--sign-column "
+                f"{self._word(at)} --debit-values {shlex.quote(values)}`. Otherwise pass "
+                f"`--sign-column {NO_COLUMN}`."
+            )
+            if not self._may_be_label(marks, others, is_credit=is_credit):
+                self._ask(text, sign=str(at + 1), debit_values=values)
                 return
+            self.warnings.append(text)
 
     def _contradicts_marks(
         self, cells: dict[int, str], marks: set[str], *, is_credit: bool
     ) -> bool:
         """Return whether a column's marks give another direction to rows without a confirmation."""
         others = {row: word for row, one in cells.items() if (word := sign_word(one)) not in marks}
-        is_alone, is_clear = set(others.values()) <= _BLANKS, marks <= _CLEAR_MARKS
+        is_alone = bool(others) and set(others.values()) <= _BLANKS
         doubted = [row for row in cells.keys() - others if (self._values[row] > 0) != is_credit]
-        if is_clear and is_alone and others:
+        if is_credit and is_alone and (marks <= _CLEAR_MARKS or not self._options.unsigned):
             doubted += [row for row in others if self._values[row] > 0]
         elif is_credit != (self._options.unsigned == "debit"):
             return False  # Only an explicit sign contradicts the word, and the sign decides.
-        elif not is_clear:
-            # The same word in every row is a label, and `IN` among other values is a code.
-            is_word = is_credit and any(len(mark) > len("IN") for mark in marks)
-            if not (others and (is_alone or is_word)):
-                return False
         return bool(doubted) and set(doubted).isdisjoint(self._checked)
+
+    def _may_be_label(self, marks: set[str], others: set[str], *, is_credit: bool) -> bool:
+        """Return whether the marks can be categories or codes, given the column's other values."""
+        if marks <= _CLEAR_MARKS:
+            return False
+        if not others or is_credit != (self._options.unsigned == "debit"):
+            return True
+        is_word = is_credit and any(len(mark) > len("IN") for mark in marks)
+        return not (others <= _BLANKS or is_word)
 
     def _review_direction(self) -> None:
         columns, options = self._columns, self._options

@@ -64,7 +64,8 @@ class RowFilter:
             return None
         if columns.is_statement and (at := self._account_column(rows)) is not None:
             ignore = f"`--ignore-columns {shlex.quote(self._name(at))}`"
-            return self._choice("accounts", at, rows, f" To read all rows, pass {ignore}.")
+            advice = f" If the column names the payers, pass {ignore} to read all rows."
+            return self._choice("accounts", at, rows, advice)
         hidden = [row for row, cells in rows if isinstance(cells, HiddenRow)]
         if hidden and not lists_hidden(options.keep_rows):
             return QuestionError(

@@ -60,6 +60,7 @@ def test_advice_for_a_marked_credit_gives_the_right_amounts(header, rows, expect
 
 
 CONTRADICTED = {
+    "repeated amount": ("Amount,Credit", ["8,", "9,9"], "-8 9"),
     "German": ("Betrag,Art", ["8,", "9,Gutschrift"], "-8 9"),
     "only a payment": ("Amount,Type", ["9,CR"], "9"),
     "labeled charges": ("Amount,Type", ["8,Sale", "9,Credit", "1,Fee"], "-8 9 -1"),
@@ -141,6 +142,20 @@ def test_generated_statement_with_one_mark_is_never_misread(seed, preview):
         assert ExitCode.INPUT == preview(header, rows, given).code, (header, rows, given)
     answer = f"--sign-column 3 --debit-values {'empty' if is_credit else mark}"
     assert expected == amounts(preview(header, rows, answer))
+
+
+@pytest.mark.parametrize(
+    ("rows", "given", "warning"),
+    [
+        (["8,Charge", "9,"], "--sign-column Type --debit-values Charges", "'Charge' counts as"),
+        (["8,", "-1,", "9,Credit"], "", "'Credit', which usually means money in"),
+        (["8,P", "1,F", "9,C"], "--unsigned debit", "--debit-values f,p"),
+        (["8,Credit", "9,Credit"], "--unsigned debit", "'Credit', which usually means money in"),
+    ],
+)
+def test_word_that_may_be_a_direction_gets_a_warning(rows, given, warning, preview):
+    result = preview("Amount,Type", rows, given)
+    assert (0, True) == (result.code, warning in result.stderr)
 
 
 @pytest.mark.parametrize("seed", range(20))
