@@ -11,6 +11,7 @@ defmodule BitNexus.Request do
   @type built :: {:ok, t()} | {:error, Error.t()}
 
   @text_fields ~w(user_id id key reference account from to)
+  @nullable_fields ~w(memo reference metadata payload)
 
   @spec write([BitNexus.name()], BitNexus.fields(), String.t()) :: built()
   def write(segments, fields, result_field) do
@@ -77,12 +78,16 @@ defmodule BitNexus.Request do
     end
   end
 
-  # A node reads null as absent, so nil would refund the whole amount, or post instead of holding.
   defp check_money(%{"amount" => amount}) when not is_binary(amount),
     do: reject(~s(amount must be a Decimal or a string such as "19.99", not #{inspect(amount)}))
 
-  defp check_money(%{"hold_s" => nil}), do: reject("hold_s must be a number of seconds, not nil")
-  defp check_money(_fields), do: :ok
+  # A missing value must not refund the whole amount, post instead of holding, or remove a limit.
+  defp check_money(fields) do
+    case for({name, nil} <- fields, name not in @nullable_fields, do: name) do
+      [] -> :ok
+      [name | _] -> reject("#{name} must not be nil")
+    end
+  end
 
   defp integer_to_text({name, value}) when name in @text_fields and is_integer(value),
     do: {name, Integer.to_string(value)}
