@@ -1,4 +1,4 @@
-"""Measures payments in the setup that the manual recommends: text ids, a scoped token and TLS."""
+"""Measures payments and reads in the recommended setup: text ids, a scoped token and TLS."""
 
 from __future__ import annotations
 
@@ -41,7 +41,16 @@ MIXES: Final = {
     Workload.ONE_FEE_8: Application(processes=8, fee_accounts=1),
     Workload.ONE_FEE_32: Application(processes=32, fee_accounts=1),
     Workload.ONE_FEE_RATE: Application(processes=32, per_s=200, fee_accounts=1),
+    Workload.BALANCES_8: Application(processes=8, steps=("balance",)),
+    Workload.PAGES_8: Application(processes=8, steps=("page",)),
+    Workload.APPLICATION: Application(
+        processes=32,
+        per_s=350,
+        steps=("pay", "balance", "balance", "page", "balance", "pay", "balance"),
+    ),
 }
+READ_PAGES: Final = frozenset(one for one, mix in MIXES.items() if "page" in mix.steps)
+"""The workloads that need the dormant wallets."""
 SECURE_LOADS: Final = MIXES | {
     Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
     Workload.PAYMENTS_SPREAD: MIXES[Workload.PAYMENTS_32],
@@ -50,7 +59,12 @@ SPREAD_HOSTS: Final = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 """Workers spread only over nodes with different addresses, as on separate machines."""
 _SHORT_TURN_S: Final = 0.2
 _LONG_TURN_S: Final = 1.0
-_SHORT_TURNS: Final = {Workload.PAYMENTS_SEQUENTIAL, Workload.PAYMENTS_8, Workload.ONE_FEE_8}
+_SHORT_TURNS: Final = {
+    Workload.PAYMENTS_SEQUENTIAL,
+    Workload.PAYMENTS_8,
+    Workload.ONE_FEE_8,
+    Workload.BALANCES_8,
+}
 """A short turn of another workload would contain too few calls of each client."""
 _START_TIMEOUT_S: Final = 60.0
 _RECORDS: Final = MIN_CHAIN_BYTES // 80
@@ -66,7 +80,7 @@ async def measure_secure_loads(stages: Mapping[str, Stage], plan: Plan, recorder
     if plan.workloads.isdisjoint(SECURE_LOADS):
         return
     for subject, stage in stages.items():
-        recorder.report(f"{subject} has chain format {await _prepare(stage)}")
+        recorder.report(f"{subject} has chain format {await _prepare(stage, plan)}")
     async with AsyncExitStack() as stack:
         settings = {one: await stack.enter_async_context(secured(one)) for one in stages.values()}
         await asyncio.gather(*(stage.drain_date_indexes() for stage in settings))
@@ -82,11 +96,13 @@ async def measure_secure_loads(stages: Mapping[str, Stage], plan: Plan, recorder
                 recorder.add_median(subject, workload, trials, application.note)
 
 
-async def _prepare(stage: Stage) -> int:
+async def _prepare(stage: Stage, plan: Plan) -> int:
     """Open the accounts, and switch to the newest chain format of the nodes. Return that format."""
     await payments.open_accounts(stage)
     async with LedgerClient(list(stage.urls.values())) as client:
         chain_format = await client.upgrade_chain()
+    if plan.wants(*READ_PAGES):  # the restart in `secured` then empties the block cache
+        await payments.fill_dormant(stage)
     await stage.fill(_RECORDS)
     await stage.rest()
     return chain_format

@@ -18,7 +18,7 @@ from psycopg.conninfo import make_conninfo
 from bitnexus.cluster.bench import client_transfers
 from bitnexus.cluster.bench.figures import BenchError, Workload
 from bitnexus.cluster.bench.processes import output_of
-from bitnexus.cluster.bench.secure_loads import MIXES, write_certificates
+from bitnexus.cluster.bench.secure_loads import MIXES, READ_PAGES, write_certificates
 from bitnexus.cluster.bench.stage import ACCOUNTS, BATCH
 from bitnexus.cluster.bench.timings import keep_calling
 from bitnexus.cluster.local.postgres import POSTGRES_MAJOR
@@ -63,6 +63,7 @@ class DoubleEntry(Postgres):
     """pgbench reports zero latency for a response that is available immediately."""
     has_resources = False
     _tls_dsn: str | None = None
+    _has_dormant = False
 
     async def start(self) -> None:
         """Start the servers, create the tables and open the accounts."""
@@ -88,6 +89,12 @@ class DoubleEntry(Postgres):
         await connection.execute("ALTER SYSTEM SET ssl = on")
         await connection.execute("SELECT pg_reload_conf()")
         self._tls_dsn = make_conninfo(self.dsn, sslmode="verify-full", sslrootcert=str(ca_file))
+
+    async def prepare(self, workload: Workload) -> None:
+        """Fill the dormant wallets before the first workload that reads their pages."""
+        if workload in READ_PAGES and not self._has_dormant:
+            await asyncio.to_thread(payments.fill_dormant, self.dsn)
+            self._has_dormant = True
 
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
         """Load the primary."""

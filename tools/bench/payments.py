@@ -14,7 +14,7 @@ from bitnexus.cluster.bench import bank, payments
 from bitnexus.cluster.bench.figures import BenchError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
 _SCHEMA: Final = Path(__file__).with_suffix(".sql")
 OPTIONS: Final = "-c search_path=payments"
@@ -36,6 +36,21 @@ async def create(dsn: str) -> None:
             ),
         )
         await connection.execute("VACUUM ANALYZE accounts")
+
+
+def fill_dormant(dsn: str) -> None:
+    """Open the dormant wallets, and record their entries."""
+    with psycopg.connect(dsn, autocommit=True, options=OPTIONS) as connection:
+        connection.execute(
+            "INSERT INTO accounts (id, floor) SELECT unnest(%s::int[]), %s",
+            (list(payments.DORMANT), 100 * int(bank.FLOOR)),
+        )
+        statements = SqlPayments(lambda sql, *values: (sql, values))
+        for step in payments.dormant_calls(statements):
+            with connection.pipeline():
+                for sql, values in step:
+                    connection.execute(sql, values)
+        connection.execute("VACUUM ANALYZE accounts, transfers, entries")
 
 
 class SqlPayments(Generic[_Result]):
@@ -65,6 +80,24 @@ class SqlPayments(Generic[_Result]):
         return self._call(sql, f"{order.id}:refund", order.id, cents)
 
 
+class _SqlReads:
+    """`payments.Reads` on the primary. A page reads no originals."""
+
+    def __init__(self, cursor: psycopg.Cursor) -> None:
+        self._cursor = cursor
+
+    def balance(self, account: int) -> object:
+        return self._cursor.execute("SELECT * FROM accounts WHERE id = %s", (account,)).fetchone()
+
+    def page(self, account: int) -> Sequence[object]:
+        return self._cursor.execute(
+            "SELECT version, transfer, amount, balance, held, recorded_at, reference, accounts"
+            " FROM entries JOIN transfers ON id = transfer"
+            " WHERE account = %s ORDER BY version DESC LIMIT %s",
+            (account, payments.PAGE_ENTRIES),
+        ).fetchall()
+
+
 async def _run_tasks(application: payments.Application, dsn: str) -> None:
     async def call(cursor: psycopg.AsyncCursor, sql: LiteralString, *values: object) -> None:
         await cursor.execute(sql, values)
@@ -81,13 +114,13 @@ async def _run_tasks(application: payments.Application, dsn: str) -> None:
         await payments.run_mix(ledgers, application.fee_accounts)
 
 
-def _worker_calls(application: payments.Application, dsn: str, number: int) -> Iterator[None]:
+def _worker_calls(application: payments.Application, dsn: str, number: int) -> Iterator[object]:
     def call(sql: LiteralString, *values: object) -> None:
         _check(cursor.execute(sql, values).fetchone(), values[0])
 
     with psycopg.connect(dsn, autocommit=True, prepare_threshold=0, options=OPTIONS) as connection:
         cursor = connection.cursor()
-        yield from payments.calls(SqlPayments(call), number, fee_accounts=application.fee_accounts)
+        yield from payments.worker_steps(application, number, SqlPayments(call), _SqlReads(cursor))
 
 
 def _check(row: object, transfer_id: object) -> None:

@@ -101,6 +101,9 @@ class Store(ABC):
     async def load(self, workload: Workload, clients: int, seconds: int) -> Timings:
         """Run a workload for `seconds`. Raises BenchError."""
 
+    async def prepare(self, workload: Workload) -> None:  # noqa: B027 - most workloads need nothing
+        """Store the data that a workload reads, before the measurement starts."""
+
     async def fill(self, transactions: int) -> str:
         """Store `transactions` records for the memory measurement, and return the figure's note."""
         raise NotImplementedError
@@ -154,6 +157,7 @@ async def measure(store: Store, workload: Workload, plan: Plan) -> tuple[Trial, 
         return await _measure_failovers(store, workload, plan.failovers)
     is_batched = workload in {Workload.BATCHED, Workload.TRANSFER_BATCHED}
     clients, batch = CLIENTS[workload], store.batch if is_batched else 1
+    await store.prepare(workload)
     before_s = cpu_s(store.processes())
     timings = await store.load(workload, clients, max(1, round(plan.seconds)))
     values = timings.measures(batch=batch, used_s=cpu_s(store.processes()) - before_s)

@@ -1,4 +1,4 @@
-"""The variants of the payment mix: one fee account, and arrivals at a fixed rate."""
+"""The variants of the payment mix: one fee account, arrivals at a fixed rate, and reads."""
 
 import sys
 from itertools import islice
@@ -7,7 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from bitnexus.cluster.bench import payments
-from bitnexus.cluster.bench.figures import BenchError
+from bitnexus.cluster.bench.figures import BenchError, Workload
+from bitnexus.cluster.bench.secure_loads import MIXES
 from bitnexus.cluster.bench.timings import Timings
 
 
@@ -47,6 +48,27 @@ def test_the_workers_share_the_rate_in_each_turn():
         pipe.recv.side_effect = [5, 5, 0]
         payments._work(pipe, calls, application, number)
     assert pytest.approx(2_000, rel=0.1) == calls.call_count
+
+
+def test_the_application_keeps_its_rates_and_reports_only_its_payments(clock):
+    application, ledger, reads, pipe = MIXES[Workload.APPLICATION], Mock(), Mock(), Mock()
+    for method in (ledger.post, ledger.capture, ledger.capture_with_fee, ledger.refund):
+        method.side_effect = lambda *_: clock.sleep(0.001)
+    reads.page.return_value = range(payments.PAGE_ENTRIES)
+    for number in range(application.processes):
+        pipe.recv.side_effect = [2, 2, 0]
+        steps = payments.worker_steps(application, number, ledger, reads)
+        payments._work(pipe, steps.__next__, application, number)
+    reported = [one for call in pipe.send.call_args_list for one in call.args[0] or ()]
+    counts = len(reported), reads.balance.call_count, reads.page.call_count
+    assert pytest.approx((400, 800, 200), rel=0.1) == counts
+    assert pytest.approx([0.001] * len(reported)) == reported
+
+
+def test_a_short_page_fails_the_load():
+    steps = payments.worker_steps(MIXES[Workload.PAGES_8], 0, Mock(), Mock(page=lambda _: []))
+    with pytest.raises(BenchError, match="0 entries instead of 20"):
+        list(islice(steps, payments.CYCLE + 1))
 
 
 SCRIPT = """
