@@ -107,7 +107,7 @@ async def decided_reply(
     hold = (original and node.hold_at_hand(original)) or b""
     if (body := posted_bodies([outcome], scope, [hold])[0]) is not None:
         return Reply(_CREATED, body)
-    recorded = await read_after(outcome, node.books.decisions.with_original(Recorded.of(outcome)))
+    recorded = await read_after(outcome, node.books.with_original(Recorded.of(outcome)))
     return recorded_reply(node, recorded, scope)
 
 

@@ -26,6 +26,7 @@ from bitnexus.node.api.query import TextParam
 from bitnexus.node.api.reply import encode_json
 from bitnexus.node.api.serializers import decision_item, history_item, time_text
 from bitnexus.node.books.account_views import Recorded, group_place, kind_shown, signers_of
+from bitnexus.node.books.decision_sets import decided_positions
 from bitnexus.node.protocol.account_types import Account, GroupPlace, encode_exact
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import HistoryRow
@@ -33,12 +34,16 @@ from bitnexus.node.protocol.shapes import FilteredBlock
 from bitnexus.storage.index.recent import Place
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.request import ApiRequest
     from bitnexus.node.books.account_reads import AccountReader
+    from bitnexus.node.books.decision_sets import DecisionSet
     from bitnexus.node.keys.access import Users
+
+    BlockRows = AsyncIterator[tuple[Place, Recorded, DecisionSet]]
+    """The decisions of several blocks, in the order of the chain."""
 
 FILTER_PARAMETERS: Final = (
     TextParam(
@@ -227,14 +232,18 @@ def encode_rows(block: Block) -> list[EncodedTransaction]:
     return rows
 
 
-async def encode_decisions(block: Block, books: AccountReader) -> list[EncodedDecision]:
-    """Encode a block's transfers, changed accounts and locks. Raises DamagedBlockError."""
+async def encode_decisions(
+    block: Block, books: AccountReader, decided: BlockRows
+) -> list[EncodedDecision]:
+    """Encode a block's transfers, changed accounts and locks, which are next in `decided`."""
     decisions = []
-    async for recorded in books.decisions.in_block(block):
+    for _ in decided_positions(block):
+        _place, row, related = await anext(decided)
+        recorded = await related.with_original(row)
         field, value = decision_item(recorded, scope=None)
         if field in _DECISION_LISTS:
             parties, kind = (
-                await books.transfers.parties(recorded.decision),
+                await books.transfers.parties(recorded.decision, related),
                 kind_shown(recorded.decision),
             )
             data = _encode_item(value, recorded)

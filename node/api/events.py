@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
@@ -51,6 +51,7 @@ from bitnexus.node.api.serializers import (
     block_summary,
     decision_item,
 )
+from bitnexus.node.books.decision_sets import in_blocks, in_sets
 from bitnexus.node.books.read_budget import RETURNED_BYTES
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.outcomes import LedgerError, NoLeaderError
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.api.event_filter import (
+        BlockRows,
         EncodedDecision,
         EncodedTransaction,
         TransactionFilter,
@@ -370,28 +372,29 @@ class EventFeed:
             if not isinstance(view, EventEncoding):  # the last block marks the progress
                 kept = await asyncio.to_thread(view.candidates, blocks[:-1])
                 blocks, view = [*kept, blocks[-1]], EventEncoding.ROWS
-            events = await asyncio.to_thread(_encode, blocks, view)
-            size_bytes = 0
-            for number, block in enumerate(blocks):
-                if view is not EventEncoding.HEADER and has_decisions(block.transactions):
-                    events[number] = await self._with_decisions(block, events[number], view)
-                if (size_bytes := size_bytes + events[number].memory_bytes) > RETURNED_BYTES:
-                    del events[number + 1 :]
-                    break
+            events = await self._events_of(blocks, view)
         # Insert in reverse, so that the requested block is the last to be evicted.
         starts = [first, *(block.index + 1 for block in blocks)]
         for start, block, event in reversed(list(zip(starts, blocks, events, strict=False))):
             event.blocks = block.index + 1 - start
             self._put((start, cached_as), event)
 
-    async def _with_decisions(self, block: Block, event: Event, view: EventEncoding) -> Event:
-        """Complete a block's event on the event loop, because follow-ups need their originals."""
-        if view is EventEncoding.ROWS:
-            return Event(event.data, event.rows, await encode_decisions(block, self._node.books))
-        items = await asyncio.to_thread(_plain_items, block)
-        async for recorded in self._node.books.decisions.in_block(block):
-            items.append(decision_item(recorded, scope=None).as_json())
-        return _block_event(block, block_detail(block, items))
+    async def _events_of(self, blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
+        """Encode blocks up to about `RETURNED_BYTES`, which may omit the last blocks."""
+        events, size_bytes = [], 0
+        started = await asyncio.to_thread(lambda: [_encode(block, view) for block in blocks])
+        async with aclosing(in_sets(self._node.books.decisions, in_blocks(blocks))) as decided:
+            for block, start in zip(blocks, started, strict=True):
+                if not isinstance(start, Event):
+                    events.append(await _with_decisions(block, start, decided))
+                elif view is EventEncoding.ROWS:
+                    decisions = await encode_decisions(block, self._node.books, decided)
+                    events.append(Event(start.data, start.rows, decisions) if decisions else start)
+                else:
+                    events.append(start)
+                if (size_bytes := size_bytes + events[-1].memory_bytes) > RETURNED_BYTES:
+                    break
+        return events
 
     def _on_read(self, key: tuple[int, _View], done: asyncio.Task[None]) -> None:
         del self._reading[key]
@@ -472,22 +475,28 @@ def _stale_problem(error: LedgerError) -> Problem:
     return retryable_problem(kind, detail)
 
 
-def _encode(blocks: Sequence[Block], view: EventEncoding) -> list[Event]:
-    """Encode blocks as far as possible without `EventFeed._with_decisions`."""
+def _encode(block: Block, view: EventEncoding) -> Event | list[BlockItem]:
+    """Encode a block without its decisions, whose originals only the event loop can locate.
+
+    If the event is the whole block and needs decisions, return the items of its plain records.
+    """
     if view is EventEncoding.ROWS:
-        return [Event(encode_start(block), encode_rows(block)) for block in blocks]
+        return Event(encode_start(block), encode_rows(block))
     if view is EventEncoding.HEADER:
-        return [_block_event(block, block_summary(block)) for block in blocks]
-    return [
-        Event(b"")
-        if has_decisions(one.transactions)
-        else _block_event(one, block_detail(one, _plain_items(one)))
-        for one in blocks
-    ]
+        return _block_event(block, block_summary(block))
+    items = [block_item(block, at).as_json() for at in range(count_plain(block.transactions))]
+    if has_decisions(block.transactions):
+        return items
+    return _block_event(block, block_detail(block, items))
 
 
-def _plain_items(block: Block) -> list[BlockItem]:
-    return [block_item(block, at).as_json() for at in range(count_plain(block.transactions))]
+async def _with_decisions(block: Block, plain: list[BlockItem], decided: BlockRows) -> Event:
+    """Return the event of a whole block, whose decisions are next in `decided`."""
+    items = [*plain]
+    while len(items) < len(block.transactions):
+        _, recorded, related = await anext(decided)
+        items.append(decision_item(await related.with_original(recorded), scope=None).as_json())
+    return _block_event(block, block_detail(block, items))
 
 
 def _block_event(block: Block, shape: msgspec.Struct) -> Event:

@@ -3,23 +3,41 @@
 from __future__ import annotations
 
 from bisect import insort
-from typing import TYPE_CHECKING, Final
+from collections import Counter
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, search_budget
+from bitnexus.node.books.decision_reads import READ_AHEAD_BYTES, STEP_ROWS
+from bitnexus.node.books.decision_sets import in_sets
+from bitnexus.node.books.read_budget import (
+    ENTRY_BYTES,
+    charge,
+    charged_bytes,
+    refund_to,
+    search_budget,
+)
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncGenerator, Sequence
 
-    from bitnexus.node.books.account_views import Scope
+    from bitnexus.node.books.account_views import Recorded, Scope
     from bitnexus.node.books.decision_reads import DecisionReader
     from bitnexus.node.books.read_budget import Encoded
     from bitnexus.node.books.transfer_filter import TransferFilter
-    from bitnexus.node.books.transfer_reads import TransferReader
+    from bitnexus.node.books.transfer_reads import Selected, TransferReader
     from bitnexus.storage.index.recent import Place
 
 MAX_MERGED_ACCOUNTS: Final = 1_000
 """Every page looks up each account once."""
+
+
+class _Head(NamedTuple):
+    """An account's newest unread entry, and its next entries that are already located."""
+
+    place: Place
+    subject: str
+    older: list[Place]
 
 
 class ActivityReader:
@@ -39,28 +57,55 @@ class ActivityReader:
         scope: Scope,
     ) -> tuple[Encoded, Place | None]:
         """Return the newest transfers that changed the accounts, and the position to resume at."""
-        heads: list[tuple[Place, str]] = []  # each account's newest unread entry, oldest first
-
-        async def advance(subject: str, end: Place) -> None:
-            await charge(ENTRY_BYTES)
-            for found in self._decisions.queries.listed(
-                subject, after=end, limit=1, newest_first=True
-            ):
-                insort(heads, (found, subject))
-
+        heads: list[_Head] = []
         for name in names:
-            await advance(ACCOUNT + name, before)
-        transfers: Encoded = []
+            await charge(ENTRY_BYTES)
+            self._advance(heads, ACCOUNT + name, before, limit // len(names) + 1)
         budget = search_budget()
-        while heads and not budget.is_spent:
-            place, subject = heads[-1]
-            (recorded,) = [one async for one in self._decisions.read(subject, [place])]
-            if await self._transfers.is_shown(recorded, scope):
-                if len(transfers) == limit:
-                    break
-                if await wanted.matches(recorded, self._decisions):
-                    transfers.append(budget.encode(await self._transfers.current(recorded, scope)))
-            before = place
-            while heads and heads[-1][0] == place:
-                await advance(heads.pop()[1], place)
-        return transfers, before if heads else None
+
+        async def select() -> AsyncGenerator[Selected]:
+            count, merged = 0, self._merged(heads, limit + 1)
+            async with aclosing(in_sets(self._decisions, merged, limit + 1, budget)) as rows:
+                async for cursor, recorded, related in rows:
+                    is_shown = await self._transfers.is_shown(recorded, scope, related)
+                    if is_shown and count == limit:
+                        return
+                    is_match = is_shown and await wanted.matches(recorded, related)
+                    count += is_match
+                    yield cursor, recorded if is_match else None
+
+        return await self._transfers.page(select(), scope, budget)
+
+    async def _merged(
+        self, heads: list[_Head], step: int
+    ) -> AsyncGenerator[tuple[Place | None, Recorded]]:
+        """Yield the accounts' decisions, newest first, with their positions. The last has None."""
+        step = min(step, STEP_ROWS)
+        while heads:
+            subjects: dict[Place, str] = {}
+            entries: Counter[Place] = Counter()
+            start = charged_bytes()
+            while heads and (
+                heads[-1].place in subjects
+                or (len(subjects) < step and charged_bytes() - start < READ_AHEAD_BYTES)
+            ):
+                await charge(ENTRY_BYTES)
+                place, subject, older = heads.pop()
+                subjects.setdefault(place, subject)
+                entries[place] += 1
+                if older:
+                    insort(heads, _Head(older[0], subject, older[1:]))
+                else:
+                    self._advance(heads, subject, place, step // (len(heads) + 1) + 1)
+            refund_to(start)
+            last = None if heads else min(subjects)
+            async for place, recorded in self._decisions.read_each(subjects):
+                await charge(entries[place] * ENTRY_BYTES)
+                yield None if place == last else place, recorded
+            step = STEP_ROWS
+
+    def _advance(self, heads: list[_Head], subject: str, end: Place, count: int) -> None:
+        """Locate `count` of an account's entries before `end`, and keep `heads` oldest first."""
+        listed = self._decisions.queries.listed
+        if places := listed(subject, after=end, limit=min(count, STEP_ROWS), newest_first=True):
+            insort(heads, _Head(places[0], subject, places[1:]))

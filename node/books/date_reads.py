@@ -21,7 +21,7 @@ from bitnexus.node.books.booking_dates import (
     Extremes,
     Position,
 )
-from bitnexus.node.books.decision_reads import place_of, state_in
+from bitnexus.node.books.decision_reads import state_in
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge
 from bitnexus.node.index.date_messages import ReadPage, ReadTotals
 from bitnexus.storage.dates.index import LAST_DAY, day_number, day_text
@@ -96,7 +96,7 @@ class DateReader:
         while not (totals := (await self._totals([state], [LAST_DAY], index))[0]):
             if order := await self._scan(name, index):
                 place, extremes = order.range_near(index)
-                async for recorded in self._decisions.listed(
+                async for _, recorded in self._decisions.listed(
                     ACCOUNT + name, place, Place(index + 1, 0)
                 ):
                     later = state_in(recorded, name)
@@ -139,12 +139,12 @@ class DateReader:
         listed = self._decisions.listed(ACCOUNT + name, order.last, Place(index + 1, 0))
         try:
             async with aclosing(listed):
-                async for recorded in listed:
+                async for place, recorded in listed:
                     state, change = state_in(recorded, name), recorded.decision.status_change
                     hold_id, has_ended = (
                         (change.transfer, change.has_ended) if change else (b"", False)
                     )
-                    key = EntryKey(recorded.date, place_of(recorded))
+                    key = EntryKey(recorded.date, place)
                     order.add(key, state.amount, state.held, hold_id, has_ended=has_ended)
                     if (count := count + 1) == STEP_ENTRIES:
                         return None

@@ -13,22 +13,14 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from msgspec.structs import replace
-
-from bitnexus.consensus.accounts.operations import (
-    Capture,
-    FollowUp,
-    Update,
-)
-from bitnexus.consensus.accounts.results import count_plain, decode_decision
+from bitnexus.consensus.accounts.results import AccountState
 from bitnexus.consensus.decisions import is_decision
 from bitnexus.node.books.account_views import (
-    Original,
     Recorded,
 )
 from bitnexus.node.books.read_budget import charge
 from bitnexus.node.protocol.outcomes import NodeReceipt
-from bitnexus.storage.index.recent import Place, id_of
+from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
 from bitnexus.storage.index.subjects import (
     ACCOUNT,
     TRANSFER,
@@ -39,13 +31,16 @@ from bitnexus.storage.index.subjects import (
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Sequence
 
-    from bitnexus.consensus.accounts.results import AccountState, Decision
-    from bitnexus.consensus.block import Block
+    from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.queries import QueryService
+    from bitnexus.storage.index.row_offsets import StoredRow
 
 STEP_ROWS: Final = 100
 """The number of decisions that are read from the chain at once."""
-_READ_AHEAD_BYTES: Final = 1 << 20
+READ_AHEAD_BYTES: Final = 256 << 10
+_STEP_IDS: Final = 10
+
+Placed = tuple[Place, Recorded]
 
 
 class DecisionReader:
@@ -78,48 +73,17 @@ class DecisionReader:
         await charge(len(status.decision))
         return Recorded.decode(status.receipt, status.decision)
 
-    async def with_original(self, recorded: Recorded) -> Recorded:
-        """Add what a follow-up shows of its original, or the metadata that an update has kept."""
-        decision = recorded.decision
-        terms = decision.operation.terms
-        if isinstance(terms, Update) and decision.accounts and not terms.options.sets_metadata:
-            source = await self.metadata_source(decision.accounts[0])
-            return replace(recorded, metadata_source=source)
-        if decision.reason is not None or not isinstance(terms, FollowUp):
-            return recorded
-        original = await self.known(terms.original)
-        original = await self.with_original(original)  # a reversed capture continues to its hold
-        previous = None
-        if isinstance(terms, Capture) and decision.itemized is not None:
-            earlier = await self._before(TRANSFER + terms.original.hex(), place_of(recorded))
-            previous = None if earlier is None else earlier.decision.status_change
-        return replace(recorded, original=Original.of(original, decision, previous))
+    async def places(self, ids: Sequence[bytes]) -> list[Place | None]:
+        """Locate ids in short steps, because each lookup can wait for the disk."""
+        places: list[Place | None] = []
+        for start in range(0, len(ids), _STEP_IDS):
+            await charge(0)
+            places += self.queries.places(ids[start : start + _STEP_IDS])
+        return places
 
-    async def in_block(self, block: Block) -> AsyncGenerator[Recorded]:
-        """Yield the decisions of an applied block, each as `with_original` returns it."""
-        for position in range(count_plain(block.transactions), len(block.transactions)):
-            await charge(len(block.transactions[position]))
-            yield await self.with_original(Recorded.at(block, position))
-
-    async def newest_follow_up(
-        self, transfer_id: bytes, index: int, place: Place | None = None
-    ) -> Recorded | None:
-        """Return a transfer's last accepted follow-up up to block `index`. It has the remainder.
-
-        With the transfer's `place`, the search starts there, and stops if the first follow-up has
-        ended the transfer.
-        """
-        subject = TRANSFER + transfer_id.hex()
-        if place:
-            places = self.queries.listed(subject, after=place, limit=1, newest_first=False)
-            if not places or places[0].index > index:
-                return None
-            (first,) = [recorded async for recorded in self.read(subject, places)]
-            if (change := first.decision.status_change) and change.has_ended:
-                return first
-            if not self.queries.listed(subject, after=places[0], limit=1, newest_first=False):
-                return first
-        return await self.newest(subject, index)
+    async def newest_follow_up(self, transfer_id: bytes, index: int) -> Recorded | None:
+        """Return a transfer's last accepted follow-up up to block `index`. It has the remainder."""
+        return await self.newest(TRANSFER + transfer_id.hex(), index)
 
     async def metadata_source(self, state: AccountState) -> Decision | None:
         """Return the decision that has set an account's metadata, if it has metadata."""
@@ -134,47 +98,65 @@ class DecisionReader:
 
     async def newest(self, subject: str, index: int) -> Recorded | None:
         """Return a subject's last decision up to block `index`."""
-        return await self._before(subject, Place(index + 1, 0))
-
-    async def _before(self, subject: str, end: Place) -> Recorded | None:
+        end = Place(index + 1, 0)
         places = self.queries.listed(subject, after=end, limit=1, newest_first=True)
-        found = [recorded async for recorded in self.read(subject, places)]
+        found = [recorded async for _, recorded in self.read(subject, places)]
         return found[0] if found else None
 
     async def listed(
         self, subject: str, low: Place, high: Place, step: int = STEP_ROWS, *, is_down: bool = False
-    ) -> AsyncGenerator[Recorded]:
-        """Yield a subject's decisions between two exclusive positions, reading `step` at once."""
+    ) -> AsyncGenerator[Placed]:
+        """Yield a subject's decisions between two exclusive positions, reading `step` first."""
         after, step = high if is_down else low, min(step, STEP_ROWS)
         while True:
             places = self.queries.listed(subject, after=after, limit=step, newest_first=is_down)
             own = [place for place in places if low < place < high]
-            async for recorded in self.read(subject, own):
-                yield recorded
+            async for placed in self.read(subject, own):
+                yield placed
             if len(own) < step:
                 return
-            after = own[-1]
+            after, step = own[-1], STEP_ROWS
             await asyncio.sleep(0)
 
-    def read(self, subject: str, places: Sequence[Place]) -> AsyncGenerator[Recorded]:
+    def read(self, subject: str, places: Sequence[Place]) -> AsyncGenerator[Placed]:
         """Yield the decisions that the index lists at `places` for a subject."""
         return self.read_each(dict.fromkeys(places, subject))
 
-    async def read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Recorded]:
+    async def read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Placed]:
         """Yield the decisions at the places, and check that each belongs to its subject, if any."""
         places = list(subjects)
         while places:
-            rows = await self.queries.rows_at(places[:STEP_ROWS], _READ_AHEAD_BYTES)
+            rows = await self.queries.rows_at(places[:STEP_ROWS], READ_AHEAD_BYTES)
             del places[: len(rows)]
             for place, row in rows.items():
-                subject, raw = subjects[place], b"" if row is None else row.transaction
-                await charge(len(raw))
-                decision = decode_decision(raw) if is_decision(raw) else None
-                if row is None or decision is None or subject not in {"", *subjects_of(decision)}:
+                await charge(0 if row is None else len(row.transaction))
+                subject, found = subjects[place], None if row is None else decode_row(place, row)
+                if found is None or not is_listed(found.decision, subject):
                     what = f"the index lists {place} for {describe(subject)}, which is not there"
                     raise self.queries.index_mismatch(what)
-                receipt = NodeReceipt(id_of(raw), *place, row.block_hash, row.timestamp_us)
-                yield Recorded(receipt, decision, len(raw))
+                yield place, found
+
+
+def decode_row(place: Place, row: StoredRow) -> Recorded | None:
+    """Decode the decision in a row. Return None for a plain record."""
+    raw, block_hash, timestamp_us = row
+    if not is_decision(raw):
+        return None
+    return Recorded.decode(NodeReceipt(id_of(raw), *place, block_hash, timestamp_us), raw)
+
+
+def is_listed(decision: Decision, subject: str) -> bool:
+    """Return True if a decision belongs to a subject, or if the subject is empty."""
+    if subject.startswith(ACCOUNT):  # much faster than `subjects_of`
+        return _state_of(decision, subject.removeprefix(ACCOUNT)) is not None
+    return not subject or subject in subjects_of(decision)
+
+
+def just_before(place: Place) -> Place:
+    """Return the last possible position before `place`."""
+    if place.position:
+        return Place(place.index, place.position - 1)
+    return Place(max(0, place.index - 1), MAX_POSITION)
 
 
 def place_of(recorded: Recorded) -> Place:
@@ -184,4 +166,13 @@ def place_of(recorded: Recorded) -> Place:
 
 def state_in(recorded: Recorded, name: str) -> AccountState:
     """Return the result of an account that a decision has changed."""
-    return next(state for state in recorded.decision.accounts if state.name == name)
+    state = _state_of(recorded.decision, name)
+    assert state is not None, "the decision is listed for the account"
+    return state
+
+
+def _state_of(decision: Decision, name: str) -> AccountState | None:
+    for result in decision.results:
+        if type(result) is AccountState and result.name == name:
+            return result
+    return None

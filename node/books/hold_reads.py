@@ -20,6 +20,7 @@ from bitnexus.node.books.account_views import (
 )
 from bitnexus.node.books.date_reads import PLACES
 from bitnexus.node.books.decision_reads import STEP_ROWS, place_of, state_in
+from bitnexus.node.books.decision_sets import in_sets
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, search_budget
 from bitnexus.node.index.date_messages import ReadHolds, ReadIncoming
 from bitnexus.storage.dates.incoming import HoldKey
@@ -34,10 +35,11 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
 
     from bitnexus.consensus.accounts.operations import Posting
-    from bitnexus.consensus.accounts.results import AccountState
+    from bitnexus.consensus.accounts.results import AccountState, Decision
     from bitnexus.node.books.account_views import Recorded, Scope
     from bitnexus.node.books.date_reads import DateReader
-    from bitnexus.node.books.decision_reads import DecisionReader
+    from bitnexus.node.books.decision_reads import DecisionReader, Placed
+    from bitnexus.node.books.decision_sets import DecisionSet
     from bitnexus.node.books.read_budget import Encoded
     from bitnexus.node.protocol.account_types import Transfer
 
@@ -75,14 +77,14 @@ class HoldReader:
         holds: dict[bytes, msgspec.Raw] = {}
         unexplained, budget = None, search_budget()
         listed = self._hold_entries(name, index, before or Place(index + 1, 0))
-        async with aclosing(listed):
-            async for recorded in listed:
+        async with aclosing(in_sets(self._decisions, listed, limit, budget)) as rows:
+            async for place, recorded, related in rows:
                 state, decision = state_in(recorded, name), recorded.decision
                 unexplained = state.held if unexplained is None else min(unexplained, state.held)
                 await charge(ENTRY_BYTES)
                 change = decision.status_change
                 if change is not None and change.status is TransferStatus.HELD:
-                    newest = await self._decisions.newest_follow_up(change.transfer, index)
+                    newest = await related.newest_follow_up(recorded, index, _open_hold_id)
                     current = newest.decision.status_change if newest else None
                     if current is None or not current.has_ended:
                         units = _reserved(decision.itemized or decision.postings, state)
@@ -95,17 +97,17 @@ class HoldReader:
                             hold = (
                                 recorded
                                 if is_hold(decision)
-                                else await self._decisions.known(change.transfer)
+                                else await related.known_source(decision)
                             )
                             view = transfer_view(hold, scope, newest.decision if newest else None)
                             holds[change.transfer] = budget.encode(view)
                 if unexplained == 0:
                     break
                 if len(holds) == limit or budget.is_spent:
-                    return list(holds.values()), place_of(recorded)
+                    return list(holds.values()), place
         return list(holds.values()), None
 
-    async def _hold_entries(self, name: str, index: int, high: Place) -> AsyncGenerator[Recorded]:
+    async def _hold_entries(self, name: str, index: int, high: Place) -> AsyncGenerator[Placed]:
         """Yield the entries before `high` that may belong to an open hold, newest first.
 
         The date index lists these entries, so an old hold needs no scan of all later entries.
@@ -117,15 +119,17 @@ class HoldReader:
             request = ReadHolds(index, (name, state.version), high, _STEP_PLACES)
             if (places := await self._dates.indexed(request, PLACES)) is None:
                 break
-            async for recorded in self._decisions.read(ACCOUNT + name, places):
-                yield recorded
+            async for placed in self._decisions.read(ACCOUNT + name, places):
+                yield placed
             if len(places) < _STEP_PLACES:
                 return
             high = places[-1]
-        async for recorded in self._decisions.listed(
-            ACCOUNT + name, Place(0, 0), high, is_down=True
-        ):
-            yield recorded
+        listed = self._decisions.listed(ACCOUNT + name, Place(0, 0), high, is_down=True)
+        async with aclosing(listed):
+            async for place, recorded in listed:
+                yield place, recorded
+                if not state_in(recorded, name).held:
+                    return
 
     async def incoming(
         self, name: str, index: int, *, after: IncomingKey | None, limit: int, scope: Scope
@@ -142,10 +146,12 @@ class HoldReader:
         holds: Encoded = []
         budget, ended, keys = search_budget(), 0, None
         key = max(after or first, first)
-        listed = self._in_windows(name, index, key, last_window)
+        scanned = self._in_windows(name, index, key, last_window)
+        listed = in_sets(self._decisions, scanned, min(limit, _STEP_HOLDS), budget)
         try:
             while found := await anext(listed, None):
-                key, view = found[0], await self._incoming_view(name, found[1], index, scope)
+                key, recorded, related = found
+                view = await self._incoming_view(name, recorded, related, index, scope)
                 if view is not None:
                     holds.append(budget.encode(view))
                 if len(holds) == limit or budget.is_spent:
@@ -154,7 +160,7 @@ class HoldReader:
                     request = ReadIncoming(index, name, (key.window, *key.place), limit)
                     if (keys := await self._dates.indexed(request, _KEYS)) is not None:
                         await listed.aclose()
-                        listed = self._at_keys(name, keys)
+                        listed = in_sets(self._decisions, self._at_keys(name, keys), limit, budget)
         finally:
             await listed.aclose()
         return holds, key if keys and len(keys) == limit else None
@@ -165,10 +171,10 @@ class HoldReader:
         for window in range(start.window, last_window + 1):
             low = start.place if window == start.window else Place(0, 0)
             subject = incoming_subject(name, window << DEADLINE_SHIFT)
-            async for recorded in self._decisions.listed(
+            async for place, recorded in self._decisions.listed(
                 subject, low, Place(index + 1, 0), _STEP_HOLDS
             ):
-                yield IncomingKey(window, place_of(recorded)), recorded
+                yield IncomingKey(window, place), recorded
             if window % _STEP_WINDOWS == 0:
                 await asyncio.sleep(0)
 
@@ -179,24 +185,31 @@ class HoldReader:
         subjects = {
             at: incoming_subject(name, one << DEADLINE_SHIFT) for at, one in windows.items()
         }
-        async for recorded in self._decisions.read_each(subjects):
-            yield IncomingKey(windows[place_of(recorded)], place_of(recorded)), recorded
+        async for place, recorded in self._decisions.read_each(subjects):
+            yield IncomingKey(windows[place], place), recorded
 
     async def _incoming_view(
-        self, name: str, recorded: Recorded, index: int, scope: Scope
+        self, name: str, recorded: Recorded, related: DecisionSet, index: int, scope: Scope
     ) -> Transfer | None:
         """Return a hold if `recorded` is its newest change, and it still credits the account."""
-        change = recorded.decision.status_change
-        assert change is not None, "the subject lists only changes of holds"
-        newest = await self._decisions.newest_follow_up(change.transfer, index) or recorded
+        newest = await related.newest_follow_up(recorded, index, _open_hold_id) or recorded
         await charge(ENTRY_BYTES)
         if place_of(newest) != place_of(recorded):
             return None
-        hold = await self._decisions.known(change.transfer)
-        view = transfer_view(hold, scope, None if is_hold(newest.decision) else newest.decision)
+        if is_hold(decision := recorded.decision):
+            await charge(recorded.size_bytes)  # a returned hold costs the same in either case
+            view = transfer_view(recorded, scope)
+        else:
+            view = transfer_view(await related.known_source(decision), scope, decision)
         # The index lists positive postings, which other postings can cancel.
         is_credited = any(one.account == name and one.amount > 0 for one in view.remaining)
         return view if is_credited else None
+
+
+def _open_hold_id(decision: Decision) -> bytes | None:
+    """Return the id of the hold that a decision has opened, or has changed and left open."""
+    change = decision.status_change
+    return change.transfer if change and change.status is TransferStatus.HELD else None
 
 
 def _reserved(postings: Iterable[Posting], state: AccountState) -> int:

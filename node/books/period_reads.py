@@ -44,7 +44,7 @@ async def read_period(
         scale = 10**newest.decimals
         return int(Fraction(one.balance) * scale), int(Fraction(one.held) * scale)
 
-    async def collect(entry: Entry) -> None:
+    async def collect(entry: Entry, *_: object) -> None:
         if entry.transfer is not None:
             cursor = Cursor(entry.date, entry.index, entry.position)
             entries.append(DatedEntry(cursor, entry.version, *units(entry)))

@@ -44,6 +44,16 @@ async def charge(size_bytes: int) -> None:
         _STEP_END_S.set(monotonic() + STEP_S)
 
 
+def charged_bytes() -> int:
+    """Return the sum of the running task's charges."""
+    return _READ_BYTES.get()
+
+
+def refund_to(earlier_bytes: int) -> None:
+    """Return to an earlier `charged_bytes`, after reading ahead what a page may not use."""
+    _READ_BYTES.set(earlier_bytes)
+
+
 def encoded(item: object) -> msgspec.Raw:
     """Encode a list item immediately, because 64 kB of JSON can take 4.5 MB as objects."""
     return msgspec.Raw(encode_exact(item))

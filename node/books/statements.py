@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import datetime as dt
 from typing import TYPE_CHECKING, Final
-from uuid import UUID
 
 import msgspec
 from msgspec.structs import asdict
 
 from bitnexus.node.books.account_reads import is_locked
 from bitnexus.node.books.account_views import is_hold
-from bitnexus.node.books.decision_reads import place_of
 from bitnexus.node.index.date_messages import ReadReversed
 from bitnexus.node.protocol.account_types import Statement, StatementRow
 from bitnexus.node.protocol.input.times import Moment, local_time
-from bitnexus.storage.index.recent import Place
+from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
     from bitnexus.node.books.account_reads import AccountReader, EntryQuery
     from bitnexus.node.books.account_views import Recorded
     from bitnexus.node.books.booking_dates import EntryKey
+    from bitnexus.node.books.decision_sets import DecisionSet
     from bitnexus.node.protocol.account_types import Account, Entry, TransferStatus
 
 _FINAL_STATUS: Final[dict[str, TransferStatus]] = {
@@ -40,10 +39,7 @@ async def statement_page(
     account = await books.account(wanted.account, index=wanted.index)
     if account is None:
         return None
-    builder = _RowBuilder(books, wanted.index, zone)
-    # A page by recording time must not wait for a date index that is behind.
-    prefetch = builder.prefetch if wanted.by_date else None
-    rows, key = await books.entries(wanted, builder.row, prefetch)
+    rows, key = await books.entries(wanted, _RowBuilder(books, wanted, zone).row)
     zero, before = account.balance - account.balance, moment_before(wanted.first)
     opening = None if before is None else await _account_at(books, wanted, before)
     closing = await _account_at(books, wanted, wanted.last)
@@ -69,33 +65,36 @@ async def statement_page(
 
 
 class _RowBuilder:
-    """Adds its transfer's status as of block `index` to each entry."""
+    """Adds its transfer's status as of the query's block to each entry."""
 
-    def __init__(self, books: AccountReader, index: int, zone: dt.tzinfo) -> None:
-        self._books, self._index, self._zone = books, index, zone
-        self._posted: set[Place] = set()
-        """The entries of the current batch that are known to be neither holds nor reversed."""
+    def __init__(self, books: AccountReader, wanted: EntryQuery, zone: dt.tzinfo) -> None:
+        self._books, self._wanted, self._zone = books, wanted, zone
+        self._related: DecisionSet | None = None
+        self._posted: set[bytes] = set()
+        """The ids in the current set that are known to be neither holds nor reversed."""
 
-    async def prefetch(self, batch: list[Recorded]) -> None:
-        """Read from the date index which transfers need no search for their follow-ups."""
-        places = {one.receipt.id: place_of(one) for one in batch if not is_hold(one.decision)}
-        request = ReadReversed(self._index, list(places))
-        ended = await self._books.dates.indexed(request, _IDS) if places else None
-        self._posted = set() if ended is None else {places[one] for one in places.keys() - ended}
-
-    async def row(self, entry: Entry) -> StatementRow | None:
+    async def row(
+        self, entry: Entry, transfer: Recorded, related: DecisionSet
+    ) -> StatementRow | None:
         """Return an entry's row, or None if the entry is not a transfer."""
         if entry.transfer is None:
             return None
+        # A page by recording time must not wait for a date index that is behind.
+        if self._wanted.by_date and related is not self._related:
+            self._related, self._posted = related, await self._read_posted(related)
         status = _FINAL_STATUS.get(entry.kind) or ("held" if entry.kind == "hold" else "posted")
-        place, ended_by = Place(entry.index, entry.position), None
-        if entry.kind not in _FINAL_STATUS and place not in self._posted:
-            transfer_id = UUID(entry.transfer).bytes
-            end = await self._books.decisions.newest_follow_up(transfer_id, self._index, place)
-            if end is not None and (change := end.decision.status_change) and change.has_ended:
-                status, ended_by = change.status.value, str(UUID(bytes=end.receipt.id))
+        end, ended_by = await related.ending(transfer, self._wanted.index, self._posted), None
+        if end is not None and (change := end.decision.status_change):
+            status, ended_by = change.status.value, uuid_text(end.receipt.id)
         recorded = local_time(entry.timestamp, self._zone).isoformat(timespec="seconds")
         return StatementRow(**asdict(entry), recorded=recorded, status=status, ended_by=ended_by)
+
+    async def _read_posted(self, related: DecisionSet) -> set[bytes]:
+        """Read from the date index which transfers need no search for their follow-ups."""
+        ids = [one.receipt.id for one in related.rows if not is_hold(one.decision)]
+        request = ReadReversed(self._wanted.index, ids)
+        ended = await self._books.dates.indexed(request, _IDS) if ids else None
+        return set() if ended is None else set(ids) - ended
 
 
 async def _account_at(

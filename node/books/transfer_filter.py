@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.accounts.operations import Posting
     from bitnexus.node.books.account_views import Recorded
-    from bitnexus.node.books.decision_reads import DecisionReader
+    from bitnexus.node.books.decision_sets import DecisionSet
 
 _LOOKUP_BYTES: Final = 4 << 10
 """The charge for the fixed cost of reading a follow-up's original."""
@@ -46,7 +46,7 @@ class TransferFilter:
         self._selects_posting = (min_atoms, max_atoms, currency) != (None, None, None)
         self._days = (first_day or "0", last_day or "9999-12-31") if first_day or last_day else None
 
-    async def matches(self, recorded: Recorded, decisions: DecisionReader) -> bool:
+    async def matches(self, recorded: Recorded, related: DecisionSet) -> bool:
         """Return True if a transfer matches. Lookups count towards the page's budget."""
         if self._days and not self._days[0] <= recorded.date <= self._days[1]:
             return False
@@ -54,7 +54,7 @@ class TransferFilter:
             return False
         if not self._memos and not self._metadata:
             return True
-        line = await _with_originals(recorded, decisions)
+        line = await _with_originals(recorded, related)
         return self._has_memo(line) and self._has_metadata(line)
 
     def _is_wanted(self, posting: Posting) -> bool:
@@ -75,14 +75,14 @@ class TransferFilter:
         return not self._metadata or self._metadata.matches(*(one.decision for one in line))
 
 
-async def _with_originals(recorded: Recorded, decisions: DecisionReader) -> list[Recorded]:
+async def _with_originals(recorded: Recorded, related: DecisionSet) -> list[Recorded]:
     """Return a transfer, and the originals that it inherits from. A decline inherits nothing."""
     line = [recorded]
-    while isinstance(terms := line[-1].decision.operation.terms, FollowUp):
+    while isinstance(line[-1].decision.operation.terms, FollowUp):
         if line[-1].decision.reason is not None:
             break
         await charge(_LOOKUP_BYTES)
-        line.append(await decisions.known(terms.original))
+        line.append(await related.known_source(line[-1].decision))
     return line
 
 

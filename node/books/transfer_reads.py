@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -24,13 +23,14 @@ from bitnexus.node.books.account_views import (
     transfer_view,
 )
 from bitnexus.node.books.date_reads import PLACES
-from bitnexus.node.books.decision_reads import place_of
+from bitnexus.node.books.decision_reads import STEP_ROWS, just_before, place_of
+from bitnexus.node.books.decision_sets import DecisionSet, changeable_id, in_sets
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, encoded, search_budget
 from bitnexus.node.index.date_messages import ReadDeclines
 from bitnexus.node.protocol.account_types import Group, GroupMember
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import NodeReceipt
-from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
+from bitnexus.storage.index.recent import Place, id_of
 from bitnexus.storage.index.subjects import (
     REFERENCE,
     TRANSFER,
@@ -43,19 +43,19 @@ if TYPE_CHECKING:
     from bitnexus.node.books.account_views import Scope
     from bitnexus.node.books.date_reads import DateReader
     from bitnexus.node.books.decision_reads import DecisionReader
-    from bitnexus.node.books.read_budget import Encoded
+    from bitnexus.node.books.read_budget import Encoded, ReadBudget
     from bitnexus.node.books.transfer_filter import TransferFilter
     from bitnexus.node.protocol import account_types as types
 
 _BLOCK_BYTES: Final = 4 << 10
 """What a search charges for the fixed cost of reading one block."""
-_STEP_FOLLOW_UPS: Final = 10
-_STEP_DECLINES: Final = 25
 _LINE_LENGTH: Final = 3
 """A hold, its capture and a reversal. Declined follow-ups can form longer lines, or a cycle."""
 
 _Candidate = tuple[Place, Recorded | None]
 """A position at which a page can end, and its decision if that has the wanted outcome."""
+Selected = tuple[Place | None, Recorded | None]
+"""The cursor if the page ends with this item, and the transfer to return, if any."""
 
 
 class SearchKey(NamedTuple):
@@ -83,7 +83,8 @@ class TransferReader:
         recorded = await self._decisions.recorded(transfer_id)
         if recorded is None or not await self.is_shown(recorded, scope):
             return None
-        return await self.current(recorded, scope)
+        related = DecisionSet(self._decisions, [recorded])
+        return await _current(recorded, related, self._decisions.applied_index(), scope)
 
     async def follow_ups(
         self, transfer_id: bytes, *, after: Place | None, limit: int, scope: Scope
@@ -96,16 +97,16 @@ class TransferReader:
         if original is None or not await self.is_shown(original, scope):
             return None
         transfers: Encoded = []
-        high, budget = Place(self._decisions.applied_index() + 1, 0), search_budget()
+        index, budget = self._decisions.applied_index(), search_budget()
         listed = self._decisions.listed(
-            TRANSFER + transfer_id.hex(), after or Place(0, 0), high, limit + 1
+            TRANSFER + transfer_id.hex(), after or Place(0, 0), Place(index + 1, 0), limit + 1
         )
-        async with aclosing(listed):
-            async for recorded in listed:
+        async with aclosing(in_sets(self._decisions, listed, limit + 1, budget)) as rows:
+            async for place, recorded, related in rows:
                 if len(transfers) == limit or (transfers and budget.is_spent):
                     return transfers, after
-                transfers.append(budget.encode(await self.current(recorded, scope)))
-                after = place_of(recorded)
+                transfers.append(budget.encode(await _current(recorded, related, index, scope)))
+                after = place
         return transfers, None
 
     async def group(self, member_id: bytes, scope: Scope) -> Group | None:
@@ -114,24 +115,25 @@ class TransferReader:
         slot = None if member is None else member.decision.operation.terms.options.group
         if member is None or slot is None or not await self.is_visible(member.decision, scope):
             return None
-        block = await self._decisions.queries.block(member.receipt.index)
+        block, first = member.receipt.index, member.receipt.position - slot.position
+        listed = self._decisions.read("", [Place(block, first + one) for one in range(slot.size)])
         members: Encoded = []
-        for position in range(slot.size):
-            await asyncio.sleep(0)
-            recorded = Recorded.at(block, member.receipt.position - slot.position + position)
+        index = self._decisions.applied_index()
+        async for place, recorded, related in in_sets(self._decisions, listed):
             decision, operation = recorded.decision, recorded.decision.operation
-            if await self.is_visible(decision, scope):
+            if await self.is_visible(decision, scope, related):
+                view = await _current(recorded, related, index, scope) if decision.status else None
                 shown = GroupMember(
                     id=uuid_text(operation.id),
-                    position=position,
+                    position=place.position - first,
                     kind=kind_shown(decision),
                     reason=None if decision.reason is None else decision.reason.value,
                     account=operation.user_id if type(operation.terms) in {Open, Update} else None,
-                    transfer=await self.current(recorded, scope) if decision.status else None,
+                    transfer=view,
                     author=author_shown(decision, scope),
                 )
                 members.append(encoded(shown))
-        return Group(members=members, size=slot.size, read_index=self._decisions.applied_index())
+        return Group(members=members, size=slot.size, read_index=index)
 
     async def by_reference(
         self,
@@ -155,23 +157,23 @@ class TransferReader:
 
         transfers: Encoded = []
         key = start = after or SearchKey(Place(0, 0))
-        low = _just_before(key.place) if key.skipped else key.place
-        high, budget = Place(self._decisions.applied_index() + 1, 0), search_budget()
-        listed = self._decisions.listed(REFERENCE + reference, low, high)
-        async with aclosing(listed):
-            async for first in listed:
+        low = just_before(key.place) if key.skipped else key.place
+        index, budget = self._decisions.applied_index(), search_budget()
+        listed = self._decisions.listed(REFERENCE + reference, low, Place(index + 1, 0), limit + 1)
+        async with aclosing(in_sets(self._decisions, listed, limit + 1, budget)) as rows:
+            async for place, first, related in rows:
                 if budget.is_spent and key != start:
                     return transfers, key
-                place = place_of(first)
                 await charge(ENTRY_BYTES + _scope_check_bytes(first))
-                if await self.is_shown(first, scope):
+                if await self.is_shown(first, scope, related):
                     resumed = start if place == start.place else SearchKey(place)
-                    lines = self._with_heirs((first,), resumed.skipped, resumed.path, ends_line)
-                    async for line in lines:
+                    lines = self._with_heirs((first,), related, index, resumed, ends_line)
+                    async for line, own_set in lines:
                         if len(line) == 1 or not ends_line(line[-1]):
                             if len(transfers) == limit:
                                 return transfers, key
-                            transfers.append(budget.encode(await self.current(line[-1], scope)))
+                            view = await _current(line[-1], own_set, index, scope)
+                            transfers.append(budget.encode(view))
                         is_plain = all(one.decision.itemized is None for one in line[1:])
                         path = () if is_plain else tuple(map(place_of, line[1:]))
                         key = SearchKey(place, len(line), path)
@@ -196,46 +198,72 @@ class TransferReader:
         can be short without being the last page.
         With `accounts`, it returns only the transfers that name one of them, and their follow-ups.
         """
-        transfers: Encoded = []
         budget = search_budget()
         candidates = (
-            self._declines(before, accounts)
+            self._declines(before, accounts, min(limit, STEP_ROWS))
             if is_declined
-            else self._backwards(before, is_declined=is_declined)
+            else self._backwards(before, limit, is_declined=is_declined)
         )
-        async with aclosing(candidates):
-            async for place, recorded in candidates:
-                if recorded is not None:
-                    names = await self._named(recorded) if accounts else []
-                    if (
-                        (not accounts or any(name in names for name in accounts))
-                        and await self.is_shown(recorded, scope)
-                        and await wanted.matches(recorded, self._decisions)
-                    ):
-                        transfers.append(budget.encode(await self.current(recorded, scope)))
-                    await charge(_scope_check_bytes(recorded))
-                if len(transfers) == limit or budget.is_spent:
-                    return transfers, place
-        return transfers, None
 
-    async def _declines(self, before: Place, accounts: Sequence[str]) -> AsyncGenerator[_Candidate]:
+        async def is_match(recorded: Recorded, related: DecisionSet) -> bool:
+            await charge(_scope_check_bytes(recorded))
+            return (
+                (not accounts or not set(accounts).isdisjoint(await _named(recorded, related)))
+                and await self.is_shown(recorded, scope, related)
+                and await wanted.matches(recorded, related)
+            )
+
+        async def select() -> AsyncGenerator[Selected]:
+            count = 0
+            async with aclosing(in_sets(self._decisions, candidates, limit, budget)) as rows:
+                async for place, recorded, related in rows:
+                    match = recorded if recorded and await is_match(recorded, related) else None
+                    yield place, match
+                    if (count := count + (match is not None)) == limit:
+                        return
+            yield None, None
+
+        return await self.page(select(), scope, budget)
+
+    async def page(
+        self, selected: AsyncGenerator[Selected], scope: Scope, budget: ReadBudget
+    ) -> tuple[Encoded, Place | None]:
+        """Convert the results of a search until `budget` is spent. Also return the last cursor.
+
+        The results form their own sets, so that only their follow-ups are located.
+        """
+        transfers: Encoded = []
+        last, index = None, self._decisions.applied_index()
+        async with aclosing(in_sets(self._decisions, selected, budget=budget)) as rows:
+            async for cursor, recorded, related in rows:
+                if recorded is not None:
+                    transfers.append(budget.encode(await _current(recorded, related, index, scope)))
+                last = cursor
+                if budget.is_spent:
+                    break
+        return transfers, last
+
+    async def _declines(
+        self, before: Place, accounts: Sequence[str], step: int
+    ) -> AsyncGenerator[_Candidate]:
         while True:
-            request = ReadDeclines(_just_before(before).index, [*accounts], before, _STEP_DECLINES)
+            request = ReadDeclines(just_before(before).index, [*accounts], before, step)
             if (places := await self._dates.indexed(request, PLACES)) is None:
                 break
-            async for recorded in self._decisions.read("", places):
+            async for placed in self._decisions.read("", places):
                 await charge(ENTRY_BYTES)
-                yield place_of(recorded), recorded
-            if len(places) < _STEP_DECLINES:
+                yield placed
+            if len(places) < step:
                 return
-            before = places[-1]
-        async for candidate in self._backwards(before, is_declined=True):
+            before, step = places[-1], STEP_ROWS
+        async for candidate in self._backwards(before, step, is_declined=True):
             yield candidate
 
     async def _backwards(
-        self, before: Place, *, is_declined: bool | None
+        self, before: Place, step: int, *, is_declined: bool | None
     ) -> AsyncGenerator[_Candidate]:
-        bodies = self._decisions.queries.bodies_backwards(before.index - (before.position == 0))
+        last = before.index - (before.position == 0)
+        bodies = self._decisions.queries.bodies_backwards(last, step)
         async with aclosing(bodies):
             async for index, body in bodies:
                 end = before.position if index == before.index else None
@@ -250,7 +278,7 @@ class TransferReader:
                 await charge(_BLOCK_BYTES + body.size_bytes // 10)
                 yield Place(index, 0), None
 
-    async def parties(self, decision: Decision) -> list[str]:
+    async def parties(self, decision: Decision, related: DecisionSet | None = None) -> list[str]:
         """Return the accounts or the user whose scopes may see a decision.
 
         A decline discloses something about a balance, so only the scope that sent it may see it.
@@ -260,73 +288,76 @@ class TransferReader:
             return names
         if not isinstance(terms, FollowUp):
             return [decision.operation.user_id]
-        original = await self._decisions.recorded(terms.original)
+        original = await (related or DecisionSet(self._decisions)).source(decision)
         if original is None:
             return []
         if decision.reason is None:
-            return _accounts_of(original.decision) or await self.parties(original.decision)
+            return _accounts_of(original.decision) or await self.parties(original.decision, related)
         hold = original.decision.operation.terms
         if isinstance(terms, Increase) and isinstance(hold, TransferTerms):
             return payers_of(hold)
         return payees_of(original.decision)
 
-    async def is_visible(self, decision: Decision, scope: Scope) -> bool:
+    async def is_visible(
+        self, decision: Decision, scope: Scope, related: DecisionSet | None = None
+    ) -> bool:
         """Return True if `scope` covers one of the decision's `parties`."""
-        return scope is None or any(name in scope for name in await self.parties(decision))
+        return scope is None or any(name in scope for name in await self.parties(decision, related))
 
     async def _with_heirs(
         self,
         line: tuple[Recorded, ...],
-        skipped: int,
-        path: tuple[Place, ...],
+        related: DecisionSet,
+        index: int,
+        resumed: SearchKey,
         ends_line: Callable[[Recorded], bool],
-    ) -> AsyncGenerator[tuple[Recorded, ...]]:
+    ) -> AsyncGenerator[tuple[tuple[Recorded, ...], DecisionSet]]:
         """Yield the last transfer of `line` and then its follow-ups, each after its originals.
 
-        `skipped` and `path` are those of `SearchKey`. A follow-up for which `ends_line` is true is
+        `resumed` is relative to that transfer. A follow-up for which `ends_line` is true is
         yielded without its follow-ups, so that the caller can count the cost of reading it.
         """
+        place, skipped, path = resumed
         if not skipped:
-            yield line
+            yield line, related
         if len(line) > 1 and ends_line(line[-1]):
             return
-        skipped, low = max(0, skipped - 1), _just_before(path[0]) if path else Place(0, 0)
-        high = Place(self._decisions.applied_index() + 1, 0)
-        listed = self._decisions.listed(
-            TRANSFER + line[-1].receipt.id.hex(), low, high, _STEP_FOLLOW_UPS
-        )
+        resumed = SearchKey(place, max(0, skipped - 1), path[1:])
+        listed = related.follow_ups(line[-1], index, just_before(path[0]) if path else None)
         async with aclosing(listed):
-            async for follow_up in listed:
-                async for heir in self._with_heirs(
-                    (*line, follow_up), skipped, path[1:], ends_line
-                ):
+            async for follow_up, own_set in listed:
+                longer = (*line, follow_up)
+                async for heir in self._with_heirs(longer, own_set, index, resumed, ends_line):
                     yield heir
-                skipped, path = 0, ()
+                resumed = SearchKey(place)
 
-    async def _named(self, recorded: Recorded) -> list[str]:
-        """Return the accounts that a transfer or its original names."""
-        for _ in range(_LINE_LENGTH):
-            terms = recorded.decision.operation.terms
-            if not isinstance(terms, FollowUp):
-                return _accounts_of(recorded.decision)
-            await charge(_BLOCK_BYTES)
-            if (original := await self._decisions.recorded(terms.original)) is None:
-                break
-            recorded = original
-        return []
-
-    async def is_shown(self, recorded: Recorded, scope: Scope) -> bool:
+    async def is_shown(
+        self, recorded: Recorded, scope: Scope, related: DecisionSet | None = None
+    ) -> bool:
         """Return True if the decision is a transfer that `scope` may see."""
         is_transfer = isinstance(recorded.decision.operation.terms, Movement)
-        return is_transfer and await self.is_visible(recorded.decision, scope)
+        return is_transfer and await self.is_visible(recorded.decision, scope, related)
 
-    async def current(self, recorded: Recorded, scope: Scope) -> types.Transfer:
-        """Return a transfer with its current status."""
-        recorded = await self._decisions.with_original(recorded)
-        end = await self._decisions.newest_follow_up(
-            recorded.receipt.id, self._decisions.applied_index()
-        )
-        return transfer_view(recorded, scope, end.decision if end else None)
+
+async def _current(
+    recorded: Recorded, related: DecisionSet, index: int, scope: Scope
+) -> types.Transfer:
+    """Return a transfer with its status as of block `index`."""
+    recorded = await related.with_original(recorded)
+    end = await related.newest_follow_up(recorded, index, changeable_id)
+    return transfer_view(recorded, scope, end.decision if end else None)
+
+
+async def _named(recorded: Recorded, related: DecisionSet) -> list[str]:
+    """Return the accounts that a transfer or its original names."""
+    for _ in range(_LINE_LENGTH):
+        if not isinstance(recorded.decision.operation.terms, FollowUp):
+            return _accounts_of(recorded.decision)
+        await charge(_BLOCK_BYTES)
+        if (original := await related.source(recorded.decision)) is None:
+            break
+        recorded = original
+    return []
 
 
 def _accounts_of(decision: Decision) -> list[str]:
@@ -337,12 +368,6 @@ def _accounts_of(decision: Decision) -> list[str]:
     if isinstance(terms, FollowUp) and decision.itemized is not None:
         return []
     return [posting.account for posting in decision.postings]
-
-
-def _just_before(place: Place) -> Place:
-    if place.position:
-        return Place(place.index, place.position - 1)
-    return Place(max(0, place.index - 1), MAX_POSITION)
 
 
 def _scope_check_bytes(recorded: Recorded) -> int:

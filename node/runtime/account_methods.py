@@ -368,7 +368,7 @@ class AccountMethods(ListMethods):
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
             raise decline_error(recorded.decision, scope=None, cached=self.account_at_hand)
-        return await self.books.decisions.with_original(recorded)
+        return await self.books.with_original(recorded)
 
     async def _sign(self, raws: list[bytes]) -> list[bytes]:
         """Add the signatures of the node's signers. A slow signer must not block the node."""

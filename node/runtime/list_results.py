@@ -33,7 +33,7 @@ async def recorded_result(node: BooksNode, recorded: Recorded, scope: Scope) -> 
     receipt, decision = recorded.receipt, recorded.decision
     terms, fields = decision.operation.terms, _fields(node, decision, scope)
     if isinstance(terms, Movement):
-        transfer = transfer_view(await node.books.decisions.with_original(recorded), scope)
+        transfer = transfer_view(await node.books.with_original(recorded), scope)
         if decision.reason is None:
             return transfer
         return DeclinedTransfer(**asdict(transfer), detail=fields["detail"])

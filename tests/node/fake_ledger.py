@@ -67,7 +67,7 @@ class _NoAccounts:
     async def block(self, _):
         return SimpleNamespace(transactions=(), size_bytes=0, timestamp_us=0)
 
-    async def bodies_backwards(self, last):
+    async def bodies_backwards(self, last, _):
         yield last, await self.block(last)
 
 

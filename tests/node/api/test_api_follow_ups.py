@@ -161,8 +161,7 @@ async def test_a_failed_read_after_the_commit_is_not_reported_as_a_refusal(
         raise DamagedBlockError(1, "checksum mismatch")
 
     with monkeypatch.context() as patch:
-        reader = books.node.books
-        patch.setattr(reader if read == "account" else reader.decisions, read, damaged)
+        patch.setattr(books.node.books, read, damaged)
         problem = (await books.post(path, {"id": operation_id, **body})).json()
     assert ("urn:bitnexus:problem:unknown", operation_id) == (problem["type"], problem.get("id"))
     assert "committed" == (await books.read(f"receipts/{operation_id}"))["status"]

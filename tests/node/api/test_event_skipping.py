@@ -47,9 +47,9 @@ async def test_skipping_changes_no_event(monkeypatch, page_bytes):
 async def test_blocks_of_other_accounts_are_not_encoded(monkeypatch):
     encoded, encode = [], events.encode_decisions
 
-    def record(block, books):
+    def record(block, *rest):
         encoded.append(block.index)
-        return encode(block, books)
+        return encode(block, *rest)
 
     monkeypatch.setattr(events, "encode_decisions", record)
     monkeypatch.setattr(events, "SHARED_BLOCKS", 0)

@@ -5,7 +5,7 @@ import shutil
 import signal
 from contextlib import closing
 from random import Random
-from unittest.mock import patch
+from unittest.mock import ANY, patch
 
 import lmdb
 import msgspec
@@ -97,16 +97,18 @@ async def test_a_read_does_not_wait_for_the_next_poll(config, monkeypatch):
 async def test_a_statement_searches_only_for_the_follow_ups_of_holds_and_reversed_transfers(
     config, monkeypatch
 ):
-    monkeypatch.setattr("bitnexus.node.books.account_reads._PREFETCHED_BYTES", 5_000)
+    monkeypatch.setattr("bitnexus.node.books.decision_sets.SET_BYTES", 5_000)
     monkeypatch.setattr(date_handle, "POLL_S", 10**6)  # the new reversals stay unsaved
     async with Node(config) as node:
         await node.books.account("ada", day=DAYS[0])
         await extend(node, Random(2), 90)
-        decisions, (_, bookings) = node.books.decisions, await replay(node)
-        with patch.object(decisions, "newest_follow_up", wraps=decisions.newest_follow_up) as find:
+        queries, (_, bookings) = node._parts.queries, await replay(node)
+        with patch.object(queries, "listed", wraps=queries.listed) as find:
             found = await check_statuses(node.books, "ada", node.applied_index, bookings[-1])
     assert {"posted", "reversed", "held", "captured", "voided"} == set(found.values())
-    assert sum(status != "posted" for status in found.values()) == find.call_count
+    first = {"after": ANY, "limit": 1, "newest_first": False}
+    searched = [one for one in find.call_args_list if one.kwargs == first]
+    assert sum(status != "posted" for status in found.values()) == len(searched)
 
 
 async def test_a_statement_at_a_past_block_ignores_a_later_reversal(config):

@@ -1,0 +1,333 @@
+"""Reads the originals and the follow-ups of a page's decisions together.
+
+A trip to a thread costs more than reading and converting a row. Every list therefore passes its
+rows through `in_sets`. When one row needs a related decision, its `DecisionSet` locates and reads
+the same relation for all its rows. The decisions of that read are peers in turn, so a hold behind a
+reversed capture adds one trip per set.
+
+Reading ahead never changes a response. A decision counts towards the `ReadBudget` when a row uses
+it, so a page ends where it would end if each row were read separately. Its cursor therefore
+discloses nothing about the related decisions of rows that the reader may not see.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.operations import Capture, FollowUp, TransferTerms, Update
+from bitnexus.consensus.accounts.results import count_plain
+from bitnexus.node.books.account_views import Original, Recorded, is_hold
+from bitnexus.node.books.decision_reads import (
+    READ_AHEAD_BYTES,
+    STEP_ROWS,
+    decode_row,
+    is_listed,
+    just_before,
+    place_of,
+)
+from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, charged_bytes, refund_to
+from bitnexus.storage.index.recent import Place
+from bitnexus.storage.index.subjects import TRANSFER
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Container, Iterable, Sequence
+
+    from bitnexus.consensus.accounts.results import Decision
+    from bitnexus.consensus.block import Block
+    from bitnexus.node.books.decision_reads import DecisionReader
+    from bitnexus.node.books.read_budget import ReadBudget
+
+SET_BYTES: Final = 96 << 10
+"""A set ends after `STEP_ROWS` decisions, or after decisions of this size."""
+_STEP_FOLLOW_UPS: Final = 10
+_GROWTH: Final = 4
+
+_Key = TypeVar("_Key")
+_Row = TypeVar("_Row", bound=Recorded | None)
+
+
+class _FollowUps(NamedTuple):
+    """Selects a transfer's accepted follow-ups between two exclusive positions."""
+
+    transfer_id: bytes
+    low: Place
+    high: Place
+    oldest: int | None = None
+    """The number of follow-ups from the oldest on. None selects only the newest."""
+
+    @property
+    def subject(self) -> str:
+        return TRANSFER + self.transfer_id.hex()
+
+
+async def in_sets(
+    reader: DecisionReader,
+    listed: AsyncGenerator[tuple[_Key, _Row]],
+    expected: int = STEP_ROWS,
+    budget: ReadBudget | None = None,
+) -> AsyncGenerator[tuple[_Key, _Row, DecisionSet]]:
+    """Yield each key and row of `listed` with the row's set.
+
+    The first set has at most the `expected` number of decisions. No set reads beyond `budget`.
+    """
+    async with aclosing(listed):
+        while True:
+            items: list[tuple[_Key, _Row, int]] = []
+            rows: list[Recorded] = []
+            start = before = charged_bytes()
+            expected, left_bytes = min(expected, STEP_ROWS), SET_BYTES
+            async for key, row in listed:
+                items.append((key, row, charged_bytes() - before))
+                before = charged_bytes()
+                if row is not None:
+                    rows.append(row)
+                    left_bytes -= row.size_bytes
+                if len(rows) == expected or left_bytes < 0 or (budget and budget.is_spent):
+                    break
+            if not items:
+                return
+            refund_to(start)
+            related = DecisionSet(reader, rows)
+            for key, row, cost_bytes in items:
+                await charge(cost_bytes)
+                yield key, row, related
+            expected *= _GROWTH
+
+
+async def in_blocks(blocks: Iterable[Block]) -> AsyncGenerator[tuple[Place, Recorded]]:
+    """Yield the decisions of applied blocks."""
+    for block in blocks:
+        for position in decided_positions(block):
+            await charge(len(block.transactions[position]))
+            yield Place(block.index, position), Recorded.at(block, position)
+
+
+def decided_positions(block: Block) -> range:
+    """Return the positions of a block's decisions."""
+    return range(count_plain(block.transactions), len(block.transactions))
+
+
+class DecisionSet:
+    """Reads the decisions that `rows` refer to, and the decisions that refer to `rows`.
+
+    A set keeps about `READ_AHEAD_BYTES` of related decisions. It leaves any further decision to
+    `DecisionReader`, and also any row that contradicts the index, so that the reader raises the
+    error. The methods accept decisions from outside the set too.
+    """
+
+    def __init__(self, reader: DecisionReader, rows: Sequence[Recorded] = ()) -> None:
+        self.rows = rows
+        self._reader = reader
+        self._left_bytes = READ_AHEAD_BYTES
+        self._by_place: dict[Place, Recorded] = {}
+        self._by_id: dict[bytes, Recorded] = {}
+        self._peers: dict[bytes, Sequence[Recorded]] = {}
+        """For each decision's id, the decisions that were read with it."""
+        self._searched_ids: set[bytes] = set()
+        self._located: dict[_FollowUps, list[Place]] = {}
+        self._add(rows)
+
+    async def source(self, decision: Decision) -> Recorded | None:
+        """Return a follow-up's original, or the decision whose metadata an update has kept.
+
+        Only a declined follow-up can lack its original.
+        """
+        wanted = _source_id(decision)
+        assert wanted is not None, "the decision refers to another decision"
+        if wanted not in self._by_id and wanted not in self._searched_ids:
+            referred = (_source_id(one.decision) for one in self._peers_of(decision))
+            if ids := [one for one in dict.fromkeys(referred) if one and one not in self._by_id]:
+                self._searched_ids.update(ids)
+                await self._read_ahead(filter(None, await self._reader.places(ids)))
+        if (found := self._by_id.get(wanted)) is None:
+            read = self._reader.known if decision.reason is None else self._reader.recorded
+            return await read(wanted)
+        await charge(found.size_bytes)
+        return found
+
+    async def known_source(self, accepted: Decision) -> Recorded:
+        """Return the `source` of an accepted decision."""
+        found = await self.source(accepted)
+        assert found is not None
+        return found
+
+    async def with_original(self, recorded: Recorded, *, texts_only: bool = False) -> Recorded:
+        """Add what a follow-up shows of its original, or the metadata that an update has kept.
+
+        `texts_only` omits the released amounts, which an entry does not show.
+        """
+        decision = recorded.decision
+        if decision.reason is not None or _source_id(decision) is None:
+            return recorded
+        source = await self.known_source(decision)
+        if isinstance(decision.operation.terms, Update):
+            return replace(recorded, metadata_source=source.decision)
+        original = await self.with_original(source, texts_only=True)  # a capture has a hold
+        earlier = await self._follow_up(recorded, _before_capture)
+        if texts_only:
+            return replace(recorded, original=Original(original.memo, original.reference, None))
+        previous = None if earlier is None else earlier.decision.status_change
+        return replace(recorded, original=Original.of(original, decision, previous))
+
+    async def newest_follow_up(
+        self, recorded: Recorded, index: int, transfer_of: Callable[[Decision], bytes | None]
+    ) -> Recorded | None:
+        """Return a transfer's last accepted follow-up up to block `index`. It has the remainder.
+
+        `transfer_of` returns the id of the row or of its original, or None to skip the row.
+        """
+
+        def newest(one: Recorded) -> _FollowUps | None:
+            if (transfer_id := transfer_of(one.decision)) is None:
+                return None
+            return _FollowUps(transfer_id, just_before(place_of(one)), Place(index + 1, 0))
+
+        return await self._follow_up(recorded, newest)
+
+    async def ending(
+        self, transfer: Recorded, index: int, unchanged: Container[bytes]
+    ) -> Recorded | None:
+        """Return the follow-up that has ended a transfer up to block `index`, if any.
+
+        That is usually the first follow-up, so the search rarely covers the later history.
+        `unchanged` has the ids of rows that are known to have no follow-ups.
+        """
+
+        def first(one: Recorded) -> _FollowUps | None:
+            return None if one.receipt.id in unchanged else _oldest(one, index, 1)
+
+        def later(one: Recorded) -> _FollowUps | None:
+            if (wanted := first(one)) is None or not (places := self._located.get(wanted)):
+                return None
+            if _ends_transfer(self._by_place.get(places[0])):
+                return None
+            return wanted._replace(low=places[0], oldest=None)
+
+        found = await self._follow_up(transfer, first)
+        if found is not None and not _ends_transfer(found):
+            found = await self._follow_up(transfer, later)
+        return found if _ends_transfer(found) else None
+
+    async def follow_ups(
+        self, transfer: Recorded, index: int, after: Place | None
+    ) -> AsyncGenerator[tuple[Recorded, DecisionSet]]:
+        """Yield a transfer's accepted follow-ups up to block `index`, each with its set."""
+
+        def oldest(one: Recorded) -> _FollowUps | None:
+            return _oldest(one, index, _STEP_FOLLOW_UPS)
+
+        if (wanted := oldest(transfer)) is None:
+            return
+        if after is None:
+            await self._locate_with_peers(wanted, transfer, oldest)
+            places = self._located[wanted]
+            for place in places:
+                yield await self._at(place, wanted.subject), self
+            if len(places) < _STEP_FOLLOW_UPS:
+                return
+            after = places[-1]
+        listed = self._reader.listed(wanted.subject, after, wanted.high, _STEP_FOLLOW_UPS)
+        async with aclosing(in_sets(self._reader, listed, _STEP_FOLLOW_UPS)) as rest:
+            async for _, follow_up, related in rest:
+                yield follow_up, related
+
+    async def _follow_up(
+        self, recorded: Recorded, select: Callable[[Recorded], _FollowUps | None]
+    ) -> Recorded | None:
+        if (wanted := select(recorded)) is None:
+            return None
+        await self._locate_with_peers(wanted, recorded, select)
+        places = self._located[wanted]
+        return await self._at(places[0], wanted.subject) if places else None
+
+    async def _locate_with_peers(
+        self, wanted: _FollowUps, row: Recorded, select: Callable[[Recorded], _FollowUps | None]
+    ) -> None:
+        """Locate a row's `wanted` follow-ups, and read them with the follow-ups of its peers."""
+        if wanted in self._located:
+            return
+        places, start = [], charged_bytes()
+        for one in (wanted, *map(select, self._peers_of(row.decision))):
+            if one is not None and one not in self._located:
+                await charge(ENTRY_BYTES)
+                self._located[one] = self._locate(one)
+                places += self._located[one]
+        refund_to(start)
+        await self._read_ahead(places)
+
+    def _locate(self, wanted: _FollowUps) -> list[Place]:
+        """Search forwards first, which skips the part of the index that precedes the transfer."""
+        subject, listed = wanted.subject, self._reader.queries.listed
+        places = listed(subject, after=wanted.low, limit=wanted.oldest or 2, newest_first=False)
+        places = [place for place in places if place < wanted.high]
+        if wanted.oldest is None and len(places) > 1:
+            return listed(subject, after=wanted.high, limit=1, newest_first=True)
+        return places
+
+    async def _at(self, place: Place, subject: str) -> Recorded:
+        found = self._by_place.get(place)
+        if found is None or not is_listed(found.decision, subject):
+            (found,) = [one async for _, one in self._reader.read(subject, [place])]
+        else:
+            await charge(found.size_bytes)
+        return found
+
+    def _peers_of(self, decision: Decision) -> Sequence[Recorded]:
+        return self._peers.get(decision.operation.id, ()) if self._left_bytes > 0 else ()
+
+    async def _read_ahead(self, places: Iterable[Place]) -> None:
+        unread = [place for place in dict.fromkeys(places) if place not in self._by_place]
+        if not unread or self._left_bytes <= 0:
+            return
+        found, start = [], charged_bytes()
+        for place, row in (await self._reader.queries.rows_at(unread, self._left_bytes)).items():
+            if row is not None and self._left_bytes > 0:
+                self._left_bytes -= len(row.transaction)
+                await charge(len(row.transaction))
+                if (recorded := decode_row(place, row)) is not None:
+                    found.append(recorded)
+        refund_to(start)
+        self._add(found)
+
+    def _add(self, peers: Sequence[Recorded]) -> None:
+        for one in peers:
+            self._by_place[place_of(one)] = self._by_id[one.receipt.id] = one
+            self._peers[one.receipt.id] = peers
+
+
+def changeable_id(decision: Decision) -> bytes | None:
+    """Return a decision's id if the ledger can accept follow-ups of it."""
+    return decision.operation.id if decision.is_reversible or is_hold(decision) else None
+
+
+def _source_id(decision: Decision) -> bytes | None:
+    terms = decision.operation.terms
+    if type(terms) is TransferTerms:  # the usual case, for which the next checks are slow
+        return None
+    if isinstance(terms, FollowUp):
+        return terms.original
+    if isinstance(terms, Update) and decision.accounts and not terms.options.sets_metadata:
+        return decision.accounts[0].controls.metadata_id
+    return None
+
+
+def _before_capture(recorded: Recorded) -> _FollowUps | None:
+    """Select the follow-up before an itemized capture, whose remainder the capture may release."""
+    terms = recorded.decision.operation.terms
+    if not isinstance(terms, Capture) or recorded.decision.itemized is None:
+        return None
+    return _FollowUps(terms.original, Place(0, 0), place_of(recorded))
+
+
+def _oldest(transfer: Recorded, index: int, count: int) -> _FollowUps | None:
+    if (transfer_id := changeable_id(transfer.decision)) is None:
+        return None
+    return _FollowUps(transfer_id, place_of(transfer), Place(index + 1, 0), count)
+
+
+def _ends_transfer(follow_up: Recorded | None) -> bool:
+    change = None if follow_up is None else follow_up.decision.status_change
+    return change is not None and change.has_ended
