@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 
 SET_BYTES: Final = 96 << 10
 """A set ends after `STEP_ROWS` decisions, or after decisions of this size."""
+_LARGE_BYTES: Final = 16 << 10
+"""A larger decision ends its set and is not kept for other rows. It can take 1 MB as objects."""
 _STEP_FOLLOW_UPS: Final = 10
 _GROWTH: Final = 4
 
@@ -84,8 +86,8 @@ async def in_sets(
                 before = charged_bytes()
                 if row is not None:
                     rows.append(row)
-                    left_bytes -= row.size_bytes
-                if len(rows) == expected or left_bytes < 0 or (budget and budget.is_spent):
+                    left_bytes -= SET_BYTES if row.size_bytes > _LARGE_BYTES else row.size_bytes
+                if len(rows) == expected or left_bytes <= 0 or (budget and budget.is_spent):
                     break
             if not items:
                 return
@@ -284,8 +286,10 @@ class DecisionSet:
             return
         found, start = [], charged_bytes()
         for place, row in (await self._reader.queries.rows_at(unread, self._left_bytes)).items():
-            if row is not None and self._left_bytes > 0:
-                self._left_bytes -= len(row.transaction)
+            if row is None or self._left_bytes <= 0:
+                break
+            self._left_bytes -= len(row.transaction)
+            if len(row.transaction) <= _LARGE_BYTES:
                 await charge(len(row.transaction))
                 if (recorded := decode_row(place, row)) is not None:
                     found.append(recorded)

@@ -80,10 +80,11 @@ class TransferReader:
 
     async def get(self, transfer_id: bytes, scope: Scope) -> types.Transfer | None:
         """Return a transfer with its current status, or None if `scope` may not see it."""
-        recorded = await self._decisions.recorded(transfer_id)
-        if recorded is None or not await self.is_shown(recorded, scope):
+        if (recorded := await self._decisions.recorded(transfer_id)) is None:
             return None
         related = DecisionSet(self._decisions, [recorded])
+        if not await self.is_shown(recorded, scope, related):
+            return None
         return await _current(recorded, related, self._decisions.applied_index(), scope)
 
     async def follow_ups(
