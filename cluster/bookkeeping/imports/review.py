@@ -145,6 +145,7 @@ class Review:
         if question := RowFilter(self._columns, self._options).question(
             self._all_rows,
             {one.currency for one in self._amounts},
+            outgoing=[cells for at, cells in enumerate(self._rows) if self._values[at] < 0],
             is_confirmed=bool(self._checked),
         ):
             self.questions.append(question)

@@ -51,10 +51,16 @@ class RowFilter:
         return [value for value, wanted in values if _comparable(value) not in wanted]
 
     def question(
-        self, rows: list[Row], currencies: set[str | None], *, is_confirmed: bool
+        self,
+        rows: list[Row],
+        currencies: set[str | None],
+        *,
+        outgoing: list[list[str]],
+        is_confirmed: bool,
     ) -> QuestionError | None:
         """Return a question if the rows may not all belong to the account.
 
+        `outgoing` has the cells of rows with money out.
         `is_confirmed` is true if one running balance covers the rows.
         """
         columns, options = self._columns, self._options
@@ -62,7 +68,7 @@ class RowFilter:
             return self._choice("currencies", columns.roles.get("currency"), rows, "")
         if is_confirmed:
             return None
-        if columns.is_statement and (at := self._account_column(rows)) is not None:
+        if columns.is_statement and (at := self._account_column(rows, outgoing)) is not None:
             ignore = f"`--ignore-columns {shlex.quote(self._name(at))}`"
             advice = f" If the column names the payers, pass {ignore} to read all rows."
             return self._choice("accounts", at, rows, advice)
@@ -75,7 +81,7 @@ class RowFilter:
             )
         return None
 
-    def _account_column(self, rows: list[Row]) -> int | None:
+    def _account_column(self, rows: list[Row], outgoing: list[list[str]]) -> int | None:
         """Return the likeliest column of account numbers, if it has several values."""
         columns = self._columns
         places = {fold(name): at for at, name in enumerate(columns.names)}
@@ -87,17 +93,20 @@ class RowFilter:
                 return at
             if values:
                 break
-        return self._source_column(places, rows)
+        return self._source_column(places, rows, outgoing)
 
-    def _source_column(self, places: dict[str, int], rows: list[Row]) -> int | None:
+    def _source_column(
+        self, places: dict[str, int], rows: list[Row], outgoing: list[list[str]]
+    ) -> int | None:
         """Return a column such as `Source Account` if no account is a party to every row."""
         sources = [places[name] for name in SOURCE_NAMES if name in places]
         if not sources or any(at in self._wanted for at in sources):
             return None
         sides = [sources[0], *(places[name] for name in TARGET_NAMES if name in places)]
         parties = [{typed_name(cells[at]) for at in sides} - {""} for _, cells in rows]
-        # A column that is filled in only some rows names the payers.
-        is_mixed = all(parties) and not set.intersection(*parties)
+        # A partly filled column names the payers, unless several sources pay out.
+        paying = {typed_name(cells[sources[0]]) for cells in outgoing} - {""}
+        is_mixed = (all(parties) or len(paying) > 1) and not set.intersection(*parties)
         return sources[0] if is_mixed and sources[0] in self._columns.unassigned() else None
 
     def _choice(self, noun: str, at: int | None, rows: Iterable[Row], advice: str) -> QuestionError:

@@ -7,7 +7,7 @@ open entry is therefore ambiguous until a person decides.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
@@ -131,6 +131,10 @@ def is_guess(found: Match) -> bool:
 
 def is_imported(lines: list[Item], entries: list[Item]) -> bool:
     """Return whether the entries have exactly the dates, amounts and texts of the lines."""
+    memos = {one.memo for one in entries}
+    lines = [
+        replace(one, memo=one.fallback_memo) if one.fallback_memo in memos else one for one in lines
+    ]
     is_equal = sorted(map(imported_fields, lines)) == sorted(map(imported_fields, entries))
     return is_equal and all(one.import_memo or one.reference for one in lines)
 

@@ -68,6 +68,8 @@ class Item:
     """Identifies the item in every report and in a decisions file."""
     fee: Decimal = Decimal(0)
     """The fee that was deducted from a line's amount, in major units."""
+    fallback_memo: str | None = None
+    """The detail that `import` records as the memo of a line whose own memo is empty."""
 
     @property
     def content(self) -> tuple[object, ...]:
@@ -245,9 +247,10 @@ def bank_line(row: Row, page: Statement) -> Item:
         )
     amount = units(row.amount, page.decimals, f"row {row.line}:")
     # A fallback memo is among the details. As the memo, it would change the keys of saved reports.
-    memo = None if row.has_fallback_memo else row.memo
+    memo, fallback = (None, row.memo) if row.has_fallback_memo else (row.memo, None)
     texts = row.reference or "", memo or "", tuple((row.metadata or {}).values())
-    return Item(day_of(row.date or ""), amount, *texts, row.line, fee=row.fee)
+    day = day_of(row.date or "")
+    return Item(day, amount, *texts, row.line, fee=row.fee, fallback_memo=fallback)
 
 
 def units(amount: Decimal, decimals: int, label: str = "the balance") -> int:

@@ -76,6 +76,18 @@ def test_description_does_not_change_the_keys_of_a_reconciliation(books):
     assert reports[0] == reports[1] != []
 
 
+def test_line_matches_its_import_by_the_description(books):
+    text = "Date,Memo,Description,Amount,Coupon\n2026-03-02,,Order,-1.50,SPRING"
+    books.run(text, OWN)
+    books.run(text, "--account @bank --confirm-amounts", verb="reconcile")
+
+
+def test_empty_cell_does_not_hide_a_second_account(books):
+    rows = "2026-03-02,-1.50,Checking\n2026-03-03,-9.00,Savings\n2026-03-04,-2.00,"
+    stopped = books.run(f"Date,Amount,Source Account\n{rows}", OWN, ExitCode.INPUT)
+    assert "Source Account=Savings" in stopped.stderr
+
+
 @pytest.mark.parametrize("name", ["Source Account", "from_account", "Kontoname"])
 def test_two_accounts_are_not_merged(books, name):
     text = f"Date,Amount,{name}\n2026-03-02,-1.50,Checking\n2026-03-03,-9.00,Savings"
