@@ -36,6 +36,7 @@ AFTER_THE_GUIDE = """
 import ExUnit.Assertions
 import_with = fn change -> Shop.OldChain.import!(List.update_at(blocks, 1, change)) end
 assert %{type: :conflict} = catch_error(import_with.(&%{&1 | nonce: 1}))
+assert catch_error(import_with.(&%{&1 | transactions: []})).message =~ "old-1 of user old-chain"
 assert catch_error(import_with.(&%{&1 | previous_hash: "ff"})).message =~ "does not follow"
 
 pay = &ShopWeb.PaymentController.create(%{assigns: %{order: %{id: &1, user_id: 42, total: &2}}}, [])

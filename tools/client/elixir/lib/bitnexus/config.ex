@@ -48,7 +48,10 @@ defmodule BitNexus.Config do
      "must be an installed module such as Jason. The default, JSON, needs Elixir 1.18"}
   end
 
-  defp check(_name, _value), do: {false, "does not exist"}
+  defp check(_name, _value) do
+    names = %__MODULE__{} |> Map.from_struct() |> Map.keys() |> Enum.sort()
+    {false, "does not exist. The settings are #{Enum.join(names, ", ")}"}
+  end
 
   defp url?(url) do
     is_binary(url) and
