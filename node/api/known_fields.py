@@ -9,7 +9,10 @@ from typing import Final
 from msgspec.inspect import DictType, ListType, Metadata, StructType, Type, UnionType, type_info
 
 _FIELD_STEP: Final = re.compile(r"\.(\w+)")
-_FREE_FORM: Final = ("payload", "metadata")
+_ADVICE: Final = {
+    "payload": "Put your own data in `payload`. To move money, use POST /api/v1/ledger/transfers",
+    "metadata": "Put your own data in `metadata`",
+}
 _type_info: Final = cache(type_info)
 
 
@@ -18,7 +21,7 @@ def describe_fields(shape: type, path: str) -> str:
     fields = _fields_of(_type_info(shape))
     for name in _FIELD_STEP.findall(path):
         fields = _fields_of(fields.get(name))
-    advice = [f"Put your own data in `{name}`" for name in _FREE_FORM if name in fields]
+    advice = [text for name, text in _ADVICE.items() if name in fields]
     return ". ".join([f"The fields are {', '.join(sorted(fields))}", *advice])
 
 

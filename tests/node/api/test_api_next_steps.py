@@ -96,6 +96,7 @@ async def test_unknown_parameter_names_the_valid_parameters(books):
     ("path", "body", "advice"),
     [
         ("transactions", {"amount": "10"}, "user_id. Put your own data in `payload`"),
+        ("transactions", {"from": "ada"}, "use POST /api/v1/ledger/transfers"),
         ("transactions", {"transactions": [{"user": "ada"}]}, "signatures, user_id. Put your"),
         ("transactions", {"signatures": [{"sig": ""}]}, "The fields are key, signature"),
         ("accounts", {"name": "ada"}, "The fields are account, ceiling,"),
