@@ -24,7 +24,7 @@ def test_the_program_prints_its_comments_and_a_second_run_records_nothing(served
             exec(code, {"client": ledger})  # noqa: S102 - our own page
             assert re.findall(r"print\(.*  # (.*)", PROGRAM) == capsys.readouterr().out.splitlines()
         assert ["order_delivered", "order_shipped"] == [
-            record.kind for record in ledger.transactions("ada")
+            record.kind for record in ledger.transactions("user-7")
         ]
 
 
