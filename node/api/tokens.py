@@ -92,7 +92,7 @@ async def issue_token(api: ApiContext, request: ApiRequest) -> Reply:
         objection = await _record(api, request, change)
         if objection is not None and not await is_issued():  # a concurrent repetition can win
             raise _refusal(objection)
-    return await _changed(api, request, [digest], _CREATED)
+    return await _changed(api, request, [await _shape(api, digest)], _CREATED)
 
 
 async def revoke_token(api: ApiContext, request: ApiRequest) -> Reply:
@@ -100,6 +100,8 @@ async def revoke_token(api: ApiContext, request: ApiRequest) -> Reply:
     tokens = _tokens_of(api)
     await _catch_up(api, request)
     name, digests = await _find(api, request.path["name"])
+    # The response must not depend on the block of the issue, which may be damaged.
+    earlier = {one: tokens.state.chain.live_entries.get(one) for one in digests}
     if pending := [one.hex() for one in digests if not tokens.state.chain.is_revoked(one)]:
         change = Revoke(
             name=name,
@@ -109,7 +111,8 @@ async def revoke_token(api: ApiContext, request: ApiRequest) -> Reply:
         )
         if (objection := await _record(api, request, change)) is not None:
             raise _refusal(objection)
-    return await _changed(api, request, digests, _OK)
+    shapes = [await _shape(api, one, earlier[one]) for one in digests]
+    return await _changed(api, request, shapes, _OK)
 
 
 async def list_tokens(api: ApiContext, request: ApiRequest) -> Reply:
@@ -229,10 +232,9 @@ def _refusal(objection: Objection) -> ProblemError:
 
 
 async def _changed(
-    api: ApiContext, request: ApiRequest, digests: list[bytes], status: int
+    api: ApiContext, request: ApiRequest, shapes: list[ApiToken], status: int
 ) -> Reply:
     """Wait briefly for the other members, and respond with the changed tokens."""
-    shapes = [await _shape(api, digest) for digest in digests]
     index = max(one.index for shape in shapes for one in (shape.issued, shape.revoked) if one)
     behind = await api.node.token_registry.members_behind(index, timeout_s=request.begin_submit())
     return json_reply(status, TokensChanged(tokens=shapes, behind=behind))
@@ -248,12 +250,12 @@ def _status(tokens: ValidTokens, digest: bytes) -> TokenStatus:
     return "blocked" if is_blocked else "valid"
 
 
-async def _shape(api: ApiContext, digest: bytes) -> ApiToken:
+async def _shape(api: ApiContext, digest: bytes, earlier: Entry | None = None) -> ApiToken:
     tokens = _tokens_of(api)
     client, status = tokens.file.listed.get(digest), _status(tokens, digest)
     entry = Entry(0, None)
     if tokens.state.chain.history.find(digest) is not None:
-        entry = await api.node.token_registry.entry(digest) or entry
+        entry = await api.node.token_registry.entry(digest, earlier) or entry
     if client is None and entry.grant is not None:
         client = granted_client(entry.grant)
     expires = None if client is None else client.expires

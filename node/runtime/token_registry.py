@@ -7,9 +7,12 @@ code. The blocks that are applied later extend the fold before their requests ar
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from bitnexus.consensus.transaction import CLUSTER_USER_ID, token_records
 from bitnexus.node.keys.chain_tokens import (
@@ -43,6 +46,8 @@ MEMBERS_WAIT_S: Final = 2.0
 _POLL_S: Final = 0.005
 _RETRY_S: Final = 1.0
 _LAG_CHECK_S: Final = 0.25
+_PAUSE_S: Final = 1.5
+"""A longer pause between two checks can hide a change. It is shorter than `MEMBERS_WAIT_S`."""
 _PAGE_ROWS: Final = 1_000
 
 
@@ -57,6 +62,8 @@ class TokenState:
         """False while the node may lack records that were committed before its start."""
         self.is_behind = False
         """True from the time at which the node lags or has no leader until it has caught up."""
+        self.check_due_s = math.inf
+        """The monotonic time after which the last check of `is_behind` is outdated."""
         self.doubted: set[bytes] = set()
         """The tokens that unapplied blocks revoked at startup. It is cleared with the catch-up."""
         self.listeners: list[Callable[[], None]] = []
@@ -65,6 +72,12 @@ class TokenState:
         """Call the listeners after a change."""
         for listener in self.listeners:
             listener()
+
+    def check_pause(self) -> None:
+        """Set `is_behind` after a pause of the process, whose queued requests precede any timer."""
+        if time.monotonic() > self.check_due_s and not self.is_behind:
+            self.is_behind = True
+            self.announce()
 
     def note_caught_up(self) -> None:
         """Record that the node has applied every block that was committed before its start."""
@@ -117,7 +130,10 @@ class TokenRegistry:
             await self._load()
         while True:
             has_lagged = state.is_behind or self._lags()  # one check would count every election
+            can_miss = self._has_tokens and len(self._replica.raft.log.roster.latest.members) > 1
+            state.check_due_s = time.monotonic() + _PAUSE_S if can_miss else math.inf
             await asyncio.sleep(_LAG_CHECK_S)
+            state.check_pause()
             if state.is_behind:
                 applied: asyncio.Future[int] = asyncio.get_running_loop().create_future()
                 read(resolver(applied))
@@ -142,16 +158,19 @@ class TokenRegistry:
             raise RefusedError(outcome)
         return self._state.chain.ignored.get(identifier)
 
-    async def entry(self, digest: bytes) -> Entry | None:
+    async def entry(self, digest: bytes, earlier: Entry | None = None) -> Entry | None:
         """Return a token's details, or None if the chain lacks the token.
 
-        The records of an ended token are read from the chain. Raises DamagedBlockError.
+        The records of an ended token are read from the chain, except for the issue if the caller
+        has an `earlier` entry. Raises DamagedBlockError.
         """
         chain = self._state.chain
         if digest in chain.live or (places := chain.history.find(digest)) is None:
             return chain.live_entries.get(digest)
-        records = await self._read([one for one in (places.issued, places.revoked) if one])
-        return entry_of(places, {record.place: record for record in records})
+        wanted = (places.issued if earlier is None else None, places.revoked)
+        records = await self._read([one for one in wanted if one])
+        entry = entry_of(places, {record.place: record for record in records})
+        return entry if earlier is None else replace(earlier, revoked=entry.revoked)
 
     async def members_behind(self, index: int, *, timeout_s: float) -> list[str]:
         """Wait briefly until all members have applied a block. Return the names of the others."""
@@ -162,13 +181,19 @@ class TokenRegistry:
                 return sorted(behind)
             await asyncio.sleep(_POLL_S)
 
+    @property
+    def _has_tokens(self) -> bool:
+        log = self._replica.raft.log
+        return log.roster.format_at(log.last_index) >= TOKENS_FORMAT
+
     def _lags(self) -> bool:
         """Return True if the other members may have committed records that this node lacks."""
-        raft = self._replica.raft
-        if raft.log.roster.format_at(raft.log.last_index) < TOKENS_FORMAT:
-            return False
-        is_halted = self._replica.halt_reason is not None
-        return is_halted or raft.leader is None or self._watch().is_behind
+        return self._has_tokens and (
+            self._replica.halt_reason is not None
+            or self._replica.raft.leader is None
+            or self._watch().is_behind
+            or time.monotonic() > self._state.check_due_s
+        )
 
     async def _load(self) -> None:
         """Fold the stored records. A history would also list conditional records as plain."""

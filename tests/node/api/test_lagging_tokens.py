@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -181,6 +182,25 @@ async def test_responses_during_a_fault_and_after_it(tmp_path, monkeypatch, stat
         if state != "halted":
             await until(lambda: tokens.is_current and not (tokens.is_behind or tokens.damage))
             await check_responses(cluster, at, EXPECTED["healthy"])
+
+
+async def test_first_request_after_a_pause_waits_for_the_missed_changes(tmp_path, monkeypatch):
+    monkeypatch.setattr(token_registry, "_LAG_CHECK_S", 3600)  # no timer runs during a pause
+    async with token_cluster(tmp_path, **PATIENT) as cluster:
+        await cluster.issue("stolen")
+        leader, at, _ = await cluster.leader_first()
+        await cluster.stop(at)
+        monkeypatch.setattr(token_registry, "time", clock := SimpleNamespace(monotonic=lambda: 0))
+        await cluster.start(at)  # its only check then sees format 4
+        assert 201 == await cluster.write(at, "stolen")
+        with monkeypatch.context() as patch:
+            withhold_blocks(cluster.nodes[at], patch)
+            await cluster.issue("new", at=leader)
+            await cluster.revoke("stolen", at=leader)
+            clock.monotonic = lambda: 7
+            theft = asyncio.ensure_future(cluster.write(at, "stolen"))
+            assert 503 == await cluster.write(at, "new", timeout_ms=100)
+        assert (401, 201) == (await theft, await cluster.write(at, "new"))
 
 
 async def test_format_3_rejects_a_wrong_token_without_a_leader(tmp_path):

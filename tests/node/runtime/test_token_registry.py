@@ -102,6 +102,20 @@ async def test_damaged_block_gives_503_until_the_repair(tmp_path, monkeypatch):
         assert [401, 201] == [await cluster.write(0, name) for name in ("old", "kept")]
 
 
+async def test_revocation_succeeds_although_the_issue_is_damaged(tmp_path, monkeypatch):
+    async with token_cluster(tmp_path, 1) as cluster:
+        issued, rows_at = (await cluster.issue("thief")).token.issued, QueryService.rows_at
+
+        async def damaged(self, places):
+            if any(place.index == issued.index for place in places):
+                raise DamagedBlockError(issued.index, "another hash")
+            return await rows_at(self, places)
+
+        monkeypatch.setattr(QueryService, "rows_at", damaged)
+        (token,) = (await cluster.revoke("thief")).tokens
+        assert ("revoked", issued, "admin") == (token.status, token.issued, token.revoked.by)
+
+
 async def test_format_3_refuses_changes_and_delays_nothing_during_a_restart(tmp_path):
     async with token_cluster(tmp_path, 2, chain_format=3) as cluster:
         with pytest.raises(RejectedError, match="cluster upgrade"):
