@@ -58,6 +58,7 @@ class Log:
     def __init__(self, chain: ChainView, *, commit_index: int, applied_index: int) -> None:
         """Open the log. `commit_index` is the commit index that was known before the restart."""
         self._chain = chain
+        self.window_blocks = WINDOW_BLOCKS
         self._term_starts = list(chain.term_starts())
         self._recent: dict[int, Block] = {}
         self._recent_bytes = 0
@@ -251,7 +252,7 @@ class Log:
     def _trim(self) -> None:
         """Evict the oldest applied blocks while the in-memory window exceeds its limits."""
         while self._recent and (
-            len(self._recent) > WINDOW_BLOCKS or self._recent_bytes > WINDOW_BYTES
+            len(self._recent) > self.window_blocks or self._recent_bytes > WINDOW_BYTES
         ):
             oldest = next(iter(self._recent))
             if oldest >= self.applied_index:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -19,18 +20,19 @@ from bitnexus.cluster.cli.output import (
     counted,
     print_fields,
     print_line,
+    print_note,
     print_table,
     progress_bar,
     write_json,
 )
-from bitnexus.cluster.simulation.campaign import DECIMALS, Summary, run_campaign, shrink
+from bitnexus.cluster.simulation.campaign import DECIMALS, KEY_STATES, Summary, run_campaign, shrink
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, Scenario, SimulatedFault
-from bitnexus.cluster.simulation.plans import from_file
+from bitnexus.cluster.simulation.plans import from_file, from_seed
 from bitnexus.cluster.simulation.world import Result, simulate
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
 SECONDS_PER_MINUTE = 60
 
@@ -61,7 +63,7 @@ class SimulateOptions:
             "--nodes",
             min=3,
             max=9,
-            help="Number of simulated nodes. (default: from the scenario, or 5)",
+            help="Number of simulated nodes. (default: from the scenario or the seed)",
         ),
     ] = None
     minutes: Annotated[
@@ -69,19 +71,22 @@ class SimulateOptions:
         typer.Option(
             min=0.001,
             max=600,
-            help="Simulated minutes of faults per seed. (default: from the scenario, or 1)",
+            help="Simulated minutes of faults per seed. (default: from the scenario or the seed)",
         ),
     ] = None
     profile: Annotated[
-        Literal["calm", "chaos", "disk", "network", "membership", "stalls"] | None,
+        Literal["calm", "chaos", "disk", "network", "membership", "stalls", "swarm"] | None,
         typer.Option(
-            help="The set of random faults to inject. (default: chaos, or calm with --scenario)"
+            help="The set of random faults to inject. With swarm, each seed selects a subset of "
+            "all faults. (default: swarm, or calm with --scenario)"
         ),
     ] = None
     clients: Annotated[
         int | None,
         typer.Option(
-            min=1, max=100, help="Number of concurrent clients. (default: from the scenario, or 6)"
+            min=1,
+            max=100,
+            help="Number of concurrent clients. (default: from the scenario or the seed)",
         ),
     ] = None
     workload: Annotated[
@@ -89,7 +94,7 @@ class SimulateOptions:
         typer.Option(
             help="Send only plain records, mostly account operations of format 2, those and the "
             "payment rules, or a mix of all with bursts of expiring holds. "
-            "(default: from the scenario, or mixed)"
+            "(default: from the scenario or the seed)"
         ),
     ] = None
     without: Annotated[
@@ -109,6 +114,7 @@ class SimulateOptions:
 def simulate_command(*, options: SimulateOptions) -> None:
     """Simulate clusters in virtual time with seeded faults, checking invariants after each event.
 
+    Each seed chooses the settings that no option specifies, and most seeds choose a small run.
     The same seed produces the same run. If a run violates an invariant, the command minimizes the
     first failing run, writes its trace, prints a replay command and exits with code 1. KIND is a
     fault name as shown in the summary. A scenario sets the nodes, clients, duration and fault
@@ -123,7 +129,9 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
     seeds = [options.replay] if options.replay is not None else parse_seeds(options.seeds)
     with progress_bar("simulating", total=len(seeds)) as move:
         scenarios = [_run_of(options, seed) for seed in seeds]
-        summary = run_campaign(scenarios, workers=options.workers, on_run=move)
+        summary = run_campaign(
+            scenarios, workers=options.workers, on_run=partial(_report_run, move)
+        )
     traced = _traced_run(options, summary)
     trace = None if traced is None else _write_trace(options.trace_dir, traced)
     shrunk = traced if traced is not None and options.replay is None else None
@@ -138,8 +146,15 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
     return ExitCode.INPUT if summary.incomplete else ExitCode.OK
 
 
+def _report_run(move: Callable[[int], None], done: int, result: Result) -> None:
+    """Advance the progress bar. Report a violation at once, because a campaign can be long."""
+    move(done)
+    if result.violation is not None:
+        print_note(f"found a violation. Replay it with: {_command(result.scenario)}")
+
+
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
-    begin = Scenario(seed, workload="mixed")
+    begin = from_seed(seed)
     if options.scenario is not None:
         begin = from_file(find_scenario(options.scenario), seed=seed, source=options.scenario)
     given: dict[str, Any] = {
@@ -211,11 +226,18 @@ def _print_summary(summary: Summary) -> None:
             ("violations", str(len(summary.failed))),
         ]
     )
-    for title, counts in (("fault", summary.faults), ("reached", summary.coverage)):
+    others = {name: count for name, count in summary.coverage.items() if name not in KEY_STATES}
+    for title, counts in (("fault", summary.faults), ("reached", others)):
         if counts:
             print_line("")
             rows = [(name, f"{count:,}") for name, count in sorted(counts.items())]
             print_table((title, "times"), rows, right="times")
+    print_line("")
+    states = [
+        (name, f"{summary.coverage[name]:,}", f"{summary.runs_reaching[name]:,}")
+        for name in KEY_STATES
+    ]
+    print_table(("key state", "times", "runs"), states, right="times runs")
 
 
 def _print_incomplete(summary: Summary) -> None:

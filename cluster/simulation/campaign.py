@@ -29,6 +29,20 @@ MIN_SECONDS: Final = 0.06
 DECIMALS: Final = 3
 """The precision of a shrunk duration, low enough to be passed exactly on a command line."""
 _MARGIN_S: Final = 0.01
+KEY_STATES: Final = (
+    "leaders elected",
+    "tails truncated",
+    "leaders elected again after a truncation",
+    "commits by a bare majority",
+    "reads confirmed by a majority",
+    "members promoted",
+    "payment rules in effect before healing",
+    "evictions from the account cache",
+    "evictions from the block cache",
+    "evictions from the transfer cache",
+    "final retries",
+)
+"""The states that a summary lists even if no run has reached them."""
 
 
 @dataclass(slots=True)
@@ -41,6 +55,8 @@ class Summary:
     operations: int = 0
     faults: Counter[str] = field(default_factory=Counter)
     coverage: Counter[str] = field(default_factory=Counter)
+    runs_reaching: Counter[str] = field(default_factory=Counter)
+    """The number of runs that reached each state in `coverage`."""
     failed: list[Result] = field(default_factory=list)
     incomplete: dict[int, list[str]] = field(default_factory=dict)
     """The scheduled faults that were skipped or had no effect, by seed."""
@@ -59,6 +75,7 @@ class Summary:
         self.operations += result.operations
         self.faults.update(result.faults)
         self.coverage.update(result.coverage)
+        self.runs_reaching.update(result.coverage.keys())
         if result.violation is not None:
             self.failed.append(result)
         elif missed := missed_faults(result.coverage):
@@ -66,13 +83,13 @@ class Summary:
 
 
 def run_campaign(
-    scenarios: Iterable[Scenario], *, workers: int | None, on_run: Callable[[int], None]
+    scenarios: Iterable[Scenario], *, workers: int | None, on_run: Callable[[int, Result], None]
 ) -> Summary:
-    """Run every scenario, passing the completed count to `on_run`. Sort failures by seed."""
+    """Run every scenario, passing the count and each result to `on_run`. Sort failures by seed."""
     summary = Summary()
     for result, cpu_s in _results(list(scenarios), workers or os.cpu_count() or 1):
         summary.add(result, cpu_s)
-        on_run(summary.runs)
+        on_run(summary.runs, result)
     summary.failed.sort(key=lambda result: result.scenario.seed)
     return summary
 
@@ -138,7 +155,7 @@ class _Search:
 
     def _shorten(self) -> None:
         """End the run just after the violation, or halve it if the violation followed healing."""
-        seconds = self.best.violation_us / MICROS_PER_SECOND + _MARGIN_S
+        seconds = self.best.violation_us / MICROS_PER_SECOND - self._scenario.warm_up_s + _MARGIN_S
         if seconds >= self._scenario.seconds:
             seconds = self._scenario.seconds / 2
         seconds = round(max(MIN_SECONDS, seconds), DECIMALS)

@@ -1,7 +1,8 @@
 """The simulator's fault kinds, crash points, profiles with fault rates, and run settings.
 
 Each seed scales every rate in its profile by a random factor, which may be zero. A run with all
-faults at full rate would rarely reach deep states ("swarm testing", Groce et al. 2012).
+faults at full rate would rarely reach deep states ("swarm testing", Groce et al. 2012). The
+profile `swarm` goes further: a seed selects a few of all kinds, and injects them more often.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from bitnexus.cluster.chaos.scenario import Injection
 
 MICROS_PER_SECOND: Final = 1_000_000
+WARM_UP_S: Final = 1.0
+"""Enough time for the first election and the format switch."""
 
 
 @unique
@@ -34,6 +37,7 @@ class SimulatedFault(StrEnum):
     DUPLICATE = "duplicate"
     REPLAY = "replay"
     FORGERY = "forged block"
+    SHORT_APPEND = "shortened append"
 
     CRASH_ONE = "crash of one"
     CRASH_AT_SAVE = "crash at a save"
@@ -60,6 +64,8 @@ class SimulatedFault(StrEnum):
     TRANSFER = "leadership transfer"
     WIPED_DISK = "wiped disk"
     CRASH_AMID = "crash amid a change"
+    BARE_MAJORITY = "bare majority"
+    FORMER_LEADER = "return of a former leader"
 
     CLOCK_DRIFT = "clock drift"
     LOST_ANSWER = "lost answer"
@@ -72,8 +78,8 @@ class SimulatedFault(StrEnum):
     CRASH_AT_CHECKPOINT = "crash at a checkpoint"
 
 
-# A rate is a probability for message faults, lost responses, CRASH_FRESH and CRASH_AMID. For
-# CLOCK_DRIFT it is the maximum drift as a fraction. All other rates are occurrences per minute.
+# A rate is a probability for message faults, lost responses and faults that react to an event. For
+# CLOCK_DRIFT it is the maximum drift as a fraction. Rates from 1 on are occurrences per minute.
 _CRASHES: Final = {
     SimulatedFault.CRASH_ONE: 12.0,
     SimulatedFault.CRASH_AT_SAVE: 16.0,
@@ -114,10 +120,27 @@ _CLOCKS: Final = {
     SimulatedFault.CLOCK_STEP: 3.0,
     SimulatedFault.CLOCK_DRIFT: 0.2,
 }
+_PROGRESS: Final = {SimulatedFault.BARE_MAJORITY: 0.3, SimulatedFault.FORMER_LEADER: 0.5}
+_IN_EVERY_SUBSET: Final = _PROGRESS | {
+    SimulatedFault.FORGERY: 0.05,
+    SimulatedFault.SHORT_APPEND: 0.2,
+    SimulatedFault.LOST_ANSWER: 0.02,
+}
+_FAMILIES: Final = (
+    _NETWORK,
+    _CRASHES,
+    _DISK,
+    _MEMBERSHIP,
+    _CLOCKS | {SimulatedFault.LOOP_STALL: 5.0},
+)
 
 PROFILES: Final[Mapping[str, Mapping[SimulatedFault, float]]] = {
     "calm": {},
+    "swarm": {
+        kind: rate for family in (*_FAMILIES, _IN_EVERY_SUBSET) for kind, rate in family.items()
+    },
     "chaos": {
+        **_PROGRESS,
         **_NETWORK,
         **_CRASHES,
         **_DISK,
@@ -140,6 +163,7 @@ PROFILES: Final[Mapping[str, Mapping[SimulatedFault, float]]] = {
         SimulatedFault.LOST_ANSWER: 0.02,
     },
     "membership": {
+        **_PROGRESS,
         **_MEMBERSHIP,
         **{kind: 0.5 * rate for kind, rate in _NETWORK.items()},
         **{kind: 0.5 * rate for kind, rate in _CRASHES.items()},
@@ -149,6 +173,7 @@ PROFILES: Final[Mapping[str, Mapping[SimulatedFault, float]]] = {
         SimulatedFault.LOST_ANSWER: 0.02,
     },
     "stalls": {
+        **_PROGRESS,
         **{kind: 0.5 * rate for kind, rate in (_NETWORK | _CRASHES | _MEMBERSHIP).items()},
         **_DISK,
         **_CLOCKS,
@@ -161,6 +186,8 @@ REACHES_MEMBERS: Final = frozenset(
 )
 """The faults that require a simulated administrator."""
 _SWARM: Final = (0.0, 0.3, 1.0, 1.0, 1.0, 2.0)
+_SWARM_PER_MINUTE: Final = (30, 60, 120)
+"""The choices for the total rate of the faults that a seed of the profile `swarm` selects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +205,24 @@ class Scenario:
     source: str = ""
     """The scenario file or built-in scenario name from which `plan` was loaded."""
     workload: str = "records"
-    """A key of `world.WORKLOADS`. The command line defaults to `mixed`."""
+    """A key of `world.WORKLOADS`."""
+    switches_first: bool = True
+    """True if the chain switches to the workload's format before the random faults start."""
+    abandons_writes: bool = False
+    """True if clients time out early and retry only at the end, so truncated writes stay lost."""
+    varies_caches: bool = False
+    """True if each start of a node draws the sizes of its block cache and its transfer cache."""
+
+    @property
+    def warm_up_s(self) -> float:
+        """The time that precedes the `seconds` of faults. Only single messages fail in it."""
+        must_wait = self.workload != "records" and self.profile != "calm" and not self.plan
+        return WARM_UP_S if self.switches_first and must_wait else 0.0
+
+    @property
+    def end_us(self) -> int:
+        """The time at which the faults end."""
+        return int((self.warm_up_s + self.seconds) * MICROS_PER_SECOND)
 
     def stream(self, purpose: str) -> Random:
         """Return a random stream for one purpose, independent of all other streams."""
@@ -186,11 +230,21 @@ class Scenario:
 
     def rates(self) -> dict[SimulatedFault, float]:
         """Return this seed's rate for each fault in the profile."""
+        profile = self._subset() if self.profile == "swarm" else PROFILES[self.profile]
         mixture = {}
-        for kind, rate in PROFILES[self.profile].items():
+        for kind, rate in profile.items():
             factor = self.stream(f"swarm {kind}").choice(_SWARM)
             mixture[kind] = 0.0 if kind in self.without else rate * factor
         return mixture
+
+    def _subset(self) -> dict[SimulatedFault, float]:
+        """Select whole families of faults, because any kind of crash hides stale memory."""
+        random = self.stream("subset")
+        families = random.sample(_FAMILIES, random.choice((1, 2, 2, 3, 3, len(_FAMILIES))))
+        rates = {kind: rate for family in families for kind, rate in family.items()}
+        timed = {kind: rate for kind, rate in rates.items() if rate >= 1}
+        scale = random.choice(_SWARM_PER_MINUTE) / sum(timed.values())
+        return rates | {kind: scale * rate for kind, rate in timed.items()} | _IN_EVERY_SUBSET
 
 
 @unique

@@ -1,4 +1,4 @@
-"""Forges invalid blocks in the name of a real member, to check that no follower saves them.
+"""Alters the blocks in a member's messages: forges invalid blocks, and shortens appends.
 
 Raft does not tolerate Byzantine nodes, but a block corrupted by faulty memory must not spread. Each
 kind of forgery violates one rule of `consensus.block.verify_block`.
@@ -48,6 +48,18 @@ def forge_blocks(raw: bytes, key: SigningKey, random: Random) -> bytes | None:
         forged = _forge(frame, random.choice(WAYS_FETCHED), 0, key, random)
     blocks = (*message.blocks[:-1], forged.encode())
     return encode_message(msgspec.structs.replace(message, blocks=blocks))
+
+
+def shorten_append(raw: bytes, random: Random) -> bytes | None:
+    """Return an append without its last blocks, or None for a message that has none to remove.
+
+    A leader sends such appends and empty probes at size limits that simulated blocks never reach.
+    """
+    message = decode_message(raw)
+    if not isinstance(message, Append) or not message.blocks:
+        return None
+    kept = random.choice((0, random.randrange(len(message.blocks))))
+    return encode_message(msgspec.structs.replace(message, blocks=message.blocks[:kept]))
 
 
 def _forge(

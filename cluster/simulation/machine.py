@@ -370,6 +370,7 @@ class Machine:
         message = decode_message(raw)
         term = self.running.raft.term
         self._has_other_input |= not isinstance(message, AppendReply | HeartbeatReply)
+        self._world.watch.arrives(source, message)
         self.driver.receive(source, message)
         if self._world.trace.is_readable:
             name = f"node{self._world.numbers[source] + 1}"

@@ -69,7 +69,8 @@ class Network:
         self.repeated = False
         self.delayed: Counter[Link] = Counter()
         """The number of messages that slow links have delayed or dropped."""
-        self.forge: Callable[[int, bytes], bytes | None] = lambda _source, _raw: None
+        self.rewrites: dict[SimulatedFault, Callable[[int, bytes], bytes | None]] = {}
+        """The faults that alter a sender's message. Each returns None if it does not apply."""
 
     def calm(self) -> None:
         """End all network faults. Messages in flight still arrive."""
@@ -107,10 +108,10 @@ class Network:
             return
         if self._happens(SimulatedFault.LOSS):
             return
-        forged = self.forge(source, raw) if self._happens_quietly(SimulatedFault.FORGERY) else None
-        if forged is not None:
-            self._trace.faults[SimulatedFault.FORGERY] += 1
-            raw = forged
+        for kind, rewrite in self.rewrites.items():
+            if self._happens_quietly(kind) and (altered := rewrite(source, raw)) is not None:
+                self._trace.faults[kind] += 1
+                raw = altered
         late_us = self._late_us((source, target), len(raw)) if self._hindrances else 0
         if late_us != 0:
             self.delayed[source, target] += 1

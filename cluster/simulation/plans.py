@@ -1,4 +1,4 @@
-"""Builds the fault plans that the nemesis runs: from a scenario file, or drawn from a profile.
+"""Builds the settings and the fault plan of a run, from a scenario file or from a seed.
 
 Each kind of random fault has its own random stream, so excluding one kind does not change the
 faults of the others. `campaign.shrink` depends on that.
@@ -7,7 +7,7 @@ faults of the others. `campaign.shrink` depends on that.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -102,13 +102,52 @@ RECIPES: Final[Mapping[SimulatedFault, Recipe]] = {
 }
 
 
+class RunSize(NamedTuple):
+    """The choices for one kind of run, and the percentage of seeds that select this kind."""
+
+    percent: int
+    workload: str
+    nodes: tuple[int, ...]
+    clients: tuple[int, ...]
+    seconds: float
+
+
+RUN_SIZES: Final = (
+    RunSize(68, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 10.0),
+    RunSize(3, "records", (5, 7), (6,), 10.0),
+    RunSize(1, "records", (3, 5), (3,), 60.0),
+    RunSize(10, "accounts", (3,), (1,), 5.0),
+    RunSize(14, "payments", (3,), (1,), 5.0),
+    RunSize(4, "mixed", (3, 3, 5), (1, 2), 2.0),
+)
+"""Most runs are small, because they reach far more elections and truncations per CPU second."""
+SWITCHES_FIRST: Final = 0.85
+
+
+def from_seed(seed: int) -> Scenario:
+    """Draw all settings of a simulation. Replacing one setting does not affect the others."""
+    random = Scenario(seed).stream("settings")
+    (size,) = random.choices(RUN_SIZES, [one.percent for one in RUN_SIZES])
+    return Scenario(
+        seed,
+        profile="swarm",
+        nodes=random.choice(size.nodes),
+        clients=random.choice(size.clients),
+        seconds=size.seconds,
+        workload=size.workload,
+        switches_first=random.random() < SWITCHES_FIRST,
+        abandons_writes=bool(random.getrandbits(1)),
+        varies_caches=True,
+    )
+
+
 def random_plan(scenario: Scenario) -> Iterator[RandomInjection]:
     """Draw the faults of the scenario's profile, each kind as a Poisson process."""
     for fault, per_minute in scenario.rates().items():
         if fault in RECIPES and per_minute > 0.0:
             random, at_s = scenario.stream(f"nemesis {fault}"), 0.0
             while (at_s := at_s + random.expovariate(per_minute / MINUTE_S)) < scenario.seconds:
-                yield RECIPES[fault].draw(fault, at_s, random)
+                yield RECIPES[fault].draw(fault, scenario.warm_up_s + at_s, random)
 
 
 def name_of(injection: Injection) -> SimulatedFault | FaultKind:

@@ -1,8 +1,10 @@
 """One simulation: a cluster, its clients and its nemesis on one event queue.
 
 `simulate` injects faults for the scenario's duration, then heals everything and checks liveness:
-every node must serve a read and commit a write within five seconds, and all heads must converge. A
-violated invariant or an exception in the production code ends the run as a violation.
+every node must serve a read and commit a write within five seconds, and all heads must converge. No
+request may stay pending, each former leader must be able to lead again, and every retry must have
+an outcome. A violated invariant or an exception in the production code ends the run as a
+violation.
 """
 
 from __future__ import annotations
@@ -21,20 +23,27 @@ from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients, 
 from bitnexus.cluster.simulation.clients import Clients
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
-from bitnexus.cluster.simulation.forgery import forge_blocks
+from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
 from bitnexus.cluster.simulation.record import Trace
+from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, request_transfer
 from bitnexus.cluster.simulation.watch import Watch
+from bitnexus.consensus.accounts.operations import PAYMENTS_FORMAT
+from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.member.books import CACHED_ACCOUNTS, READ_US, WORK_PER_PUMP_US
+from bitnexus.node.member.effects import Load
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
+from bitnexus.node.member.transfer_cache import GENERATION_BYTES
 from bitnexus.storage.errors import StorageError
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from bitnexus.cluster.simulation.faults import Scenario
     from bitnexus.cluster.simulation.members_watch import Watched
     from bitnexus.consensus.block import Block
@@ -53,6 +62,7 @@ HEAD_BYTES: Final = 2 * KEY_BYTES
 ADMITTED_US: Final = 50_000
 SETTLE_MEMBERS_S: Final = 20
 PROGRESS_S: Final = 5
+RETRY_GAP_US: Final = 5_000
 FLUSH_US: Final = 400_000
 LAGGING_FLUSH_US: Final = 4_000_000
 EXPIRY_S: Final = 4
@@ -64,6 +74,8 @@ SPARES: Final = 2
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
 SHORT_OF_BYTES: Final = QueueLimits(size_bytes=2_400)
 """A queue that often has space for a payment, but not for the deposit that precedes it."""
+TRANSFER_CACHE_BYTES: Final = (GENERATION_BYTES, 8_000, 4_000, 2_000, 0)
+CACHED_BLOCKS: Final = (WINDOW_BLOCKS, 16, 4)
 FAILURES: Final = (
     AssertionError,
     ArithmeticError,
@@ -132,13 +144,19 @@ class World:
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
         sites = self._make_machines()
+        self._shortenings = scenario.stream("shortenings")
         self._forgeries = scenario.stream("forgeries")
-        self.network.forge = self._forge
+        self.network.rewrites = {
+            SimulatedFault.SHORT_APPEND: self._shorten,
+            SimulatedFault.FORGERY: self._forge,
+        }
         self.clients = WORKLOADS[scenario.workload](self)
         self.nemesis = Nemesis(self, on_strike=self.clients.burst)
         self.administrator = Administrator(self, sites)
         self.administrator.on_change = self.nemesis.on_change
         self.watch.on_elected = self._elected
+        self.watch.on_truncated = lambda one: self.nemesis.on_truncated(self.machines[one.number])
+        self.watch.on_event = lambda name, at: self.nemesis.on_event(name, self.machines[at.number])
         if scenario.plan:  # restart as quickly as the supervisor of a chaos run
             self.nemesis.supervisor.mean_s = SUPERVISED_S
 
@@ -149,10 +167,10 @@ class World:
         if self._has_administrator:
             self.administrator.begin()
         self._flush()
-        self.queue.run_until(int(self.scenario.seconds * MICROS_PER_SECOND))
+        self.queue.run_until(self.scenario.end_us)
+        has_payments = self.watch.chain_format >= PAYMENTS_FORMAT
+        self.trace.coverage["payment rules in effect before healing"] += has_payments
         self._heal()
-        if self.scenario.workload != "records":
-            self._settle_accounts()
         self._check_history()
 
     def result(self, violation: str | None) -> Result:
@@ -218,7 +236,10 @@ class World:
         books, random = machine.running.books, self._books_random
         books.applied.max_cached, books.work_per_pump_us = self._books_limits
         books.signatures.per_slice = self._signatures_per_slice
-        is_healed = self.queue.now_us >= self.scenario.seconds * MICROS_PER_SECOND
+        if self.scenario.varies_caches:
+            books.applied.transfers.generation_bytes = random.choice(TRANSFER_CACHE_BYTES)
+            machine.running.raft.log.window_blocks = random.choice(CACHED_BLOCKS)
+        is_healed = self.queue.now_us >= self.scenario.end_us
         if self.scenario.rates().get(SimulatedFault.CORRUPT_READ) and not is_healed:
             subject = ACCOUNT + random.choice(list(ACCOUNTS))
             for place in machine.index.history(subject, after=None, limit=1, newest_first=True):
@@ -238,6 +259,10 @@ class World:
         if machine.member == framed[KEY_BYTES:HEAD_BYTES]:
             machine.receive(framed[:KEY_BYTES], framed[HEAD_BYTES:])
 
+    def _shorten(self, _source: int, framed: bytes) -> bytes | None:
+        shortened = shorten_append(framed[HEAD_BYTES:], self._shortenings)
+        return None if shortened is None else framed[:HEAD_BYTES] + shortened
+
     def _forge(self, source: int, framed: bytes) -> bytes | None:
         key = self.machines[source].key
         forged = forge_blocks(framed[HEAD_BYTES:], key, self._forgeries)
@@ -250,13 +275,22 @@ class World:
         self.queue.after(self._flush_us, self._flush)
 
     def _heal(self) -> None:
-        """End all faults. Check that every node serves reads and writes, and all heads converge."""
+        """End all faults, and check that the cluster recovers completely."""
+        self.clients.stop()
+        self.nemesis.stop()
         self.trace.event(self.queue.now_us, "heal")
         self.trace.line(self.queue.now_us, "HEAL")
-        self.nemesis.stop()
-        self.clients.stop()
         if self._has_administrator:
             self._settle_members()
+        self._probe_members()
+        self._settle_accounts()
+        self._settle_requests()
+        for machine in [one for one in self._members() if one.number in self.watch.former_leaders]:
+            self._lead_again(machine)
+        self._retry_unresolved()
+
+    def _probe_members(self) -> None:
+        """Check that every node serves reads and writes, and that all heads converge."""
         members = self._members()
         end_us = self.queue.now_us + PROGRESS_S * MICROS_PER_SECOND
         # Probe reads first, because a read must not depend on a new write.
@@ -286,6 +320,46 @@ class World:
             queue.run_until(queue.now_us + FLUSH_US)
         assert watch.chain_format == wanted, "the chain format is not switched after healing"
         watch.replay.check_expiries(due_us)
+
+    def _settle_requests(self) -> None:
+        """Check that the nodes finish every request that they have accepted, without a retry."""
+        ids = {call.id for call in self.clients.history if isinstance(call, Write)}
+        # The delay of a resend doubles, so it can be as long as the faults have lasted.
+        within_s = PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND
+        for machine in self._members():
+            is_idle = partial(_is_idle, machine, [one for one in ids if isinstance(one, bytes)])
+            self._await(is_idle, f"a request is still pending at {machine.name}", within_s)
+
+    def _lead_again(self, machine: Machine) -> None:
+        """Check that a former leader takes over, commits, and expires a new hold."""
+
+        def try_transfer() -> bool:
+            leader = find_leader(self)
+            if leader is not None and leader is not machine:
+                request_transfer(self, leader, machine.member)
+            return leader is machine
+
+        self._await(try_transfer, f"no leadership transfer to {machine.name}")
+        offers = tuple(self.clients.probe_request())
+        self.clients.send_patiently(machine, offers)
+        self._await(lambda: offers not in self.clients.unresolved, f"no commit by {machine.name}")
+        self._settle_accounts()
+
+    def _retry_unresolved(self) -> None:
+        """Check that each request without an outcome gets an outcome from a single retry."""
+        clients, members = self.clients, self._members()
+        for offers in list(clients.unresolved):
+            self.trace.coverage["final retries"] += 1
+            clients.send_patiently(clients.random.choice(members), offers)
+            if self.limits != QueueLimits():  # a small queue would refuse concurrent retries
+                self.queue.run_until(self.queue.now_us + RETRY_GAP_US)
+        self._await(lambda: not clients.unresolved, "a retry has no outcome")
+
+    def _await(self, is_done: Callable[[], bool], failure: str, within_s: int = PROGRESS_S) -> None:
+        end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
+        while not is_done():
+            assert self.queue.now_us < end_us, f"{failure} after healing and waiting {within_s} s"
+            self.queue.run_until(self.queue.now_us + POLL_US)
 
     def _settle_members(self) -> None:
         """Check that the membership converges to the administrator's desired membership."""
@@ -328,6 +402,10 @@ class World:
 
     def _columns(self) -> list[str]:
         return [_column(machine) for machine in self.machines]
+
+
+def _is_idle(machine: Machine, ids: list[bytes]) -> bool:
+    return machine.running.load == Load(0, 0, 0) and not any(map(machine.running.is_pending, ids))
 
 
 def _column(machine: Machine) -> str:

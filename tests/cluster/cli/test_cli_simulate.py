@@ -1,6 +1,7 @@
 """`bitnexus simulate`: exit codes, the summary, JSON, and the trace of a failure."""
 
 import json
+import re
 import shlex
 
 import pytest
@@ -33,7 +34,8 @@ def test_a_clean_campaign_shows_what_it_did(tmp_path, capsys):
     assert ExitCode.OK == run_simulate(options(tmp_path))
     shown = capsys.readouterr().out
     assert "violations  0" in shown
-    assert "leaders elected" in shown
+    assert re.search(r"leaders elected +\d+ +2\n", shown)
+    assert re.search(r"evictions from the transfer cache +0 +0\n", shown)
     assert [] == list(tmp_path.iterdir())
 
 
@@ -45,7 +47,7 @@ def test_a_violation_is_reported_with_its_seed_and_trace(tmp_path, capsys):
     document = json.loads(capsys.readouterr().out)
     assert 0 == document["violations"][0]["seed"]
     assert "--replay 0" in document["violations"][0]["replay"]
-    assert "--workload mixed" in document["violations"][0]["replay"]
+    assert "--workload records" in document["violations"][0]["replay"]
     (trace,) = tmp_path.iterdir()
     assert [str(trace)] == document["traces"]
     lines = trace.read_text().splitlines()
@@ -70,11 +72,26 @@ def shrunk_replay_command(defect, campaign):
 def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
     """The command fails only while the defect is planted."""
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
-    campaign = "simulate --workload records --seeds 4:6 --minutes 0.2 --workers 1 --json"
+    campaign = "simulate --workload records --profile disk --seeds 4:8 --workers 1 --json"
     campaign += f" --trace-dir {tmp_path}"
     command = shrunk_replay_command(defect, campaign)
-    assert command.count("--without") > 10
+    assert command.count("--without") > 3
     assert ExitCode.OK == CliRunner().invoke(app, command).exit_code
+
+
+@pytest.mark.parametrize("given", [[], ["--clients", "4"], ["--workload", "payments"]])
+def test_a_replay_reproduces_the_settings_that_a_seed_chose(given, tmp_path):
+    def violation(*words):
+        done = CliRunner().invoke(app, [*words, "--json", "--trace-dir", str(tmp_path)])
+        (found,) = json.loads(done.stdout)["violations"]
+        assert found["replay"] in done.stderr
+        return found
+
+    with next(each for each in DEFECTS if each.name == "a minority commits").planted():
+        first = violation("simulate", "--seeds", "2", *given)
+        assert shlex.join(given) in first["replay"]
+        assert first == violation(*shlex.split(first["replay"])[1:])
+        assert first == violation("simulate", "--replay", "2", *given)
 
 
 def test_a_replay_writes_its_trace(tmp_path, capsys):

@@ -14,7 +14,7 @@ from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.compiled import LIBRARY
 from tests.cluster.simulation.account_defects import ACCOUNT_DEFECTS
 from tests.cluster.simulation.author_defects import AUTHOR_DEFECTS
-from tests.cluster.simulation.defects import DEFECTS
+from tests.cluster.simulation.defects import DEFECTS, pinned
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
 from tests.cluster.simulation.payment_defects import PAYMENT_DEFECTS
 
@@ -32,7 +32,7 @@ def find(defect):
             profile=defect.profile,
             workload=defect.workload,
         )
-        result = simulate(scenario)
+        result = simulate(pinned(scenario))
         if result.violation is not None:
             return result
     return None

@@ -15,8 +15,9 @@ import pytest
 
 from bitnexus.cluster.simulation.campaign import run_campaign, shrink
 from bitnexus.cluster.simulation.faults import KIND_OF, PROFILES, Scenario, SimulatedFault
+from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import simulate
-from tests.cluster.simulation.defects import DEFECTS
+from tests.cluster.simulation.defects import DEFECTS, pinned
 from tests.house_rules import ROOT
 
 THOROUGH = pytest.mark.thorough
@@ -81,6 +82,7 @@ MEMBERSHIP_FAULTS = (
 )
 
 SAME_EVERYWHERE = (
+    from_seed(13),
     Scenario(seed=5, nodes=5, seconds=20.0),
     Scenario(seed=0, nodes=3, seconds=5.0, profile="disk", workload="mixed"),
     # These two diverge between hash seeds if calls expire in hash order.
@@ -114,7 +116,7 @@ def hashes_in_order(count):
     return done.stdout.split()
 
 
-@pytest.mark.parametrize("count", [4, pytest.param(len(SAME_EVERYWHERE), marks=THOROUGH)])
+@pytest.mark.parametrize("count", [5, pytest.param(len(SAME_EVERYWHERE), marks=THOROUGH)])
 def test_a_seed_gives_the_same_trace_in_every_process(count):
     """The trace does not depend on the process or on its hash randomization."""
     here = [simulate(scenario).trace_hash for scenario in SAME_EVERYWHERE[:count]]
@@ -142,7 +144,7 @@ def test_keeping_a_readable_trace_changes_nothing():
     ],
 )
 def test_regression_seed_passes(scenario):
-    assert simulate(scenario).violation is None
+    assert simulate(pinned(scenario)).violation is None
 
 
 @pytest.mark.parametrize(
@@ -247,7 +249,7 @@ def test_a_failure_is_shrunk():
     kinds = []
     with defect.planted():
         for seed in range(8, 28):
-            failed = simulate(Scenario(seed=seed, nodes=5, seconds=10.0))
+            failed = simulate(pinned(Scenario(seed=seed, nodes=5, seconds=10.0)))
             if failed.violation is None:
                 continue
             smallest = shrink(failed)
@@ -261,8 +263,8 @@ def test_a_failure_is_shrunk():
 def test_parallel_campaign_equals_a_sequential_campaign():
     scenarios = [Scenario(seed=seed, nodes=3, seconds=2.0) for seed in range(4)]
     done = []
-    alone = run_campaign(scenarios, workers=1, on_run=done.append)
-    together = run_campaign(scenarios, workers=2, on_run=lambda _: None)
+    alone = run_campaign(scenarios, workers=1, on_run=lambda count, _: done.append(count))
+    together = run_campaign(scenarios, workers=2, on_run=lambda *_: None)
     assert [1, 2, 3, 4] == done
     assert (alone.events, alone.blocks, alone.faults, alone.coverage) == (
         together.events,

@@ -29,7 +29,10 @@ pytestmark = pytest.mark.asyncio
 
 CLUSTER_ID = genesis_of(3).hash
 KEYS = [bytes(key.verify_key) for key in keys_of(3)]
-UNWATCHED = [(Watch, name, replaced(lambda *_: None)) for name in ("look", "_check_majority_holds")]
+UNWATCHED = [
+    (Watch, name, replaced(lambda *_: None))
+    for name in ("look", "_check_majority_holds", "may_read")
+]
 ALONE = Defect("a member commits alone", (*COMMITS_ALONE, *UNWATCHED), "")
 
 

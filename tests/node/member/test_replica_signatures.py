@@ -91,6 +91,8 @@ def test_a_record_does_not_overtake_a_signed_record_of_its_user(bank):
 
 def test_a_member_far_behind_verifies_fetched_signatures_and_knows_the_keys(bank, monkeypatch):
     monkeypatch.setattr("bitnexus.consensus.log.WINDOW_BLOCKS", 2)
+    for replica in bank.running:
+        replica.raft.log.window_blocks = 2
     behind = bank.followers()[0].raft.member
     bank.flush()
     bank.crash(behind)

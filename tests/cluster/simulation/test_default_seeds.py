@@ -1,0 +1,96 @@
+"""The runs that seeds choose: they pass, reach the key states, and detect a lack of progress."""
+
+from dataclasses import replace
+
+import pytest
+
+from bitnexus.cluster.simulation.campaign import KEY_STATES
+from bitnexus.cluster.simulation.faults import PROFILES
+from bitnexus.cluster.simulation.plans import from_seed
+from bitnexus.cluster.simulation.world import WORKLOADS, simulate
+from bitnexus.consensus.leadership import Leadership
+from bitnexus.consensus.messages import AppendReply
+from bitnexus.consensus.raft import Raft
+from bitnexus.node.member.books import MemberBooks
+from bitnexus.node.member.deduplication import Deduplicator
+from bitnexus.node.member.transfer_cache import TransferCache
+from tests.cluster.simulation.defects import Defect, replaced
+from tests.cluster.simulation.plants import reads_by_lease
+
+
+def waits_for_all(right):
+    return lambda self: min([right(self), *(one.match_index for one in self.followers.values())])
+
+
+def acknowledges_own_tail(right):
+    def send(self, target, message, match_index=0):
+        if isinstance(message, AppendReply):
+            match_index = self.log.last_index
+            message = AppendReply(message.term, match_index, message.has_clients)
+        right(self, target, message, match_index)
+
+    return send
+
+
+def keeps_ids(right):
+    def reset(self, *, is_leader):
+        kept = set(self.unapplied)
+        right(self, is_leader=is_leader)
+        self.unapplied |= kept
+
+    return reset
+
+
+def evicts_follow_ups_first(right):
+    def add(self, index, block):
+        right(self, index, block)
+        self._older_changes = {}
+
+    return add
+
+
+DOES_NOTHING = replaced(lambda *_: None)
+PLANTS = {
+    "in 15 s without node": (0, Leadership, "next_commit_index", waits_for_all),
+    "no majority confirmed it": (0, Leadership, "_confirm_reads", reads_by_lease),
+    "no leadership transfer": (0, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
+    "a retry has no outcome": (0, Deduplicator, "settle_retry", DOES_NOTHING),
+    "that its leader lacks": (10, Raft, "_send", acknowledges_own_tail),
+    "is still pending": (5, Deduplicator, "reset", keeps_ids),
+    "is due, but still open": (38, MemberBooks, "reset_expiries", DOES_NOTHING),
+    "lacks the last follow-up": (4, TransferCache, "add", evicts_follow_ups_first),
+}
+"""For each violation, the first seed to try and the plant that causes the violation."""
+
+
+@pytest.mark.parametrize("violation", PLANTS)
+def test_default_seeds_detect_a_planted_defect(violation):
+    first, *plant = PLANTS[violation]
+    with Defect(violation, (plant,), violation).planted():
+        results = (simulate(from_seed(seed)) for seed in range(first, first + 100))
+        assert any(violation in (result.violation or "") for result in results)
+
+
+def test_default_seeds_pass_and_reach_every_key_state():
+    missing = set(KEY_STATES)
+    for seed in range(30):
+        result = simulate(from_seed(seed))
+        assert result.violation is None, f"seed {seed}"
+        missing -= result.coverage.keys()
+        if not missing:
+            break
+    assert set() == missing
+
+
+def test_default_seeds_choose_every_workload_and_fault():
+    scenarios = [from_seed(seed) for seed in range(100)]
+    assert WORKLOADS.keys() == {one.workload for one in scenarios}
+    chosen = {kind for one in scenarios for kind, rate in one.rates().items() if rate}
+    assert {kind for profile in PROFILES.values() for kind in profile} == chosen
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_format_switch_precedes_the_faults(seed):
+    scenario = replace(from_seed(seed), workload="payments", profile="chaos", switches_first=True)
+    result = simulate(replace(scenario, nodes=3, seconds=0.001))
+    assert "payment rules in effect before healing" in result.coverage
