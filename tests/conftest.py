@@ -56,12 +56,6 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("filterwarnings", f"ignore:{unconnected}:ResourceWarning")
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the users of the fixtures that start three nodes, so that `-m` can deselect them."""
-    if {"books", "served"} & set(getattr(item, "fixturenames", ())):
-        item.add_marker(pytest.mark.cluster)
-
-
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect the tests marked `thorough`, unless they are asked for."""
     if config.getoption("--thorough"):

@@ -18,8 +18,6 @@ from tests.browser.proof_cases import encode
 from tests.node.books_stage import served_books
 from tests.storage.bank import ANN, BEN, EVE, signed
 
-pytestmark = pytest.mark.cluster
-
 MARKUP = '<img src="x" onerror="document.title = 1"><i>tea</i>'
 PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_scheme": "dark"}
 

@@ -6,7 +6,6 @@ from playwright.sync_api import expect
 from tests.node.books_thread import served
 
 __all__ = ["served"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,6 @@ from playwright.sync_api import expect
 
 from bitnexus import Ledger
 
-pytestmark = pytest.mark.cluster
 PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "is_mobile": True}
 
 

@@ -9,7 +9,6 @@ from tests.cluster.bookkeeping.reports.test_export_sums import balances, sums
 from tests.node.books_thread import served
 
 __all__ = ["balances", "served"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module", autouse=True)

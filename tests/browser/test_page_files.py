@@ -4,12 +4,9 @@ import json
 import subprocess
 import sys
 
-import pytest
 from playwright.sync_api import expect
 
 from bitnexus import Ledger
-
-pytestmark = pytest.mark.cluster
 
 HOLDS = "this transaction is in the ledger, as shown above"
 

@@ -8,7 +8,6 @@ from bitnexus.node.books import read_budget
 from tests.browser.test_page_accounts import MARKUP, PHONE, books, search, visit
 
 __all__ = ["books"]
-pytestmark = pytest.mark.cluster
 
 AMOUNTS = [
     ("12,50", 2, "12.50"),

@@ -8,8 +8,6 @@ from playwright.sync_api import expect
 
 from bitnexus import Ledger
 
-pytestmark = pytest.mark.cluster
-
 PAGE_ROWS = 50
 
 

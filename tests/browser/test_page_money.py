@@ -6,8 +6,6 @@ from playwright.sync_api import expect
 from bitnexus import Ledger, NewTransaction
 from tests.node.money_cases import CASES, ONE_OF_EACH_CURRENCY
 
-pytestmark = pytest.mark.cluster
-
 
 def record(cluster, user, kind, payloads):
     batch = [NewTransaction(user_id=user, kind=kind, payload=payload) for payload in payloads]

@@ -11,7 +11,6 @@ from bitnexus.node.books import account_tree
 from tests.browser.test_page_accounts import PHONE, books, url_of, visit
 
 __all__ = ["books"]
-pytestmark = pytest.mark.cluster
 
 MARCH = "month-end?from=2020-03-01&to=2020-03-31"
 OVERFLOWING = """() => [...document.querySelectorAll("main .money")].filter((one) => {

@@ -1,11 +1,8 @@
 """Searching, recording and navigating back in a node's page, in a real browser."""
 
-import pytest
 from playwright.sync_api import expect
 
 from bitnexus import Ledger
-
-pytestmark = pytest.mark.cluster
 
 MARKUP = '<img src="x" onerror="document.title = 1"> for <b>tea</b> & cake'
 

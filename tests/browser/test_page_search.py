@@ -13,7 +13,6 @@ from tests.browser.test_page_accounts import MARKUP, PHONE, books, visit
 from tests.node.books_stage import pay
 
 __all__ = ["books"]
-pytestmark = pytest.mark.cluster
 
 
 def search(page, noun="transfers", **fields):

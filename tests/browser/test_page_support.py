@@ -11,7 +11,6 @@ from tests.browser.test_page_accounts import MARKUP, PHONE, books, search, visit
 from tests.storage.bank import ANN
 
 __all__ = ["books"]
-pytestmark = pytest.mark.cluster
 
 
 def buttons(page):

@@ -196,7 +196,6 @@ def test_its_policy_allows_nothing_but_itself(browser, tmp_path, directive, act)
         assert directive == page.evaluate(refused.replace("ACT", act))
 
 
-@pytest.mark.cluster
 def test_checker_downloaded_from_a_node_verifies_its_proofs(page, cluster, tmp_path):
     with Ledger(cluster.urls) as ledger:
         receipt = ledger.record_transaction(user_id="eve", kind="k", payload={"sum": "7.00"})

@@ -5,15 +5,11 @@ import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 
-import pytest
-
 from bitnexus.cluster.offline import force_recovery
 from bitnexus.node.process.errors import ExitCode
 from tests.node.access_stage import CERTIFICATE, write_clients
 from tests.node.cli_stage import run as run_plain
 from tests.node.real_nodes import free_ports
-
-pytestmark = pytest.mark.cluster
 
 NAMES = ("node1", "node2", "node3")
 TIMEOUT_S = 120

@@ -14,7 +14,6 @@ from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
-pytestmark = pytest.mark.cluster
 COPY = "--file ada/access.toml --copy-to machine/access.toml"
 
 

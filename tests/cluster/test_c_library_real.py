@@ -13,7 +13,6 @@ from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.node.client.ledger import LedgerClient
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.asyncio,
     pytest.mark.skipif(sys.platform != "linux", reason="reads the mapped files in /proc"),
 ]

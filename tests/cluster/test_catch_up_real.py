@@ -9,7 +9,7 @@ from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import InProcessCluster, Load, key_of, until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 BLOCKS = 400
 

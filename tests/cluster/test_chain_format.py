@@ -15,7 +15,7 @@ from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, Load, voters
 from tests.node.cli_stage import run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 def configure(cluster, name, **settings):

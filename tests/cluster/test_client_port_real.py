@@ -14,7 +14,7 @@ from bitnexus.consensus.block import transaction_id
 from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction
 from bitnexus.storage.chain.store import ChainStore
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 CALLERS = 64
 RECORDED = 3_000

@@ -6,13 +6,9 @@ from contextlib import ExitStack
 from datetime import datetime
 from subprocess import Popen
 
-import pytest
-
 from bitnexus import Ledger
 from bitnexus.cluster.chaos.world import World
 from tests.cluster.test_new_cluster_real import NAMES, TIMEOUT_S, Site
-
-pytestmark = pytest.mark.cluster
 
 DAY_S = 86_400
 

@@ -19,7 +19,6 @@ from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.skipif(not may_mount(), reason="needs root and mount namespaces"),
 ]
 

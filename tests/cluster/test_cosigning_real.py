@@ -22,7 +22,7 @@ from tests.cluster.test_recovery_real import recover
 from tests.cluster.test_upgrade_real import bitnexus
 from tests.node.cli_stage import run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 @asynccontextmanager

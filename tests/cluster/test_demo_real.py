@@ -7,13 +7,10 @@ from collections import Counter
 from pathlib import Path
 
 import httpx
-import pytest
 
 from tests.cluster.up_stage import DEADLINE_S, running
 from tests.house_rules import ROOT
 from tests.node.cli_stage import run
-
-pytestmark = pytest.mark.cluster
 
 
 def demo(data_dir):

@@ -22,7 +22,7 @@ from tests.node.real_nodes import cluster_folders, free_ports
 from tests.programs import require_program
 from tests.storage.builders import ROOT
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 TIMEOUT_S = 20.0
 PAYLOAD = "x" * 50_000

@@ -6,7 +6,7 @@ from bitnexus import LedgerClient
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 async def test_payments_survive_the_death_of_the_leader(tmp_path):

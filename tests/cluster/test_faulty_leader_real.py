@@ -13,7 +13,7 @@ from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.test_upgrade_real import NEW, bitnexus, until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 def command(data_dir):

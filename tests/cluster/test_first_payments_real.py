@@ -9,7 +9,7 @@ from bitnexus import Ledger
 from tests.cluster.test_real_up import ROOT, up
 from tests.cluster.up_stage import DEADLINE_S
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres]
+pytestmark = pytest.mark.postgres
 
 
 def test_first_use(tmp_path):

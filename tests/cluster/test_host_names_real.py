@@ -13,7 +13,6 @@ from tests.cluster.test_new_cluster import may_mount
 from tests.node.cli_stage import run
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.skipif(
         not may_mount() or shutil.which("ip") is None, reason="needs root, namespaces and iproute2"
     ),

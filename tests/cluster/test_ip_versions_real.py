@@ -16,8 +16,6 @@ import pytest
 from tests.node.cli_stage import run
 from tests.programs import require_program
 
-pytestmark = pytest.mark.cluster
-
 NAMES = ("node1", "node2", "node3")
 UNSHARE = ("unshare", "--net", "--mount")
 IPV6_ONLY = ("::1", "bindv6only")

@@ -13,7 +13,6 @@ from bitnexus.node.config import NODE_FILE, dump_toml
 from tests.node.real_nodes import cluster_folders, free_ports
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.skipif(sys.platform != "linux", reason="finds the child process in /proc"),
 ]
 

@@ -14,7 +14,7 @@ from tests.cluster.member_stage import (
 )
 from tests.node.real_nodes import free_ports
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 async def test_members_join_die_are_replaced_and_leave(tmp_path):

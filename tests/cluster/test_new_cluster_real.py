@@ -19,8 +19,6 @@ from bitnexus.node.config import load_config
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
-pytestmark = pytest.mark.cluster
-
 NAMES = ("node1", "node2", "node3")
 SUBMIT = ("submit", "--user", "alice", "--kind", "deposit", "--payload", "1")
 TIMEOUT_S = 30.0

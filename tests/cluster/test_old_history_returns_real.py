@@ -19,8 +19,6 @@ from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
 
-pytestmark = pytest.mark.cluster
-
 GUIDE = Path(__file__).resolve().parents[2] / "docs" / "forced-recovery.md"
 HISTORY = "/api/v1/cluster/history"
 

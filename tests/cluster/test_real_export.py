@@ -1,12 +1,8 @@
 """An auditor's documented commands, run against a real node."""
 
-import pytest
-
 from bitnexus.node.process.errors import ExitCode
 from tests.cluster.test_real_up import up
 from tests.node.cli_stage import run
-
-pytestmark = pytest.mark.cluster
 
 
 def test_an_auditor_can_check_what_a_real_node_exports(tmp_path):

@@ -14,7 +14,7 @@ from bitnexus.node.process.errors import ExitCode
 from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, running, wait_for_ends
 from tests.node.cli_stage import run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres]
+pytestmark = pytest.mark.postgres
 
 
 def up(data_dir, *arguments):

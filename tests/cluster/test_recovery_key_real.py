@@ -19,8 +19,6 @@ from tests.node.cli_stage import run
 from tests.node.crashing import crash
 from tests.node.real_nodes import free_ports
 
-pytestmark = pytest.mark.cluster
-
 WAIT = ("--timeout", TIMEOUT_S)
 
 

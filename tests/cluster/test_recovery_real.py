@@ -12,7 +12,7 @@ from tests.cluster.member_stage import CHANGE_S, InProcessCluster, Load, until, 
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 async def test_a_node_whose_chain_is_gone_comes_back_as_a_new_one(tmp_path):

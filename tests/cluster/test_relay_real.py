@@ -14,8 +14,6 @@ import pytest
 
 from bitnexus import DeclinedError, Ledger, NewTransfer
 
-pytestmark = pytest.mark.cluster
-
 KEY = base64.b64encode(b"thirty-two bytes of a test's key").decode()
 RECEIVER = str(Path(__file__).with_name("run_webhook_receiver.py"))
 

@@ -21,7 +21,7 @@ from tests.storage.builders import ROOT
 
 __all__ = ["database", "postgres"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 async def bitnexus(*arguments, warns=False):

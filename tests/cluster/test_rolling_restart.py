@@ -11,7 +11,7 @@ from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.test_client_port_real import Callers
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 CLIENTS = 4
 DEADLINE_S = 30.0

@@ -9,7 +9,7 @@ from bitnexus.node.client.search import SearchFilters
 from tests.cluster.old_release import RELEASE_0_5, unpack_old_release
 from tests.cluster.test_upgrade_real import DEADLINE_S
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 async def test_an_older_node_rejects_every_filter(tmp_path):

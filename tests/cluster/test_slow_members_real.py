@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 NO_ELECTIONS = {"election_timeout_min_ms": 2_000, "election_timeout_max_ms": 3_000}
 
 

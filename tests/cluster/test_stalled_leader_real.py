@@ -14,7 +14,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.old_release import RELEASE_0_5, unpack_old_release
 from tests.cluster.test_upgrade_real import DEADLINE_S, NEW
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 @asynccontextmanager

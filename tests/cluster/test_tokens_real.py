@@ -15,7 +15,6 @@ from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
-pytestmark = pytest.mark.cluster
 SUBMIT = "submit --user ada --kind k --payload 1 --timeout 60"
 
 

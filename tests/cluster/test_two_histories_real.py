@@ -20,8 +20,6 @@ from tests.cluster.malicious_node import ALONE_FILE, node1_is_malicious
 from tests.node.cli_stage import run
 from tests.node.witness_stage import new_witness, witness_process
 
-pytestmark = pytest.mark.cluster
-
 ALONE, RECOVERY, SPLIT = "commits-alone", "seals-a-recovery", "splits-the-followers"
 
 

@@ -26,7 +26,7 @@ from tests.programs import require_program
 
 __all__ = ["database", "postgres"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.asyncio]
+pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
 SWITCHED = (0, "the chain has format 4\n")
 

@@ -24,7 +24,7 @@ from tests.postgres_fixture import database, postgres
 
 __all__ = ["database", "postgres"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.asyncio]
+pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
 NEW = (sys.executable, "-P")
 DEADLINE_S = 60.0

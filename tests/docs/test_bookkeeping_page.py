@@ -5,8 +5,6 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
@@ -16,7 +14,6 @@ PAGES = "".join((DOCS / name).read_text("utf-8") for name in ("importing.md", "b
 BLOCKS = re.findall(r"(?s)```(\w+)\n(.*?)```", PAGES)
 
 
-@pytest.mark.cluster
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("march.csv").write_text(dict(BLOCKS)["csv"])

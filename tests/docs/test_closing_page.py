@@ -8,8 +8,6 @@ from collections import Counter
 from decimal import Decimal
 from pathlib import Path
 
-import pytest
-
 from bitnexus.node.process.errors import ExitCode
 from tests.house_rules import ROOT
 from tests.node.books_thread import command, served
@@ -22,7 +20,6 @@ PAGE = "".join(
 )
 
 
-@pytest.mark.cluster
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
     def run(line):
         line = re.sub(r"\$\((.*?)\)", lambda found: run(found[1]).strip(), line)

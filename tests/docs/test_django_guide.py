@@ -116,12 +116,10 @@ def test_the_guide_quotes_the_example():
         assert any(textwrap.indent(block, " " * width) in code for width in (0, 4, 8)), block
 
 
-@pytest.mark.cluster
 def test_the_example_s_own_tests(shop):
     assert "Ran 4 tests" in shop.shell("python -m django test 2>&1")
 
 
-@pytest.mark.cluster
 def test_the_example_logs_a_slow_call(shop):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -130,7 +128,6 @@ def test_the_example_logs_a_slow_call(shop):
     assert "slow call account: " in output
 
 
-@pytest.mark.cluster
 def test_the_guide_s_orders_have_the_printed_outcomes(shop):
     requests = blocks("sh")[1]
     with shop.serving() as address:
@@ -138,7 +135,6 @@ def test_the_guide_s_orders_have_the_printed_outcomes(shop):
     assert re.findall(r"# (\w+)", requests) == output.split()
 
 
-@pytest.mark.cluster
 def test_workers_that_are_killed_between_the_two_writes_lose_no_order(shop):
     orders, sales = shop.state()
     with shop.serving() as address:
@@ -152,7 +148,6 @@ def test_workers_that_are_killed_between_the_two_writes_lose_no_order(shop):
     assert ([*orders, *["paid"] * 3], sales + 30) == shop.state()
 
 
-@pytest.mark.cluster
 def test_a_payment_inside_the_transaction_loses_the_order(shop):
     """The mistake that the guide warns of."""
     orders, sales = shop.state()

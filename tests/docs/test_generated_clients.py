@@ -88,7 +88,6 @@ def test_the_go_command_renames_every_model_that_clashes_with_a_constructor():
     assert {f"New{one}" for one in names} & names == set(re.findall(r"(New\w+)=", COMMANDS["go"]))
 
 
-@pytest.mark.cluster
 @pytest.mark.ledger(nodes=1)
 def test_null_counts_as_an_omitted_body_only_if_the_body_is_optional(ledger_cluster, ledger):
     ledger.transfer("bank", "shop", "1", "EUR", id="order-1")
@@ -119,7 +118,6 @@ def go_program(directory):
 
 
 @pytest.mark.thorough
-@pytest.mark.cluster
 @pytest.mark.timeout(900)
 @pytest.mark.ledger(nodes=1)
 @pytest.mark.parametrize(("language", "build"), [("java", java_program), ("go", go_program)])

@@ -34,7 +34,6 @@ def test_the_guide_quotes_the_example():
         assert any(textwrap.indent(block, " " * width) in code for width in (0, 8)), block
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_the_example_s_own_tests(tmp_path):
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)
@@ -60,7 +59,6 @@ def rows(directory, query):
         return db.execute(query).fetchall()
 
 
-@pytest.mark.cluster
 def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
     """The requests have the printed outcomes twice, and the relay delivers an expiry."""
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)

@@ -57,7 +57,6 @@ def pay(db, name, source="cards", target="wallet:1"):
         db.execute("UPDATE accounts SET balance = balance + 1 WHERE name = %s", [target])
 
 
-@pytest.mark.cluster
 def test_the_commands_and_examples_print_their_comments(db, postgres, tmp_path, capsys):
     _, *forward, back = re.search(r"(?s)```sh\n(.*?)```", PAGE)[1].splitlines()
     program = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))

@@ -363,7 +363,6 @@ def test_only_another_currency_keeps_test_money_out_of_live_accounts(memory_ledg
             assert "currency_mismatch" == reason_of(client.transfer, *route)
 
 
-@pytest.mark.cluster
 def test_a_new_staging_ledger_rejects_old_clients_and_resumes(tmp_path, memory_ledger):
     *options, _, directory = re.search(r"```sh\nbitnexus up (.*)", PAGE)[1].split()
     start = partial(up, tmp_path / directory, *options, "--http-port", "0", "--postgres", "none")

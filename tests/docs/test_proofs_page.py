@@ -70,7 +70,6 @@ def ledger(served, tmp_path, monkeypatch):
         yield client
 
 
-@pytest.mark.cluster
 def test_the_signing_examples(ledger, tmp_path):
     shutil.copy(ROOT / "docs/examples/sign.mjs", tmp_path)
     *guide, javascript = examples("sh", SIGNATURES)
@@ -85,7 +84,6 @@ def test_the_signing_examples(ledger, tmp_path):
     assert ("posted", [bob]) == (paid["status"], paid["signers"])
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(
     "heading",
     [

@@ -60,7 +60,6 @@ def commented_output(example):
     return re.findall(r"print\(.*  # (.*)", example)
 
 
-@pytest.mark.cluster
 def test_the_program_prints_its_comments(start):
     program = SCRIPT + BATCH + PAYMENT + PROOF
     process = start(program)
@@ -82,7 +81,6 @@ def following(start):
     assert "KeyboardInterrupt" in errors.splitlines()
 
 
-@pytest.mark.cluster
 def test_the_events_example_resumes_at_its_saved_position(start, served):
     bank, ada, shop = served.open()
     with served.ledger() as ledger:
@@ -101,14 +99,12 @@ def test_the_events_example_resumes_at_its_saved_position(start, served):
             assert "third declined\n" == line
 
 
-@pytest.mark.cluster
 def test_the_fault_test(tmp_path):
     code, output = run_pytest(tmp_path, code=FAULT_TEST)
     assert 0 == code, output
     assert "1 passed" in output
 
 
-@pytest.mark.cluster
 def test_the_embedded_node(tmp_path):
     commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", page("examples/embedding.md")))
     for port, free in zip(("7101", "8101"), free_ports("127.0.0.1", 2), strict=True):

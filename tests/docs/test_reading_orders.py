@@ -52,7 +52,6 @@ def run_commands(text, command, cluster_id):
             Path(saved.split()[-1]).write_text(output)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("role", ["developer", "controller", "auditor"])
 def test_the_examples_work_in_order(role, served, command, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -7,8 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
@@ -20,7 +18,6 @@ PAGE = "".join(
 )
 
 
-@pytest.mark.cluster
 def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monkeypatch):
     def run(line):
         code = int(line.partition("# exit code")[2] or 0)

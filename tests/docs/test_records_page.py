@@ -5,13 +5,11 @@ import re
 from pathlib import Path
 
 import httpx
-import pytest
 
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
 
-pytestmark = pytest.mark.cluster
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/records.md").read_text(encoding="utf-8")
 PROGRAM = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))

@@ -12,8 +12,6 @@ from itertools import product
 from pathlib import Path
 from random import Random
 
-import pytest
-
 from bitnexus import DeclinedError, UnknownOutcomeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.testing import MemoryLedger
@@ -43,7 +41,6 @@ def balances(ledger, *names):
     return [ledger.account(name).balance for name in names]
 
 
-@pytest.mark.cluster
 def test_each_payment_arrives_once_although_the_worker_and_both_leaders_are_killed(
     tmp_path, monkeypatch, capsys
 ):

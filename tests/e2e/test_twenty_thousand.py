@@ -153,7 +153,6 @@ async def check_retries(urls, workload):
                 )
 
 
-@pytest.mark.cluster
 @pytest.mark.postgres
 @pytest.mark.asyncio
 @pytest.mark.timeout(300)

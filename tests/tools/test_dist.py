@@ -64,12 +64,10 @@ def test_keys_below_docs_are_not_packaged(built):
         assert [] == [name for name in archive.getnames() if name.endswith(".key")]
 
 
-@pytest.mark.cluster
 def test_the_wheel_pays_with_its_c_library(programs, tmp_path):
     assert "posted with the C library" in pay_with_c_library(programs, tmp_path)
 
 
-@pytest.mark.cluster
 def test_the_wheel_injects_storage_faults(programs, tmp_path):
     (tmp_path / "disk.toml").write_text(STORAGE_FAULTS)
     command = (programs / "bitnexus", "chaos", "run", "disk.toml", "--json")

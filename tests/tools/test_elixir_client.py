@@ -127,7 +127,6 @@ def driver_of(package):
     return ["elixir", *options, package / "test/fault_driver_helper.exs"]
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_fault_generator_finds_no_false_answer(repository, nodes):
     driver, profiles = driver_of(repository / PACKAGE), [("swap", "duplicate"), FAULTS]
@@ -135,7 +134,6 @@ async def test_the_fault_generator_finds_no_false_answer(repository, nodes):
     assert outcomes["posted"]
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(1, 4))
 @pytest.mark.asyncio(loop_scope="module")
@@ -145,7 +143,6 @@ async def test_all_rounds_of_the_fault_generator(repository, nodes, seed):
     assert set(outcomes) >= OUTCOMES
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 async def test_exunit_with_three_nodes(repository, nodes, tmp_path):
     violations, status = [], await nodes.status()
@@ -168,7 +165,6 @@ async def test_exunit_with_three_nodes(repository, nodes, tmp_path):
     assert [] == violations
 
 
-@pytest.mark.cluster
 def test_the_guide_works_in_a_project_that_installs_from_git(repository, nodes, tmp_path):
     guide = (ROOT / "docs/elixir.md").read_text(encoding="utf-8")
     dependency, config, *examples = re.findall(r"(?s)```elixir\n(.*?)```", guide)

@@ -109,7 +109,6 @@ def test_light_client_needs_only_its_own_libraries(tmp_path, monkeypatch):
     assert "Node is part of bitnexus-ledger, and only" in manual
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_ledger_works_alone_and_is_repaired_after_the_client_is_uninstalled(programs, tmp_path):
     assert 1 == smoke_test(programs, tmp_path)

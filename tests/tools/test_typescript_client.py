@@ -137,7 +137,6 @@ def test_failover_scenario(scenario_results, name):
     SCENARIOS[name].check(scenario_results[name])
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_client_with_a_real_cluster(built, tmp_path):
     authority = Authority.create("test")
@@ -162,7 +161,6 @@ async def nodes(built, tmp_path_factory):
         yield running
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_event_stream_survives_the_death_of_its_node(built, nodes):
     options = {"urls": [f"https://127.0.0.1:{port}" for port in nodes.ports], "token": nodes.token}
@@ -194,21 +192,18 @@ def thorough(*values):
     return pytest.param(*values, marks=pytest.mark.thorough)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("seed", [0, *map(thorough, range(1, 8))])
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_fault_generator_finds_no_false_answer(built, nodes, seed):
     assert set(await search_at(nodes, driver_of(built), [seed], progress=())) >= OUTCOMES
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("seed", [1, *map(thorough, [0, 2, 3])])
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_client_makes_progress_after_faults(built, nodes, seed):
     await search_at(nodes, driver_of(built), [seed], profiles=[], kills=False)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("file", "code", "defect", "faults", "violation"),
     [
@@ -240,7 +235,6 @@ NO_QUEUE = "queue", "this.#free > 0", "true"
 TIMED_QUEUE = "http", "keepAlive: true", "keepAlive: true, maxSockets: 64"
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("edits", "kind", "violation"),
     [
@@ -336,7 +330,6 @@ def test_the_guide_shares_only_identical_payments_with_the_readme():
     assert {"top-up-1", "order-17"} == set(used) & set(re.findall(r'id: "(.*?)"', GUIDE))
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_the_guide_tests_against_a_real_node(project):
     (project / "shop.test.mts").write_text(blocks("ts", APPS_GUIDE)[0])
@@ -345,7 +338,6 @@ async def test_the_guide_tests_against_a_real_node(project):
     assert " pass 1\n" in output
 
 
-@pytest.mark.cluster
 @pytest.mark.timeout(600)  # two installations and a compilation
 @pytest.mark.asyncio
 async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
@@ -365,7 +357,6 @@ async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
     assert int(await run("node", "--eval", COMPARE_COPIES, cwd=project)) >= 17
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("release", [None, thorough(RELEASE_0_6)], ids=["current", "0.6.0"])
 @pytest.mark.asyncio
 async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path, release):
@@ -384,7 +375,6 @@ async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_
     assert expected == output.splitlines()[-len(expected) :]
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_the_example_of_the_readme(built, tmp_path):
     (program,) = re.findall(r"(?s)```ts\n(.*?)```", (ROOT / "README.md").read_text("utf-8"))

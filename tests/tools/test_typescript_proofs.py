@@ -106,12 +106,10 @@ async def cluster(built, tmp_path_factory):
         yield {"url": url, "tokens": books.tokens, "cluster_id": books.node.cluster_id.hex()}
 
 
-@pytest.mark.cluster
 async def test_proofs_from_a_real_cluster(built, cluster):
     await run("node", "test/dist/proofs.test.js", cwd=built, SETUP=json.dumps(cluster))
 
 
-@pytest.mark.cluster
 async def test_the_guide_prints_its_comments_and_python_accepts_its_file(built, cluster):
     guide = (ROOT / "docs/examples/typescript-proofs.md").read_text(encoding="utf-8")
     program = "".join(re.findall(r"(?s)```ts\n(.*?)```", guide))

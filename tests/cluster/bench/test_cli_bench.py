@@ -29,7 +29,6 @@ KEPT = sorted(RESULTS.glob("*.json"))
 GROWTH = RESULTS / "growth.json"
 
 
-@pytest.mark.cluster
 def test_a_short_run_measures_a_real_cluster(tmp_path: Path) -> None:
     """The result is printed and saved, and compares as equal to itself."""
     file = tmp_path / "result.json"
@@ -51,7 +50,6 @@ def test_a_short_run_measures_a_real_cluster(tmp_path: Path) -> None:
     assert "same" in run("bench", "compare", file, file).stdout
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
     """Every figure is present, saved and positive."""
@@ -68,7 +66,6 @@ def test_a_ledger_is_measured_while_it_grows(tmp_path: Path) -> None:
     assert (ExitCode.USAGE, True) == (odd.code, "not a multiple of 1000" in odd.error)
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 @pytest.mark.timeout(1200)  # each round waits for the date indexes
 def test_a_ledger_of_many_accounts_is_compared_with_a_small_ledger() -> None:
@@ -81,7 +78,6 @@ def test_a_ledger_of_many_accounts_is_compared_with_a_small_ledger() -> None:
         assert {LEDGER, "small ledger"} == {one["subject"] for one in own}
 
 
-@pytest.mark.cluster
 @pytest.mark.postgres
 @pytest.mark.asyncio
 @pytest.mark.thorough
@@ -124,7 +120,6 @@ async def test_everything_that_needs_no_wrk_runs_on_real_clusters() -> None:
     ]
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 @pytest.mark.thorough
 async def test_clients_of_wrk_are_measured_on_a_real_cluster() -> None:

@@ -8,7 +8,6 @@ from bitnexus.cluster.bench.secure_loads import measure_secure_loads
 from bitnexus.cluster.bench.stage import options_for, running, runs_module
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_tasks_workers_and_batches_are_measured_and_plain_http_returns(tmp_path, monkeypatch):
     monkeypatch.setattr("bitnexus.cluster.bench.stage._DATES_IDLE_S", 0.1)

@@ -23,8 +23,6 @@ from tests.cluster.chaos import fault_probes as probes
 from tests.cluster.chaos.fault_probes import NAMES, TARGET, TIMEOUT_S, status, until
 from tests.house_rules import ROOT
 
-pytestmark = pytest.mark.cluster
-
 IN_NAMESPACES = "BITNEXUS_TEST_IN_NAMESPACES" in os.environ
 LONG_S = 300
 LASTING = [

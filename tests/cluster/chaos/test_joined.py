@@ -71,7 +71,6 @@ async def cluster(tmp_path_factory):
         yield running
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path):
     """The harness joins by directory and then by URL, while another client writes."""
@@ -105,7 +104,6 @@ async def test_a_running_cluster_is_joined_and_left_as_it_was(cluster, tmp_path)
     assert before == await members(urls)
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.thorough
 async def test_interrupted_run_restores_the_membership(cluster, tmp_path):

@@ -136,7 +136,6 @@ def test_cpu_wait_is_read_for_the_thread_that_runs_the_proxies(tmp_path, monkeyp
     assert [thread.native_id] == asked
 
 
-@pytest.mark.cluster
 def test_fixture_reports_each_missed_fault_once(tmp_path, monkeypatch):
     monkeypatch.setattr(fault_context, "_PROLONG_S", 0)
     cluster = LedgerCluster(SessionOptions(out=tmp_path, title="missed", nodes=1))
@@ -164,7 +163,6 @@ def test_fixture_reports_each_missed_fault_once(tmp_path, monkeypatch):
     assert unreported.startswith("cut-clients of node1")
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_run_with_a_skipped_fault_exits_with_22(tmp_path):
     file = tmp_path / "ring.toml"

@@ -118,7 +118,6 @@ def test_cut_link_carries_nothing():
 
 
 @needs_root
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_cluster_survives_faults_in_namespaces(tmp_path):
     """The leader is isolated, a node joins and leaves, and no rule is violated."""
@@ -135,7 +134,6 @@ def test_cluster_survives_faults_in_namespaces(tmp_path):
 
 
 @needs_root
-@pytest.mark.cluster
 def test_a_killed_run_leaves_no_network(tmp_path):
     mark = str(tmp_path)  # other processes may create and delete namespaces too
     # The run reports progress every few seconds, and must last until the first report.

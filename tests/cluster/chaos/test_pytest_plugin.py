@@ -59,7 +59,6 @@ def run_pytest(folder, *arguments, code=None):
     return done.returncode, done.stdout + done.stderr
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_the_example_passes_and_leaves_its_history(tmp_path):
     """Both example tests pass, and each leaves a valid history and a report."""
@@ -86,7 +85,6 @@ def test_it(ledger_cluster, history):
 """
 
 
-@pytest.mark.cluster
 def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
     """The test's own assertions pass, but its history has a write that is not in the chain."""
     code, told = run_pytest(tmp_path, "--ledger-nodes", "2", code=LIES)
@@ -97,7 +95,6 @@ def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
     assert "never" in told
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_a_fault_without_an_effect_fails_the_test(tmp_path):
     test = "def test_it(nemesis):\n    nemesis.lose_answers().now()\n"
@@ -106,7 +103,6 @@ def test_a_fault_without_an_effect_fails_the_test(tmp_path):
     assert "The fault test is incomplete: lost-answers of node1" in output
 
 
-@pytest.mark.cluster
 def test_the_shop_of_the_manual_fails_if_it_retries_with_a_new_id(tmp_path):
     """`tests/docs/test_python_page.py` checks that the unchanged example passes."""
     page = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
@@ -153,7 +149,6 @@ def cluster(tmp_path_factory):
         made.finish()
 
 
-@pytest.mark.cluster
 def test_faults_end_with_their_block(cluster):
     site, observer = cluster.context.site, cluster.context.observer
     with cluster.nemesis.kill("node2") as struck:
@@ -165,7 +160,6 @@ def test_faults_end_with_their_block(cluster):
     assert observer.latest["node2"] is not None
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_awaited_faults_last_until_they_are_healed(cluster):
     site = cluster.context.site
@@ -203,7 +197,6 @@ def test_invalid_fault_is_refused(method, arguments, keywords, expected, tmp_pat
     assert [] == made.missed_faults()
 
 
-@pytest.mark.cluster
 def test_unknown_node_has_no_url(cluster):
     with pytest.raises(KeyError, match=r"unknown node 'node9'\. Use one of node1, node2"):
         cluster.url("node9")
@@ -255,7 +248,6 @@ def test_recording_client_is_a_ledger_client():
     assert issubclass(RecordingClient, LedgerClient)
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_a_scenario_of_the_library_runs_against_real_processes(tmp_path):
     """The command line finds the scenario by name, in the file that the simulator also runs."""
@@ -282,7 +274,6 @@ def test_a_scenario_of_the_library_runs_against_real_processes(tmp_path):
     assert verdict["header"]["command"].startswith("bitnexus chaos run gitlab-2017")
 
 
-@pytest.mark.cluster
 def test_every_client_call_is_recorded_with_its_outcome(tmp_path):
     """A call that was never sent is not recorded."""
     cluster = LedgerCluster(SessionOptions(out=tmp_path / "ledger", title="calls", nodes=1))
@@ -327,7 +318,6 @@ def looked_at(verdict, rule):
     return next(each.looked_at for each in verdict.rules if each.rule == rule)
 
 
-@pytest.mark.cluster
 @pytest.mark.ledger(nodes=1)
 def test_application_may_mix_its_own_client_with_a_recording_client(ledger_cluster, nemesis):
     with Ledger(ledger_cluster.urls) as own, ledger_cluster.blocking_client() as recorded:
@@ -343,7 +333,6 @@ def test_application_may_mix_its_own_client_with_a_recording_client(ledger_clust
     assert (2, 0) == (looked_at(verdict, Rule.ACKNOWLEDGED), looked_at(verdict, Rule.OFFERED))
 
 
-@pytest.mark.cluster
 def test_lost_write_is_found_although_the_application_has_its_own_client(tmp_path):
     cluster = LedgerCluster(SessionOptions(out=tmp_path / "ledger", title="lost", nodes=1))
     try:
@@ -358,7 +347,6 @@ def test_lost_write_is_found_although_the_application_has_its_own_client(tmp_pat
     assert Rule.ACKNOWLEDGED in [each.rule for each in verdict.broken]
 
 
-@pytest.mark.cluster
 @pytest.mark.ledger(nodes=1)
 def test_blocking_client_records_its_calls_and_keeps_every_rule_on(ledger_cluster):
     with ledger_cluster.blocking_client() as ledger:
@@ -375,7 +363,6 @@ def test_blocking_client_records_its_calls_and_keeps_every_rule_on(ledger_cluste
     assert 2 == looked_at(verdict, Rule.OFFERED)
 
 
-@pytest.mark.cluster
 @pytest.mark.ledger(nodes=1)
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_blocking_client_in_a_forked_server_does_not_fail_the_test(ledger_cluster):
@@ -408,7 +395,6 @@ def test_it(ledger_cluster):
 """
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_transfers_and_conditional_records_are_replayed_and_violate_no_rule(tmp_path):
     keep = tmp_path / "keep"

@@ -88,7 +88,6 @@ def run_with_defect(out, name, defect, seed):
 
 
 @pytest.mark.thorough
-@pytest.mark.cluster
 @pytest.mark.postgres
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(

@@ -215,7 +215,6 @@ def test_without_the_library_a_mix_names_the_faults_that_it_omits(monkeypatch, c
         chaos._scenario(chaos.ChaosOptions(scenario="nats-2025-power-loss"))
 
 
-@pytest.mark.cluster
 def test_records_survive_storage_faults_of_the_fixture(disk, ledger_cluster, nemesis):
     site = ledger_cluster.context.site
     with ledger_cluster.history.blocking_client(ledger_cluster.urls, timeout_s=90) as ledger:
@@ -237,7 +236,6 @@ def test_records_survive_storage_faults_of_the_fixture(disk, ledger_cluster, nem
     assert "Input/output error" in site.path(f"{failed}.log").read_text()
 
 
-@pytest.mark.cluster
 def test_overlapping_faults_of_a_scenario_keep_their_effects(disk, tmp_path):
     faults = [
         FaultSpec(kind=kind, at_s=at_s, for_s=for_s)
@@ -264,7 +262,6 @@ def test_overlapping_faults_of_a_scenario_keep_their_effects(disk, tmp_path):
     assert sorted(one.kind for one in recorded) == sorted(fault.kind for fault in faults)
 
 
-@pytest.mark.cluster
 def test_a_shorter_power_cut_does_not_restart_a_node(disk, ledger_cluster, nemesis):
     """A scenario cannot ensure this overlap, because each cut first waits for a write."""
     with nemesis.cut_power("follower") as (name,):

@@ -19,7 +19,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.account_types import DeclinedError
 from tests.cluster.chaos.driver import TIMEOUT_S, defective_command
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres]
+pytestmark = pytest.mark.postgres
 
 RULES = {RunRule.EVENT_VIEWS, RunRule.REPORT_VIEWS, RunRule.POSTGRES_VIEWS}
 

@@ -6,14 +6,11 @@ import re
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from bitnexus.node.process.errors import ExitCode
 from tests.node.books_thread import command, node_log, served
 from tests.programs import require_program
 
 __all__ = ["command", "node_log", "served"]
-pytestmark = pytest.mark.cluster
 
 
 def test_commands_and_imports_have_an_author(command, served, node_log, monkeypatch):

@@ -10,7 +10,6 @@ from bitnexus.node.process.errors import ExitCode
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 HEADER = "Buchungstag;Verwendungszweck;Betrag;Saldo;IBAN"
 ROWS = [

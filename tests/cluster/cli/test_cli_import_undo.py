@@ -17,7 +17,6 @@ from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 HEADER = "Date,Text,Amount,Balance"
 ROWS = [

@@ -7,7 +7,6 @@ from bitnexus.node.process.errors import ExitCode
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize("token", ["admin", "ada"])

@@ -13,7 +13,6 @@ from tests.cluster.cli.test_cli_reports import csv_rows, sheet_rows
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 MARCH = "--from 2020-03-01 --at 2020-03-31"
 
 

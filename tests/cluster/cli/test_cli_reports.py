@@ -20,7 +20,6 @@ from tests.node.books_thread import command, served
 from tests.programs import require_program
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 TEXTS = [
     *("=1+1", "@SUM(A1)", "-2", "a;b", "a  b", "a\nb", "a\r\n  c  1 EUR", "a\tb", "a\u00a0\u00a0b"),

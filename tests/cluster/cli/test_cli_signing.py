@@ -14,7 +14,6 @@ from tests.node.nowhere import NOWHERE
 from tests.node.protocol.test_public_keys import DER, RAW, exported
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

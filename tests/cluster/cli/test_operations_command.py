@@ -10,7 +10,6 @@ from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from tests.cluster.client_faults.generator import OUTCOMES, PYTHON_DRIVER, Viola
 from tests.cluster.client_faults.nodes import running_nodes
 from tests.cluster.client_faults.progress import burst, hanging_node, slow_follower
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 PLANTED_DRIVER = (sys.executable, "-m", "tests.cluster.client_faults.planted_driver")
 

@@ -6,7 +6,7 @@ from tests.cluster.disasters.adoptions import TWISTS
 from tests.cluster.disasters.generator import Scenario, run
 from tests.programs import require_program
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.mark.parametrize(

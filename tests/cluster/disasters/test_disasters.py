@@ -15,7 +15,7 @@ from tests.programs import require_program
 
 __all__ = ["postgres"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.postgres, pytest.mark.timeout(600)]
 THOROUGH = pytest.mark.thorough
 
 

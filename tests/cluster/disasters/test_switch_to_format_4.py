@@ -18,7 +18,6 @@ from tests.cluster.disasters.machines import CommandFailedError, Site, wait
 from tests.cluster.disasters.procedures import Operator
 from tests.cluster.old_release import RELEASE_0_8, unpack_old_release
 
-pytestmark = pytest.mark.cluster
 NEW = ""
 
 

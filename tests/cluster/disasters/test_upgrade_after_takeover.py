@@ -15,7 +15,7 @@ from tests.programs import require_program
 
 __all__ = ["postgres"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.postgres, pytest.mark.thorough]
+pytestmark = [pytest.mark.postgres, pytest.mark.thorough]
 
 
 def pay_and_copy(ledger, machine):

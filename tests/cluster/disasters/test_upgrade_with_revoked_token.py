@@ -10,7 +10,7 @@ from tests.cluster.disasters.procedures import Operator
 from tests.cluster.old_release import RELEASE_0_7, unpack_old_release
 from tests.programs import require_program
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.thorough
 
 
 @pytest.mark.timeout(900)

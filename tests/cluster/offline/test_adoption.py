@@ -336,7 +336,6 @@ def test_second_adoption_keeps_the_unaudited_donors(stage, is_audited):
     assert (donors[:1] if is_audited else donors) == found
 
 
-@pytest.mark.cluster
 def test_copy_of_a_running_voter_votes_only_after_its_audit(stage, monkeypatch):
     donor_dir = shutil.copytree(stage.old, stage.path / "running")
     stage.adopt()

@@ -74,7 +74,6 @@ def bank():
     return AuthorsBank()
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("what", list(What))
 def test_export_has_authors_that_the_verifier_checks(what, served, command, tmp_path):
     command("cluster upgrade")

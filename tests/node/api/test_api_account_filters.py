@@ -102,7 +102,6 @@ async def test_the_client_rejects_an_inexact_bound():
             await ledger.accounts_page(max_balance=-0.01)
 
 
-@pytest.mark.cluster
 async def test_a_real_node_names_an_invalid_filter_and_reports_its_writes(tmp_path):
     malformed = ["", "1,5", "1e3", "NaN", "--1", "9" * 39, "0." + "1" * 19]
     queries = [{name: text} for name in ("min_balance", "max_balance") for text in malformed]

@@ -16,7 +16,7 @@ from bitnexus.node.runtime import dry_run
 from tests.node.access_stage import bearer
 from tests.node.books_stage import pay, served_books
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 PAYMENT = {"transfer": pay("a", "b", "1")}
 FORGED = [{"key": "ab" * 32, "signature": "cd" * 64}]
 

@@ -13,7 +13,7 @@ from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.testing import AsyncMemoryLedger
 from tests.node.books_stage import pay, served_books
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 CLIENTS = dict.fromkeys(("admin", "anybody", "x" * 63), (ALL_RIGHTS, ()))
 CLIENTS["scoped"] = ALL_RIGHTS - {"administer"}, ["ada-*", "shop-*"]
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.node.books_stage import pay, served_books
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 NEW = {"valid_until": "2999-01-01T00:00:00Z"}
 
 

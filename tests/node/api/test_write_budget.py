@@ -9,7 +9,7 @@ from tests.node.api.test_api_operations import send, statuses
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import pay, served_books
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 NAMES = [f"ada-wide-{number}" for number in range(100)]
 WIDE = [

@@ -38,7 +38,6 @@ from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY
 
 __all__ = ["served"]
-pytestmark = pytest.mark.cluster
 
 JOURNAL = Path(
     os.environ.get("BITNEXUS_TEST_JOURNAL")

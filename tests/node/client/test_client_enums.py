@@ -16,7 +16,6 @@ from tests.node.books_thread import Served, real_or_memory
 from tests.node.port_stage import port_stage
 
 __all__ = ["real_or_memory"]
-pytestmark = pytest.mark.cluster
 
 DAY = "2026-03-02"
 UUID = "0195558e-0000-7000-8000-000000000001"

@@ -27,7 +27,6 @@ from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY
 
 __all__ = ["ledger", "served", "tamper"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -23,7 +23,6 @@ from bitnexus.testing import MemoryLedger
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 
 def test_every_write_and_read_of_a_scoped_client_takes_a_text_id(served):

@@ -123,7 +123,6 @@ def test_proof_without_a_balance_still_proves_the_payment(ledger):
         ledger.decision_proof(top_up.id, account="ada", balance=False)
 
 
-@pytest.mark.cluster
 def test_commands_name_the_disclosed_balance(served, command, tmp_path):
     _, ada, shop = served.open()
     with served.ledger() as ledger:

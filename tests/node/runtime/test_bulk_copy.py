@@ -199,7 +199,6 @@ def make_members(path):
     return bank.chain, new
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 async def test_a_new_member_is_killed_at_every_stage_and_finds_its_peers_defects(tmp_path):
     (blocks, new), folder = make_members(tmp_path), tmp_path / "n9"

@@ -53,7 +53,6 @@ def test_the_reported_month_is_the_same_at_every_size_and_in_every_variant(tmp_p
     assert 200 == months[0]["transfer"]
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 def test_sizes_and_releases_are_compared(capsys):
     options = ["--payments", "40", "400", "--only", "bulk/verify", "--cold"]
@@ -62,7 +61,6 @@ def test_sizes_and_releases_are_compared(capsys):
     assert ["growth", "baseline / current"] == ratios
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 @pytest.mark.parametrize("group", sorted({name.partition("/")[0] for name in all_jobs()}))
 def test_every_job_succeeds(group):

@@ -123,7 +123,6 @@ async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
     assert frozenset(Workload) - rounds[0] == once
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 @pytest.mark.thorough
 async def test_a_baseline_alternates_with_the_ledger_in_short_turns(monkeypatch):

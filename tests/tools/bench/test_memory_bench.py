@@ -4,7 +4,7 @@ import pytest
 
 from tools.bench import memory
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = pytest.mark.thorough
 
 
 def test_careless_client_adds_too_little_memory_for_a_collection(monkeypatch, capsys):

@@ -22,7 +22,6 @@ def test_cell_needs_the_rate_and_no_failed_call(rate, failed, stopped_rate, text
     assert (text, is_met) == (str(cell), cell.is_met)
 
 
-@pytest.mark.cluster
 @pytest.mark.thorough
 @pytest.mark.asyncio
 async def test_comparison_counts_the_election_after_a_crash():

@@ -17,7 +17,6 @@ from tools.bench.siege import LOADS, Outcome, measure_alone
 by_name = {load.name: load for load in LOADS if load.clients}
 
 
-@pytest.mark.cluster
 @pytest.mark.asyncio
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", by_name)

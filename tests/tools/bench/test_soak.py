@@ -63,7 +63,6 @@ async def test_backup_memory_is_the_peak_of_one_backup_process(monkeypatch):
 
 
 @pytest.mark.thorough
-@pytest.mark.cluster
 @pytest.mark.postgres
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("loses_webhook", [False, True])

@@ -43,7 +43,7 @@ async def sql_latencies_s(directory):
 @pytest.mark.parametrize(
     "measure",
     [
-        pytest.param(ledger_latencies_s, marks=pytest.mark.cluster),
+        ledger_latencies_s,
         pytest.param(sql_latencies_s, marks=[pytest.mark.postgres, pytest.mark.thorough]),
     ],
 )

@@ -171,7 +171,6 @@ def test_generated_optional_column_does_not_change_the_amounts(seed, preview):
         assert expected == amounts(preview(header, rows, given))
 
 
-@pytest.mark.cluster
 def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(served, command, tmp_path):
     (file := tmp_path / "card.csv").write_text(CARD)
     line = f"import {file} --account card --counter-account other --open-accounts --currency =EUR"

@@ -359,7 +359,6 @@ def test_submit_only_warns(text, words, file):
     assert any(line.startswith("warning") and words in line for line in result.stderr.split("\n"))
 
 
-@pytest.mark.cluster
 def test_fees_are_booked_to_the_fee_account(served, command, file):
     file.write_text(
         table("Amount,Fee,Balance", "100,3,97", "-10,0.50,86.50", "0,6.50,80", "1,1,80")

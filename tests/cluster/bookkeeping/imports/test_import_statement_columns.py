@@ -12,7 +12,6 @@ from bitnexus.node.process.errors import ExitCode
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 _NUMBERS = itertools.count()
 OWN = "--account @bank --counter-account @other"

@@ -19,7 +19,6 @@ from tests.cluster.bookkeeping.reconcile.test_open_items import (
 from tests.node.books_thread import command, served
 
 __all__ = ["bank", "command", "served"]
-pytestmark = pytest.mark.cluster
 
 CLOSE = f"{MARCH} --confirm-amounts"
 

@@ -10,7 +10,6 @@ from tests.cluster.bookkeeping.reconcile.months import Controller
 from tests.node.books_thread import served
 
 __all__ = ["served"]
-pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

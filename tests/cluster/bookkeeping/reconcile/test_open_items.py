@@ -22,7 +22,6 @@ from tests.node.books_thread import command, served
 from tests.programs import require_program
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 DIFFERS = ExitCode.NOT_RECONCILED
 MARCH, APRIL, MAY = (

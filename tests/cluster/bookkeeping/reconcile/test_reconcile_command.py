@@ -12,7 +12,6 @@ from tests.cluster.bookkeeping.imports import bank_files
 from tests.node.books_thread import command, served
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 DIFFERS = ExitCode.NOT_RECONCILED
 PAYMENTS = [(3, 420, "IN-1"), (9, -150, "OUT-1"), (14, 80, "IN-2")]

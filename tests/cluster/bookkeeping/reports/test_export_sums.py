@@ -17,7 +17,6 @@ from tests.node.books_thread import command, served
 from tests.programs import require_program
 
 __all__ = ["command", "served"]
-pytestmark = pytest.mark.cluster
 
 ACCOUNTS = {
     "EUR": ("bank", "market", "market:shops:1", "market:shops:2"),

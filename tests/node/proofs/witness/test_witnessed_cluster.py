@@ -20,7 +20,7 @@ from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.witness_stage import new_witness, witness_process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.asyncio]
+pytestmark = pytest.mark.asyncio
 
 
 async def start_cluster(stack, base):

@@ -4,8 +4,6 @@ import shutil
 import time
 from contextlib import ExitStack
 
-import pytest
-
 from bitnexus.node.config import load_config
 from bitnexus.node.recovery.repository.repository import segment_name
 from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, Site, running
@@ -13,8 +11,6 @@ from tests.node.archive_stage import chain_of
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.node.recovery.repository.test_check import delete
-
-pytestmark = pytest.mark.cluster
 
 TIMEOUT_S = 60
 
