@@ -158,20 +158,21 @@ def no_floors():
 
 def wrong_views():
     """Events lack captures, statements count their first day twice, and PostgreSQL lacks debits."""
-    from bitnexus.node.books import decision_reads, statements  # noqa: PLC0415 - a node's own modules load under its own clock
+    from bitnexus.node.api import serializers  # noqa: PLC0415 - a node's own modules load under its own clock
+    from bitnexus.node.books import statements  # noqa: PLC0415 - a node's own modules load under its own clock
     from bitnexus.storage.postgres import decision_rows  # noqa: PLC0415 - a node's own modules load under its own clock
 
-    in_block, postings_value = decision_reads.DecisionReader.in_block, decision_rows._postings_value
+    decision_item, postings_value = serializers.decision_item, decision_rows._postings_value
 
-    async def without_captures(self, block):
-        async for recorded in in_block(self, block):
-            if recorded.decision.operation.kind != "capture":
-                yield recorded
+    def without_captures(recorded, scope):
+        if recorded.decision.operation.kind == "capture":
+            return serializers.BlockItem("", None)
+        return decision_item(recorded, scope)
 
     def without_debits(postings):
         return postings_value([one for one in postings if not one.amount.startswith("-")])
 
-    _replace(decision_reads.DecisionReader, "in_block", without_captures)
+    _replace(serializers, "decision_item", without_captures)
     _replace(statements, "moment_before", lambda first: first)
     _replace(decision_rows, "_postings_value", without_debits)
 
