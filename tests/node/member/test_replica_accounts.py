@@ -294,6 +294,8 @@ def test_a_leader_with_an_invalid_block_is_replaced(bank, monkeypatch, fault, ca
 
 def test_a_member_far_behind_verifies_fetched_decisions(bank, monkeypatch):
     monkeypatch.setattr("bitnexus.consensus.log.WINDOW_BLOCKS", 2)
+    for replica in bank.running:
+        replica.raft.log.window_blocks = 2
     monkeypatch.setattr(books, "WORK_PER_PUMP_US", 1)
     behind = bank.followers()[0].raft.member
     bank.flush()
