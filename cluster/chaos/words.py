@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import groupby
+from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.chaos.case import rule_title
@@ -163,7 +164,7 @@ def length(time_us: int) -> str:
 def spread(times_us: list[int]) -> str:
     if not times_us:
         return "none"
-    middle = sorted(times_us)[len(times_us) // 2]
+    middle = round(median(times_us))
     return f"median {length(middle)}, maximum {length(max(times_us))}, count {len(times_us):,}"
 
 
@@ -251,6 +252,8 @@ def print_verdict(verdict: Verdict) -> None:
         if each.looked_at or each.breaches
     ]
     print_table(("rule", "checked", "violations"), rows, right="checked violations")
+    if unused := len(verdict.rules) - len(rows):
+        print_line(f"Rules that this run did not exercise: {unused}. The report lists them.")
     for rule in verdict.broken:
         assert rule.excerpt is not None, "a violated rule must have an excerpt"
         print_line("")
