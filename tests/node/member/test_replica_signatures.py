@@ -93,6 +93,8 @@ def test_a_member_far_behind_verifies_fetched_signatures_and_knows_the_keys(bank
     monkeypatch.setattr("bitnexus.consensus.log.WINDOW_BLOCKS", 2)
     for replica in bank.running:
         replica.raft.log.window_blocks = 2
+    for replica in bank.running:
+        replica.raft.log.window_blocks = 2
     behind = bank.followers()[0].raft.member
     bank.flush()
     bank.crash(behind)
