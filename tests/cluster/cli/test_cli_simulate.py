@@ -72,10 +72,11 @@ def shrunk_replay_command(defect, campaign):
 def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
     """The command fails only while the defect is planted."""
     defect = next(each for each in DEFECTS if each.name == "a restart forgets the vote")
-    campaign = "simulate --workload records --profile disk --seeds 4:8 --workers 1 --json"
+    campaign = "simulate --workload records --seeds 4:10 --minutes 0.2 --workers 1 --json"
+    campaign += " --profile chaos --nodes 5 --clients 6"
     campaign += f" --trace-dir {tmp_path}"
     command = shrunk_replay_command(defect, campaign)
-    assert command.count("--without") > 3
+    assert command.count("--without") > 10
     assert ExitCode.OK == CliRunner().invoke(app, command).exit_code
 
 
