@@ -94,3 +94,10 @@ def test_the_format_switch_precedes_the_faults(seed):
     scenario = replace(from_seed(seed), workload="payments", profile="chaos", switches_first=True)
     result = simulate(replace(scenario, nodes=3, seconds=0.001))
     assert "payment rules in effect before healing" in result.coverage
+
+
+@pytest.mark.thorough
+def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
+    run = replace(from_seed(12), nodes=3, profile="chaos", clients=2, workload="mixed", seconds=9.0)
+    result = simulate(run)
+    assert (None, True) == (result.violation, result.coverage["queue full"] > 0)
