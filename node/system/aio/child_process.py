@@ -97,6 +97,8 @@ class ChildProcess(Generic[_Message]):
                     await self.wait()
         finally:
             for writer in self._writers:
+                if writer.transport.get_write_buffer_size():  # `close` would wait to send it
+                    writer.transport.abort()
                 writer.close()
 
     async def _read_errors(self, errors: asyncio.StreamReader) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 from contextlib import aclosing
 from pathlib import Path
 
@@ -81,3 +82,22 @@ def test_a_cancelled_start_leaves_no_process(run):
         assert not await asyncio.to_thread(Path("/proc", str(child.process.pid)).exists)
 
     run(scenario)
+
+
+def test_unsent_messages_do_not_keep_a_socket_open(run, monkeypatch):
+    monkeypatch.setattr("bitnexus.node.system.aio.child_process.EXIT_S", 0)
+    processes = []
+
+    async def scenario(child):
+        await child.start(())
+        processes.append(child.process)
+        child.process.send_signal(signal.SIGSTOP)
+        child.process.kill = lambda: None  # the child has not exited when `aclose` ends
+        child.send(bytes(1 << 20))
+        await child.aclose()
+
+    try:
+        run(scenario)
+    finally:
+        processes[0].send_signal(signal.SIGKILL)
+        processes[0].wait()
