@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from bitnexus.cluster.bench.figures import BenchError, Growth, Workload
 from bitnexus.cluster.bench.ratios import compare, headlines, peers_of, shares_of
-from bitnexus.cluster.cli.output import print_fields, print_line, print_table
 from bitnexus.cluster.drawing import WIDTH, Axis, Bar, Chart
+from bitnexus.cluster.output import print_fields, print_line, print_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

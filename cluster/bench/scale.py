@@ -37,7 +37,7 @@ from bitnexus.cluster.bench.stage import (
     wait_applied,
 )
 from bitnexus.cluster.bench.timings import Timings
-from bitnexus.cluster.cli.init import NewNode, init_node, introduce
+from bitnexus.cluster.cli.start.init import NewNode, init_node, introduce
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Backoff, Program, SupervisedProcess
 from bitnexus.cluster.local.supervisor import node_command

@@ -17,10 +17,10 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.calls import call
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.site import Site, SiteNode, SiteOptions
-from bitnexus.cluster.cli.calls import call
-from bitnexus.cluster.cli.init import read_origin
+from bitnexus.cluster.cli.start.init import read_origin
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.process import send_signal
 from bitnexus.cluster.offline.audit import rebuild_block

@@ -24,7 +24,7 @@ from bitnexus.cluster.chaos.history import (
     View,
     Write,
 )
-from bitnexus.cluster.cli.output import print_fields, print_line, print_table
+from bitnexus.cluster.output import print_fields, print_line, print_table
 
 if TYPE_CHECKING:
     from bitnexus.cluster.chaos.conditions import Load

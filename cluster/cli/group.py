@@ -252,7 +252,7 @@ class _LazyCommands(Mapping[str, Any]):
         if name in self._built:
             return self._built[name]
         module, _, attribute = self._targets[name].partition(":")
-        command = getattr(import_module(f"bitnexus.{module}"), attribute)
+        command = getattr(import_module(f"bitnexus.cluster.cli.{module}"), attribute)
         parent = typer.Typer()
         if isinstance(command, typer.Typer):
             parent.add_typer(command, name=name)

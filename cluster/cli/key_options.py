@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from bitnexus.cluster.cli.files import naming
+from bitnexus.cluster.files import naming
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.public_keys import MAX_TEXT_BYTES, to_public_key
 

@@ -241,7 +241,7 @@ class ClientOptions:
     ) -> Value:
         """Run `work` with a client for these nodes, and return its result."""
         urls = node_urls(self.node, may_be_ports=may_be_ports)
-        from bitnexus.cluster.cli.calls import call
+        from bitnexus.cluster.calls import call
 
         return call(
             urls, work, timeout_s=self.timeout, as_json=self.as_json, **self.client_arguments

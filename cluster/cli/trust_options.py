@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.cli.files import read_genesis, reading
+from bitnexus.cluster.files import read_genesis, reading
 from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, pinned_cluster_id
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.input.identifiers import to_hash

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 import msgspec
 import typer
 
-from bitnexus.cluster.cli.files import naming, write_new
 from bitnexus.cluster.cli.node_options import ClientOptions
-from bitnexus.cluster.cli.output import counted, print_result
+from bitnexus.cluster.files import naming, write_new
+from bitnexus.cluster.output import counted, print_result
 from bitnexus.node.client.environment import pinned_cluster_id
 from bitnexus.node.process.errors import CommandError, ExitCode
 

@@ -14,7 +14,6 @@ from typing import assert_never
 
 import msgspec
 
-from bitnexus.cluster.cli.output import write_json
 from bitnexus.cluster.kubernetes.founding import describe, make_genesis
 from bitnexus.cluster.kubernetes.gate import confirm_hold, run_gate, trust
 from bitnexus.cluster.kubernetes.joining import join
@@ -28,6 +27,7 @@ from bitnexus.cluster.kubernetes.messages import (
     Trust,
 )
 from bitnexus.cluster.kubernetes.pod import Pod
+from bitnexus.cluster.output import write_json
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import CommandError, ExitCode, known_errors
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from bitnexus.cluster.cli.output import print_line
 from bitnexus.cluster.kubernetes.pod import Pod
+from bitnexus.cluster.output import print_line
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,

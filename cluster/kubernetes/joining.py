@@ -14,13 +14,13 @@ from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.cli.adopt import adopt_command
-from bitnexus.cluster.cli.calls import call
-from bitnexus.cluster.cli.init import Introduction, cluster_id, introduce
-from bitnexus.cluster.cli.member import add, read_member
-from bitnexus.cluster.cli.output import print_note
+from bitnexus.cluster.calls import call
+from bitnexus.cluster.cli.operations.member import add, read_member
+from bitnexus.cluster.cli.start.adopt import adopt_command
+from bitnexus.cluster.cli.start.init import Introduction, cluster_id, introduce
 from bitnexus.cluster.kubernetes.gate import POLL_S, prepare_volume
 from bitnexus.cluster.kubernetes.pod import move
+from bitnexus.cluster.output import print_note
 from bitnexus.consensus.membership.members import load_genesis
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, IDENTITY_FILE, LOCK_FILE

@@ -10,7 +10,6 @@ import json
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from bitnexus.cluster.cli.output import print_note
 from bitnexus.cluster.kubernetes.kubectl import GATE, NODE, KubectlError
 from bitnexus.cluster.kubernetes.messages import (
     CLAIM_FILE,
@@ -19,6 +18,7 @@ from bitnexus.cluster.kubernetes.messages import (
     MakeGenesis,
     Trust,
 )
+from bitnexus.cluster.output import print_note
 from bitnexus.consensus.membership.members import genesis_block, load_genesis
 from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.process.errors import CommandError, ExitCode

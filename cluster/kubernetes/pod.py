@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from bitnexus.cluster.cli.init import NewNode, init_node
+from bitnexus.cluster.cli.start.init import NewNode, init_node
 from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, FORMAT_FILE, Claim
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -27,7 +27,7 @@ from bitnexus.node.system.files.staged import write_atomically
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bitnexus.cluster.cli.init import Introduction
+    from bitnexus.cluster.cli.start.init import Introduction
 
 PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001

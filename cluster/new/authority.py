@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from bitnexus.cluster.cli.files import naming
+from bitnexus.cluster.files import naming
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:

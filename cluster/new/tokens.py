@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from bitnexus.cluster.cli.access_merge import describe_changes
-from bitnexus.cluster.cli.calls import call
-from bitnexus.cluster.cli.files import naming, read_genesis, reading
-from bitnexus.cluster.cli.output import warn
+from bitnexus.cluster.calls import call
+from bitnexus.cluster.cli.operations.access_merge import describe_changes
+from bitnexus.cluster.files import naming, read_genesis, reading
 from bitnexus.cluster.new.directories import ACCESS_FILE, CLIENT_SCRIPT
+from bitnexus.cluster.output import warn
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.config import GENESIS_FILE, ConfigError
 from bitnexus.node.keys.access import clients_digest, parse_clients, revocations, revoke

@@ -8,7 +8,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from bitnexus.cluster.cli.up import Reporter, run_up
+from bitnexus.cluster.cli.start.up import Reporter, run_up
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.directory import FREE_PORT, Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions

@@ -6,7 +6,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli.status import format_advice
+from bitnexus.cluster.cli.operations.status import format_advice
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.api.serializers import cluster_shape
 from bitnexus.node.config import ConfigError

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from bitnexus.cluster.cli.init import cluster_id, introduce
+from bitnexus.cluster.cli.start.init import cluster_id, introduce
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.cli.up import _psql_command
+from bitnexus.cluster.cli.start.up import _psql_command
 from bitnexus.cluster.local.postgres import find_programs
 from bitnexus.node.process.errors import ExitCode
 from tools.packages import cluster

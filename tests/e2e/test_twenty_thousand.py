@@ -11,7 +11,7 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.cluster.cli.verify import verify_directory
+from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id

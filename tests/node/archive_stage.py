@@ -18,7 +18,7 @@ NEW_NODE = ("--name", "n7", "--peer", "127.0.0.1:7107", "--http", "127.0.0.1:810
 _STOP_HALF_WAY = """
 import signal, sys
 from contextlib import contextmanager
-import bitnexus.cluster.cli.output, bitnexus.cluster.offline.chain_builder
+import bitnexus.cluster.output, bitnexus.cluster.offline.chain_builder
 from bitnexus.cluster.cli.app import app
 
 bitnexus.cluster.offline.chain_builder._SAVE_BLOCKS = 7
@@ -38,7 +38,7 @@ def progress_bar(what, *, total):
             signal.raise_signal(heard.si_signo)
     yield move
 
-bitnexus.cluster.cli.output.progress_bar = progress_bar
+bitnexus.cluster.output.progress_bar = progress_bar
 app(args=sys.argv[2:])
 """
 

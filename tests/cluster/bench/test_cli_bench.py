@@ -149,7 +149,7 @@ def test_nodes_may_take_all_connections_of_a_load(monkeypatch: pytest.MonkeyPatc
         report("measured")
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("bitnexus.cluster.cli.bench.measure", stop)
+    monkeypatch.setattr("bitnexus.cluster.cli.testing.bench.measure", stop)
     run("bench")
 
     ((soft, _),) = limits
@@ -196,7 +196,7 @@ def test_results_are_shown_before_they_are_written(
     async def measured(*_: object, **__: object) -> Growth:
         return msgspec.json.decode(GROWTH.read_bytes(), type=Growth)
 
-    monkeypatch.setattr("bitnexus.cluster.cli.bench.measure_growth", measured)
+    monkeypatch.setattr("bitnexus.cluster.cli.testing.bench.measure_growth", measured)
     output = tmp_path / "none" / "growth.json"
     result = run("bench", "growth", "--output", output)
 

@@ -12,7 +12,12 @@ from bitnexus.cluster.chaos.history import Header, HistoryWriter
 from bitnexus.cluster.chaos.journal import Journal
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario, find_scenario
-from bitnexus.cluster.cli.chaos import ChaosOptions, _replay_command, _scenario, render_progress
+from bitnexus.cluster.cli.testing.chaos import (
+    ChaosOptions,
+    _replay_command,
+    _scenario,
+    render_progress,
+)
 from bitnexus.cluster.local import postgres
 from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.cluster.chaos.ledger_model import Model

@@ -21,7 +21,7 @@ from bitnexus.cluster.chaos.kinds import PRELOAD_FAULTS, FaultKind
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import FaultSpec, Scenario, Workload, plan
 from bitnexus.cluster.chaos.site import Site, SiteOptions
-from bitnexus.cluster.cli import chaos
+from bitnexus.cluster.cli.testing import chaos
 from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.programs import require_program
 

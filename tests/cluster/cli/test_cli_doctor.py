@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli import doctor
+from bitnexus.cluster.cli.operations import doctor
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node import VERSION

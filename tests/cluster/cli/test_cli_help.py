@@ -194,7 +194,7 @@ def test_a_terminal_that_lacks_a_character_shows_its_code(encoding):
     """No locale causes a traceback, and JSON output is always UTF-8."""
     code = (
         "import typer; from bitnexus.cluster.cli.group import OneLineGroup\n"
-        "from bitnexus.cluster.cli.output import *\n"
+        "from bitnexus.cluster.output import *\n"
         "app = typer.Typer(cls=OneLineGroup)\n"
         "@app.command()\ndef show(): print_line('茶 €'); print_table(['a'], [['茶']]); "
         "write_json('茶')\n"

@@ -7,7 +7,7 @@ import sys
 import httpx
 import pytest
 
-from bitnexus.cluster.cli.far_dates import far_date_text, question_dates
+from bitnexus.cluster.cli.accounts.far_dates import far_date_text, question_dates
 from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.cluster.cli.test_cli_reports import csv_rows, sheet_rows
 from tests.node.books_thread import command, served

@@ -9,7 +9,7 @@ import pytest
 
 from bitnexus import Ledger
 from bitnexus.cluster.bookkeeping.reports.tables import as_text, cell_text, record_cells
-from bitnexus.cluster.cli.output import TextTable, cut, width_of
+from bitnexus.cluster.output import TextTable, cut, width_of
 from bitnexus.node.protocol.shapes import HistoryItem
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode

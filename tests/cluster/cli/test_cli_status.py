@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli.status import StatusSnapshot, take_snapshot
+from bitnexus.cluster.cli.operations.status import StatusSnapshot, take_snapshot
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.node.api.http.server import HttpServer

@@ -13,7 +13,7 @@ from uuid import UUID
 import pytest
 
 from bitnexus.cluster.bookkeeping.imports.series import Series
-from bitnexus.cluster.cli import submit as cli_submit
+from bitnexus.cluster.cli.records import submit as cli_submit
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.cluster.cli.up import Reporter, _lines
+from bitnexus.cluster.cli.start.up import Reporter, _lines
 from bitnexus.cluster.local.supervisor import ClusterView, MemberView, node_command
 from bitnexus.node.process.errors import ExitCode
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
-from bitnexus.cluster.cli import verify
+from bitnexus.cluster.cli.audits import verify
 from bitnexus.cluster.offline.audit import Step
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of

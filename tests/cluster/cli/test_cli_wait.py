@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.cluster.cli import wait
-from bitnexus.cluster.cli.local_node import NoResponseError
+from bitnexus.cluster.cli.start import wait
+from bitnexus.cluster.local_node import NoResponseError
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 

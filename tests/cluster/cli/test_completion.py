@@ -6,9 +6,9 @@ import subprocess
 import pytest
 import typer
 
-from bitnexus.cluster.cli import completion
 from bitnexus.cluster.cli.app import app
-from bitnexus.cluster.cli.completion import completion_script
+from bitnexus.cluster.cli.start import completion
+from bitnexus.cluster.cli.start.completion import completion_script
 from tests.node.cli_stage import run
 from tests.programs import require_program
 

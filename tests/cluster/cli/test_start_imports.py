@@ -69,10 +69,10 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
         ),
         (SUBMIT_TO_NOWHERE, {"nacl", "ctypes", "bitnexus.consensus.block", "bitnexus.storage"}),
         (HELP, {"bitnexus.cluster.cli.node_options", "asyncio", "pydantic"}),
-        ("import bitnexus.cluster.cli.status", {"httpx", "nacl", "rich", "pydantic"}),
+        ("import bitnexus.cluster.cli.operations.status", {"httpx", "nacl", "rich", "pydantic"}),
         (
             STATUS_OF_NOWHERE,
-            {"bitnexus.cluster.cli.accounts", "httpx", "nacl", "rich", "pydantic"},
+            {"bitnexus.cluster.cli.accounts.accounts", "httpx", "nacl", "rich", "pydantic"},
         ),
     ],
 )

@@ -89,7 +89,7 @@ FAULTS = {
     ),
     "an empty block hides the repository's payments": (
         {
-            "cluster/cli/recover_copies.py": (
+            "cluster/cli/start/recover_copies.py": (
                 "    if (fork := repository.find_fork())",
                 "        return None\n",
             ),
@@ -102,7 +102,12 @@ FAULTS = {
         "discarded payments that a copy held",
     ),
     "an unreadable repository only warns": (
-        {"cluster/cli/recover_copies.py": ("    dsn = None if", "    ignores_repository = True\n")},
+        {
+            "cluster/cli/start/recover_copies.py": (
+                "    dsn = None if",
+                "    ignores_repository = True\n",
+            )
+        },
         lambda one: (
             (one.mistake, one.disaster, one.has_postgres)
             == ("wrong credentials", "snapshot", False)
@@ -151,17 +156,17 @@ FAULTS = {
         "would forget the alarm",
     ),
     "an adoption erases a standby's newest blocks": (
-        {"cluster/cli/adopt.py": ("def _keep_tail(", "    return 0\n")},
+        {"cluster/cli/start/adopt.py": ("def _keep_tail(", "    return 0\n")},
         lambda one: one.twist == "standby ahead",
         "discarded payments that a copy held",
     ),
     "a reboot discards a restore": (
-        {"cluster/cli/restore.py": ("def _is_passing(", "    return False\n")},
+        {"cluster/cli/start/restore.py": ("def _is_passing(", "    return False\n")},
         lambda one: one.twist == "reboot",
         "discarded its work",
     ),
     "a passing error discards a restore": (
-        {"cluster/cli/restore.py": ("def _is_passing(", "    return False\n")},
+        {"cluster/cli/start/restore.py": ("def _is_passing(", "    return False\n")},
         lambda one: one.twist == "repository fails",
         "discarded its work",
     ),

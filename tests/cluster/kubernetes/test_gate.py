@@ -13,7 +13,7 @@ from contextlib import suppress
 
 import pytest
 
-from bitnexus.cluster.cli.init import Introduction
+from bitnexus.cluster.cli.start.init import Introduction
 from bitnexus.cluster.kubernetes import founding, gate, joining
 from bitnexus.cluster.kubernetes.messages import Claim, Join, MakeGenesis
 from bitnexus.cluster.kubernetes.pod import Pod

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from bitnexus import DeclinedError, Node, NodeConfig
-from bitnexus.cluster.cli.verify import verify_directory
+from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.cluster.offline.audit import audit_index
 from bitnexus.cluster.offline.linked_chain import LinkedChain
 from bitnexus.consensus.accounts.groups import link

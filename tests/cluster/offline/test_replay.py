@@ -6,7 +6,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli.restore import open_backup, restore_chain, restore_errors
+from bitnexus.cluster.cli.start.restore import open_backup, restore_chain, restore_errors
 from bitnexus.cluster.offline.audit import (
     ChainAuditor,
     audit_index,

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from bitnexus import LedgerClient
-from bitnexus.cluster.cli.status import take_snapshot
+from bitnexus.cluster.cli.operations.status import take_snapshot
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import Append, BlocksReply, decode_message
 from bitnexus.node.api.http import deferred

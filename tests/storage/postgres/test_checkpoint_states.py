@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, patch
 import psycopg
 import pytest
 
-from bitnexus.cluster.cli.verify import verify_directory
+from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.operations import (
     postings_of,

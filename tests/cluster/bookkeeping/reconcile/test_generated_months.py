@@ -5,7 +5,7 @@ import pytest
 from bitnexus.cluster.bookkeeping.reconcile import candidates, items, previous
 from bitnexus.cluster.bookkeeping.reconcile.decisions import DecisionFile
 from bitnexus.cluster.bookkeeping.reconcile.references import References
-from bitnexus.cluster.cli import reconcile as command_module
+from bitnexus.cluster.cli.accounts import reconcile as command_module
 from tests.cluster.bookkeeping.reconcile.months import Controller
 from tests.node.books_thread import served
 

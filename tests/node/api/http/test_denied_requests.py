@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import pytest_asyncio
 
-from bitnexus.cluster.cli.status import take_snapshot
+from bitnexus.cluster.cli.operations.status import take_snapshot
 from bitnexus.node.api.http import service
 from bitnexus.node.api.http.sources import SourceResolver
 from tests.node.access_stage import bearer

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from bitnexus.cluster.cli.restore import restore_chain
+from bitnexus.cluster.cli.start.restore import restore_chain
 from bitnexus.cluster.offline import replay
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_blocks, audit_store
 from bitnexus.cluster.offline.chain_builder import ChainEnd, ChainRefusedError

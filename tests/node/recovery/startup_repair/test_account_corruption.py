@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from bitnexus.cluster.cli.verify import verify_directory
+from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.consensus.decisions import decode_stored
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.recovery.startup_repair.test_block_corruption import DEADLINE_S, quiet, until

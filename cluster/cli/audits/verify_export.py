@@ -1,0 +1,86 @@
+"""`bitnexus verify --export`: checks an export against its proof, offline."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from bitnexus.cluster.cli.audits.verify_result import VerifyResult
+from bitnexus.cluster.offline.audit import AuditFailure
+from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
+from bitnexus.cluster.offline.export_proof import ExportProofError, proof_path
+from bitnexus.cluster.output import progress_bar
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from bitnexus.cluster.offline.export_audit import ProvedExport
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExportResult(VerifyResult):
+    """The result of verifying an export. Hashes are in hex."""
+
+    cluster_id: str = ""
+    lines: int = 0
+    block_hash: str = ""
+    """The hash of the last block."""
+    sealer: str | None = None
+    """The member that signed the last block."""
+    signer: str | None = None
+    """The member that signed the head in the proof, if there is one."""
+    head: str | None = None
+    """The signed head, in the format of `bitnexus head verify`."""
+
+
+@cleaning_up()
+def verify_export(file: Path, *, cluster_id: bytes | None) -> ExportResult:
+    """Verify an export. A verification failure is returned, not raised."""
+    try:
+        with progress_bar(f"verify {file.name}", total=file.stat().st_size) as move:
+            proved = audit_export(file, cluster_id=cluster_id, on_bytes=move)
+    except ExportFaultError as error:
+        finding = AuditFailure(error.index, f"line {error.line}: {error.what}")
+        return _refused(file, finding)
+    except ExportProofError as error:
+        return _refused(file, AuditFailure(0, str(error)))
+    except OSError as error:
+        detail = f"{error.filename or file}: {error.strerror}"
+        if isinstance(error, FileNotFoundError) and error.filename == str(proof_path(file)):
+            detail = (
+                f"{file} has no .proof file: create it with `bitnexus export --resume`. "
+                "For the proof of a statement or a transfer, use `bitnexus proof verify`"
+            )
+        raise CommandError(detail, ExitCode.INPUT) from error
+    return _verdict(file, proved, is_known=cluster_id is not None)
+
+
+def _refused(file: Path, finding: AuditFailure) -> ExportResult:
+    through = finding.index - 1
+    return ExportResult(subject="export", where=str(file), through=through, finding=finding)
+
+
+def _verdict(file: Path, proved: ProvedExport, *, is_known: bool) -> ExportResult:
+    last, cluster_id = proved.chain.last, proved.chain.cluster_id.hex()
+    note = "its last block is the genesis"
+    if proved.signer is not None:
+        note = f"signed by {proved.signer.name}"
+    elif proved.sealer is not None:
+        note = f"its last block is signed by {proved.sealer.name}"
+    if not is_known:
+        note += f"; check the cluster id: {cluster_id}"
+    return ExportResult(
+        subject="export",
+        where=str(file),
+        through=last.index,
+        transactions=proved.transactions,
+        cluster_records=proved.chain.cluster_records,
+        note=note,
+        cluster_id=cluster_id,
+        lines=proved.lines,
+        block_hash=last.hash.hex(),
+        sealer=None if proved.sealer is None else proved.sealer.name,
+        signer=None if proved.signer is None else proved.signer.name,
+        head=proved.head,
+    )

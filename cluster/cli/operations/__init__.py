@@ -1,0 +1,1 @@
+"""The commands that `bitnexus --help` lists under "Operations"."""

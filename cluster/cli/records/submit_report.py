@@ -1,0 +1,125 @@
+"""Prints the validation errors and the preview of an import, for both JSON files and tables."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.errors import TableError
+from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.calls import call
+from bitnexus.cluster.cli.node_options import node_urls
+from bitnexus.cluster.output import counted, print_line, write_json
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.system.files.text import TextFileError
+from bitnexus.node.system.printable import printable
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from pathlib import Path
+
+    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
+    from bitnexus.cluster.bookkeeping.imports.lookups import Rights
+    from bitnexus.cluster.bookkeeping.imports.preview import Preview
+    from bitnexus.cluster.cli.node_options import ClientOptions
+    from bitnexus.node.client.ledger import LedgerClient
+
+SHOWN_FAULTS: Final = 20
+PROBE_TIMEOUT_S: Final = 2.0
+"""The timeout for optional requests, whose failure does not stop the command."""
+
+
+@contextmanager
+def reading(file: Path) -> Iterator[None]:
+    """Convert the errors of the file readers to CommandError."""
+    try:
+        yield
+    except (TableError, TextFileError) as error:
+        advice = ". Pass `--encoding NAME`." if getattr(error, "is_encoding", False) else ""
+        raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
+
+
+class ImportReport:
+    """The output of one import. With --json, human-readable text goes to stderr."""
+
+    def __init__(self, file: Path, unit: str, *, as_json: bool) -> None:
+        """`unit` is `row` for a table and `line` for JSON."""
+        self.file = file
+        self._unit = unit
+        self.as_json = as_json
+
+    def note(self, text: str) -> None:
+        """Print a human-readable line, with or without --json."""
+        if self.as_json:
+            sys.stderr.write(f"{printable(text)}\n")
+        else:
+            print_line(text)
+
+    def note_rows(self, notes: list[tuple[int, str]], verb: str) -> None:
+        """Print a note for each of the given rows, up to a limit."""
+        for number, text in notes[:SHOWN_FAULTS]:
+            self.note(f"{verb} {self._unit} {number}: {text}")
+        if len(notes) > SHOWN_FAULTS:
+            self.note(f"{verb} {len(notes) - SHOWN_FAULTS:,} more")
+
+    def refuse(
+        self, faults: list[Fault], code: ExitCode, advice: str = "", *, lists_all: bool = False
+    ) -> NoReturn:
+        """List the first validation errors, or all of them, and raise CommandError."""
+        shown = sorted(faults)[: None if lists_all else SHOWN_FAULTS]
+        for fault in shown:
+            if self.as_json:
+                write_json({"line": fault.line, "error": fault.detail, "exit_code": int(code)})
+            elif len(faults) > 1:
+                print_line(f"{self._unit} {fault.line}: {fault.detail}")
+        parts = [f"{self.file}: {self._unit} {shown[0].line}: {shown[0].detail}"]
+        if len(faults) > 1:
+            count = f"more than {len(shown)}" if len(faults) > len(shown) else len(faults)
+            parts.append(f"{count} {self._unit}s are affected")
+        raise CommandError("; ".join([*parts, "nothing was recorded"]) + advice, code)
+
+    def check_rights(self, rights: Rights, entries: Iterable[Entry]) -> None:
+        """Raise CommandError if the token may not record all entries."""
+        if "record" not in rights.may:
+            detail = "the token needs the right to record; nothing was recorded"
+            raise CommandError(f"{self.file}: {detail}", ExitCode.NOT_ALLOWED)
+        faults = [
+            Fault(entry.line, f"the token is not scoped to the user {entry.user_id!r}")
+            for entry in (entries if rights.users else ())
+            if not rights.allows(entry.user_id)
+        ]
+        if faults:
+            self.refuse(faults, ExitCode.NOT_ALLOWED)
+
+    def show_preview(self, preview: Preview, counts: str) -> None:
+        """Print the sample, the counts, the period and the sums."""
+        for line in preview.sample():
+            print_line(line)
+        print_line(f"{self._unit}s: {counts}")
+        for name, value in (("period", preview.period()), ("sum", preview.sums())):
+            if value is not None:
+                print_line(f"{name}: {value}")
+
+
+def try_ledger(
+    nodes: ClientOptions, work: Callable[[LedgerClient], Awaitable[None]]
+) -> tuple[bool, CommandError | None]:
+    """Run the ledger checks of a dry run.
+
+    Returns whether a node was reachable, and the error that the real run would end with.
+    """
+    try:
+        urls = node_urls(nodes.node, may_be_ports=True)
+        call(urls, read_rights, timeout_s=min(nodes.timeout, PROBE_TIMEOUT_S))
+        nodes.call(work, may_be_ports=True)
+    except CommandError as error:
+        return (False, None) if error.exit_code is ExitCode.UNREACHABLE else (True, error)
+    return True, None
+
+
+def unchecked(count: int, error: CommandError | None) -> str:
+    """Return the counts of a preview that could not be compared with the ledger."""
+    cause = " (no node is reachable)" if error is None else ""
+    return f"{counted(count, 'transaction')}, not compared with the ledger{cause}"

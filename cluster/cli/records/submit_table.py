@@ -1,0 +1,280 @@
+"""Decides which table rows `bitnexus submit --file` records, or stops if the user must decide."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, BinaryIO, NoReturn
+
+from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
+from bitnexus.cluster.bookkeeping.imports.lookups import committed, read_rights
+from bitnexus.cluster.bookkeeping.imports.matching import (
+    Match,
+    Matches,
+    last_copy,
+    match_rows,
+    payload_text,
+)
+from bitnexus.cluster.bookkeeping.imports.preview import Preview
+from bitnexus.cluster.bookkeeping.imports.staging import Staging
+from bitnexus.cluster.cli.records.submit_report import SHOWN_FAULTS, try_ledger, unchecked
+from bitnexus.cluster.output import (
+    counted,
+    print_fields,
+    print_line,
+    progress_bar,
+    warn,
+    write_json,
+)
+from bitnexus.node.process.errors import CommandError, ExitCode
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+
+    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
+    from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
+    from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
+    from bitnexus.cluster.cli.node_options import ClientOptions
+    from bitnexus.cluster.cli.records.submit_options import FileRequest
+    from bitnexus.cluster.cli.records.submit_report import ImportReport
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.shapes import NewTransaction
+
+
+class TableImport:
+    """A table that was read completely and has no invalid row."""
+
+    def __init__(
+        self, table: Table, scratch: BinaryIO, request: FileRequest, report: ImportReport
+    ) -> None:
+        """Read and stage all rows. Raises like `Table.read`, or CommandError for an invalid row."""
+        self.staging = Staging(scratch, table.options.source)
+        self.matches = Matches()
+        self._table = table
+        self._request = request
+        self._report = report
+        self._copy = 0
+        self._is_compared = False
+        with progress_bar("read", total=None) as move:
+            faults = list(
+                islice(self.staging.load(_counting(self._outcomes(), move)), SHOWN_FAULTS + 1)
+            )
+        if faults:
+            report.refuse(faults, ExitCode.INPUT)
+        report.note_rows(list(self.staging.skipped), "skipped")
+        for warning in table.warnings:
+            warn(warning)
+
+    @property
+    def new_count(self) -> int:
+        """How many rows are not recorded yet."""
+        return self.staging.count - len(self.matches.known)
+
+    async def compare(self, ledger: LedgerClient) -> None:
+        """Find the rows that are already recorded. Raises CommandError if the user must decide."""
+        rights = await read_rights(ledger)
+        self._report.check_rights(rights, (row.entry for row in self.staging))
+        may_read = "read" in rights.may
+        matches = await match_rows(ledger, self._table, self.staging, may_read=may_read)
+        await self._choose_copy(ledger, matches)
+        self.matches, self._is_compared = matches, True
+        self._resolve()
+        if not may_read and self.new_count and self.staging.derived_count:
+            warn(
+                "without the right to read histories, rows are recognized only by their ids. "
+                "A row that was edited after an earlier import counts as new."
+            )
+
+    def preview(self, nodes: ClientOptions) -> None:
+        """Show what the import would record. Raises the error that the import would end with."""
+        is_reachable, error = try_ledger(nodes, self.compare)
+        if nodes.as_json:
+            if not is_reachable:
+                warn("no node is reachable, so the output can include rows that are recorded")
+            for entry in self._new_entries() if error is None else ():
+                write_json(self._document(entry))
+        else:
+            preview = Preview("row")
+            for entry in self._new_entries():
+                preview.add(entry.line, self._sample(entry))
+            print_fields((f"{role}:", column) for role, column in self._roles())
+            self._report.show_preview(preview, self._counts(error))
+        if error is not None:
+            raise error
+        if not nodes.as_json:
+            print_line("dry run: nothing was recorded")
+
+    def show_totals(self) -> None:
+        """Print the open questions and the summary of a table with amounts, on stderr."""
+        for doubt in self._table.doubts:
+            warn(doubt)
+        if self._table.columns.has_amount:
+            sys.stderr.writelines(f"{line}\n" for line in self._table.totals.lines())
+
+    def _roles(self) -> list[tuple[str, str]]:
+        return self._table.describe()
+
+    def refuse_if_recorded(self) -> None:
+        """Raise CommandError if no row is new, unless the options expect that."""
+        is_expected = self._request.rest or self._request.similar == "skip"
+        if self.staging.derived_count and not self.new_count and not is_expected:
+            raise CommandError(
+                f"{self._report.file}: the file is already recorded "
+                f"({counted(self.staging.count, 'known row')}); nothing was recorded. "
+                "Pass `--source NAME` if it is from another account, or `--again` to record "
+                "it a second time.",
+                ExitCode.ALREADY_THERE,
+            )
+
+    async def known_results(self, ledger: LedgerClient) -> list[tuple[int, object]]:
+        """Return the --json result of each row that is already recorded, in file order."""
+        known = self.matches.known
+        receipts = await committed(ledger, filter(None, (one.identifier for one in known.values())))
+        return [
+            (
+                row,
+                {"line": row, "receipt": receipts.get(known[row].identifier or b""), "known": True},
+            )
+            for row in sorted(known)
+        ]
+
+    async def steps(self) -> AsyncIterator[tuple[list[Entry], bool]]:
+        """Yield the batches of new rows, and whether each must wait for all earlier batches.
+
+        With `--again`, the first and the last row are sent alone, because `last_copy` uses them to
+        detect whether that import started and completed.
+        """
+        entries = self._new_entries()
+        if not self._copy:
+            for batch in batches(entries):
+                yield batch, False
+            return
+        for batch in batches(islice(entries, min(1, self.new_count - 1) if self.new_count else 0)):
+            yield batch, True
+        for batch in batches(islice(entries, max(0, self.new_count - 2))):
+            yield batch, False
+        for batch in batches(entries):
+            yield batch, True
+
+    def _outcomes(self) -> Iterator[Record | Skipped | Fault]:
+        """Yield the rows to stage."""
+        return self._table.read()
+
+    def _document(self, entry: Entry) -> object:
+        """Return the request that records a row."""
+        return entry.as_new()
+
+    def _sample(self, entry: Entry) -> NewTransaction:
+        """Return a row as the preview shows it."""
+        return entry.as_new()
+
+    def _counts(self, error: CommandError | None) -> str:
+        matches = self.matches
+        counts = f"{self.new_count:,} new, {len(matches.known):,} known"
+        if not self._is_compared:
+            counts = unchecked(self.new_count, error)
+        elif error is not None:
+            undecided = len(matches.similar) + len(matches.conflicts)
+            counts = counts.replace(" new", f" new ({undecided:,} possibly recorded)")
+        return f"{counts}, {len(self.staging.skipped):,} skipped"
+
+    def _new_entries(self) -> Iterator[Entry]:
+        known = self.matches.known
+        return (row.entry for row in self.staging.rows(self._copy) if row.row not in known)
+
+    async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
+        """Select the set of row ids to use. Each completed `--again` import has its own set."""
+        self._copy, is_complete = await last_copy(self.staging, partial(self._recorded, ledger))
+        is_again = self._request.again and not self._request.rest
+        if is_again and is_complete and (self._copy or matches.known or matches.similar):
+            self._copy += 1
+        if self._copy:
+            for row in (row for row in self.staging if not row.has_own_id):
+                matches.known.pop(row.row, None)
+                matches.similar.pop(row.row, None)
+            rows = (row for row in self.staging.rows(self._copy) if not row.has_own_id)
+            matches.known |= await self._recorded(ledger, rows)
+
+    async def _recorded(self, ledger: LedgerClient, rows: Iterable[StagedRow]) -> dict[int, Match]:
+        """Return the rows whose ids are committed."""
+        ids = {row.entry.id_bytes: row.row for row in rows}
+        return {ids[one]: Match(one) for one in await committed(ledger, ids)}
+
+    def _conflict_advice(self) -> str:
+        return ". Correct the file, or pass `--similar skip` to keep the recorded version."
+
+    def _resolve(self) -> None:
+        """Apply `--similar` and `--rest` to the possible duplicates, or raise CommandError."""
+        request, matches = self._request, self.matches
+        is_undated = not self._table.is_dated and self._table.options.id_from is None
+        weak = sorted(row for row, match in matches.similar.items() if match.is_weak)
+        if request.similar == "skip" or (is_undated and request.rest and not matches.conflicts):
+            doubtful = matches.similar | matches.conflicts
+            for row in weak:
+                warn(
+                    f"row {row} counts as new, but has the id of {_recorded_as(doubtful.pop(row))}"
+                )
+            notes = [(row, _recorded_as(doubtful[row])) for row in sorted(doubtful)]
+            self._report.note_rows([] if is_undated else notes, "treating as known:")
+            matches.known |= doubtful
+        elif matches.conflicts:
+            faults = [
+                Fault(row, f"its id or reference is already used by {_recorded_as(match)}")
+                for row, match in matches.conflicts.items()
+            ]
+            self._refuse_pairs(faults, ExitCode.REFUSED, self._conflict_advice())
+        elif matches.similar and (is_undated or not (request.similar or request.again)):
+            verb = "has no date and equals" if is_undated else "nearly matches"
+            faults = [
+                Fault(row, f"{verb} {_recorded_as(match)}")
+                for row, match in matches.similar.items()
+            ]
+            skip, record = (
+                ("--rest", "--again") if is_undated else ("--similar skip", "--similar record")
+            )
+            advice = (
+                f". Pass `{skip}` if they are the same transactions, or `{record}` if they are new."
+            )
+            if weak:
+                rows = ",".join(map(str, weak))
+                advice += (
+                    " Both options record a row that has another text and another date or amount. "
+                    f"If the bank has only changed those entries, also pass `--skip-rows {rows}`."
+                )
+            if getattr(self._table.options, "account", None) and not is_undated:
+                advice += " To compare the file with the account, use `bitnexus reconcile`."
+            if matches.is_unsplit:
+                advice = (
+                    f". Totals exclude those lines. Pass `{record}` to record the rows again "
+                    f"with their amounts, or `{skip}` to record only the other rows."
+                )
+            refuse = self._report.refuse if is_undated else self._refuse_pairs
+            refuse(faults, ExitCode.ALREADY_THERE, advice)
+
+    def _refuse_pairs(self, faults: list[Fault], code: ExitCode, advice: str) -> NoReturn:
+        """List every possible duplicate with the values of its row, and raise CommandError."""
+        details = dict(faults)
+        pairs = [
+            Fault(one.row, f"{details[one.row]}; the row has {self._row_text(one.entry)}")
+            for one in self.staging
+            if one.row in details
+        ]
+        self._report.refuse(pairs, code, advice, lists_all=True)
+
+    def _row_text(self, entry: Entry) -> str:
+        """Return a row's values in the form of `Match.description`."""
+        return payload_text(entry.as_new().payload)
+
+
+def _recorded_as(match: Match) -> str:
+    return f"a recorded transaction: {match.description}".removesuffix(": ")
+
+
+def _counting(
+    outcomes: Iterator[Record | Skipped | Fault], move: Callable[[int], None]
+) -> Iterator[Record | Skipped | Fault]:
+    for count, outcome in enumerate(outcomes):
+        if count % 1_000 == 0:
+            move(count)
+        yield outcome

@@ -1,0 +1,476 @@
+"""Creates a node's data directory and a cluster's genesis file.
+
+An access file, certificate or TLS key with a relative path is copied into the data directory, so
+that the directory can be moved. An absolute path is stored unchanged, for files that a tool such as
+certbot renews in place.
+
+A running cluster's responses are not trusted: the genesis is rebuilt from block 0 and must hash to
+the reported cluster id. The operator, or `--cluster-id`, confirms that it is the intended cluster.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from itertools import combinations
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from bitnexus.cluster.calls import call
+from bitnexus.cluster.cli.node_options import NodeOptions
+from bitnexus.cluster.files import reading, write_new
+from bitnexus.cluster.new.settings import inherited_settings
+from bitnexus.cluster.offline.audit import rebuild_block
+from bitnexus.cluster.output import print_line, print_result, warn, write_json
+from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.consensus.membership.members import (
+    Genesis,
+    GenesisError,
+    Member,
+    check_members,
+    dump_genesis,
+    genesis_block,
+    genesis_of,
+    load_genesis,
+)
+from bitnexus.node.client.http import hide_passwords
+from bitnexus.node.config import (
+    CHAIN_DIRECTORY,
+    GENESIS_FILE,
+    IDENTITY_FILE,
+    NODE_FILE,
+    ConfigError,
+    NodeConfig,
+    dump_toml,
+    load_config,
+    split_address,
+)
+from bitnexus.node.keys.identity import IdentityError, create_identity, unused_file
+from bitnexus.node.peers.http_place import share_http
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.recovery.bootstrap import (
+    JOIN_FILE,
+    MEMBER_FILE,
+    Invitation,
+    dump_invitation,
+    dump_member,
+    load_bootstrap,
+)
+from bitnexus.node.system.files.staged import (
+    is_unfinished,
+    names_in,
+    staged_directory,
+    write_atomically,
+)
+from bitnexus.node.system.files.text import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from bitnexus.cluster.offline.chain_builder import ChainEnd
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.shapes import BlockDetail, Cluster
+
+_OWNER_ONLY: Final = 0o700
+COPIES: Final = {"access_file": "access.toml", "tls_certificate": "tls.pem", "tls_key": "tls.key"}
+"""The name of each copied file in the data directory, by configuration key."""
+_CONTENTS: Final = frozenset(
+    {
+        *COPIES.values(),
+        CHAIN_DIRECTORY,
+        f"{CHAIN_DIRECTORY}.new",
+        IDENTITY_FILE,
+        unused_file(Path(IDENTITY_FILE)).name,
+        MEMBER_FILE,
+        GENESIS_FILE,
+        JOIN_FILE,
+        NODE_FILE,
+    }
+)
+"""The entries that a partly created data directory may contain."""
+_OPTIONAL: Final = (
+    *("access_file", "tls_certificate", "tls_key", "insecure_http", "postgres_dsn"),
+    *("client_bind", "client_keys", "insecure_clients", "read_replica"),
+)
+"""The keys that are written to `node.toml` only if they were specified."""
+SETTINGS_NOT_RESTORED: Final = (
+    "a backup has no settings. If the cluster used audit_all_writes, witnesses or other shared "
+    "settings, set them again in"
+)
+ASK_S: Final = 10.0
+"""The timeout for requests to the running cluster."""
+
+
+class NewNode(NodeOptions):
+    """The settings of a node to create."""
+
+    @property
+    def copied(self) -> dict[str, Path]:
+        """The files to copy into the data directory, by their keys in `node.toml`."""
+        files = {key: getattr(self, key) for key in COPIES}
+        return {key: file for key, file in files.items() if file and not file.is_absolute()}
+
+
+@dataclass(frozen=True, slots=True)
+class Introduction:
+    """The genesis and current members of the cluster that a new node joins."""
+
+    genesis: Genesis
+    invitation: Invitation
+    status: Cluster | None = None
+    """The status that the introducing node reported. None if the cluster comes from a backup."""
+
+
+def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
+    """Create a node's data directory and return its member. `cluster` is a cluster to join."""
+    settings, copies = _checked_settings(new, cluster), _read_copies(new)
+    _refuse_content(new.data_dir, may_have_genesis=cluster is None)
+    if cluster is not None:
+        refuse_taken(new, cluster.invitation)
+    return _make_files(new, settings, copies, cluster)
+
+
+def init_restored(
+    new: NewNode, fill: Callable[[Path], Introduction], running: Introduction | None
+) -> tuple[Member, Introduction]:
+    """Atomically create a node's data directory, with a chain that `fill` writes into it."""
+    settings, copies = _checked_settings(new, running), _read_copies(new)
+    try:
+        if not is_unfinished(new.data_dir, last=NODE_FILE):
+            _refuse_content(new.data_dir, may_have_genesis=False)
+        # node.toml is written last, because no node can start without it.
+        with staged_directory(new.data_dir, contents=_CONTENTS, last=NODE_FILE) as building:
+            cluster = fill(building / CHAIN_DIRECTORY)
+            refuse_taken(new, cluster.invitation)
+            made = replace(new, data_dir=building)
+            return _make_files(made, settings, copies, cluster), cluster
+    except OSError as error:
+        raise _unwritable(new.data_dir, error) from error
+
+
+def _make_files(
+    new: NewNode, settings: str, copies: Mapping[str, bytes], cluster: Introduction | None
+) -> Member:
+    try:
+        new.data_dir.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
+        identity = create_identity(new.data_dir / IDENTITY_FILE)
+        member = Member(name=new.name, public_key=identity.public_key, peer=new.peer, http=new.http)
+        write_new(new.data_dir / MEMBER_FILE, dump_member(member))
+        if cluster is not None:
+            write_new(new.data_dir / GENESIS_FILE, dump_genesis(cluster.genesis))
+            write_new(new.data_dir / JOIN_FILE, dump_invitation(cluster.invitation))
+        for name, content in copies.items():
+            write_new(new.data_dir / name, content, mode=0o600)
+        write_new(new.data_dir / NODE_FILE, settings, mode=0o600)  # it may hold a password
+    except OSError as error:
+        raise _unwritable(new.data_dir, error) from error
+    except IdentityError as error:
+        raise CommandError(str(error), ExitCode.FOLDER_UNWRITABLE) from error
+    return member
+
+
+def make_genesis(cluster: str, members: Sequence[Path], output: Path) -> Genesis:
+    """Write the genesis file of a new cluster from the member files of all its nodes."""
+    created = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    documents = [_load_json(file) for file in members]
+    document = {"name": cluster, "created": created, "members": documents}
+    try:
+        genesis = load_genesis(json.dumps(document))
+    except GenesisError as error:
+        raise _name_file(error, members) from error
+    _refuse_shared_http(genesis, members, [str(one["name"]) for one in documents])
+    try:
+        write_new(output, dump_genesis(genesis))
+    except OSError as error:
+        raise _unwritable(output, error) from error
+    return genesis
+
+
+def cluster_id(genesis: Genesis) -> str:
+    """Return the cluster id of a genesis, in hex."""
+    return genesis_block(genesis).hash.hex()
+
+
+def _optional_settings(
+    new: NewNode, cluster: Introduction | None
+) -> tuple[dict[str, Any], list[str]]:
+    """Return the specified and the inherited settings, and warnings about missing settings."""
+    given = {key: value for key in _OPTIONAL if (value := getattr(new, key)) or value == ""}
+    if cluster is None or cluster.status is None:
+        return given, []
+    return inherited_settings(cluster.status, given)
+
+
+def _checked_settings(new: NewNode, cluster: Introduction | None) -> str:
+    """Validate the settings and return the text of `node.toml`."""
+    try:
+        split_address(new.peer)
+        http_host, http_port = split_address(new.http)
+    except ValueError as error:
+        raise CommandError(str(error), ExitCode.USAGE) from error
+    probe = Member(name=new.name, public_key=bytes(32), peer=new.peer, http=new.http)
+    must: dict[str, Any] = {"name": new.name, "http_host": http_host, "http_port": http_port}
+    given, _ = _optional_settings(new, cluster)
+    try:
+        NodeConfig(data_dir=new.data_dir, **must, **given)
+        Genesis(name=new.name, created_us=0, members=(probe,)).validate()
+    except GenesisError as error:
+        field = error.path.rpartition(".")[2]
+        raise CommandError(f"--{field}: {error.detail}", ExitCode.USAGE) from error
+    except ConfigError as error:
+        code, detail = ExitCode.USAGE, error.detail
+        if error.key == "http_host" and "insecure_http" in error.detail:
+            code = ExitCode.INSECURE_HTTP
+            detail += " (use --access and --tls-certificate, or --insecure-http)"
+        elif error.key == "client_bind" and "insecure_clients" in error.detail:
+            code = ExitCode.INSECURE_CLIENTS
+        raise CommandError(f"{error.key}: {detail}", code) from error
+    paths = {key: str(value) for key, value in given.items() if isinstance(value, Path)}
+    return dump_toml(must | given | paths | {key: COPIES[key] for key in new.copied})
+
+
+def _read_copies(new: NewNode) -> dict[str, bytes]:
+    """Read the files to copy, and return their contents by target name."""
+    copies = {}
+    for key, file in new.copied.items():
+        with reading(file):
+            copies[COPIES[key]] = file.read_bytes()
+    return copies
+
+
+def refuse_taken(new: NewNode, invitation: Invitation) -> None:
+    """Raise CommandError if a member already uses the new node's name or one of its addresses."""
+    for member in invitation.members:
+        if member.name == new.name:
+            raise CommandError(
+                f"--name: {new.name} is already a member. Choose another name, or first run "
+                f"`bitnexus member remove {new.name}`",
+                ExitCode.ALREADY_THERE,
+            )
+    probe = Member(name=new.name, public_key=bytes(32), peer=new.peer, http=new.http)
+    try:
+        check_members((*invitation.members, probe))
+    except GenesisError as error:
+        field = error.path.rpartition(".")[2]
+        what = f"--peer: a member already uses {new.peer}" if field == "peer" else error.detail
+        raise CommandError(what, ExitCode.ALREADY_THERE) from error
+    if any(share_http(member, probe) for member in invitation.members):
+        raise CommandError(f"--http: a member already uses {new.http}", ExitCode.ALREADY_THERE)
+
+
+def _refuse_shared_http(genesis: Genesis, files: Sequence[Path], names: Sequence[str]) -> None:
+    """Reject duplicate HTTP addresses, which would redirect clients to the wrong node."""
+    for one, other in combinations(genesis.members, 2):
+        if share_http(one, other):
+            file, first = (files[names.index(member.name)] for member in (other, one))
+            raise CommandError(f"{file}: http: the same address is used in {first}", ExitCode.INPUT)
+
+
+def _refuse_content(directory: Path, *, may_have_genesis: bool) -> None:
+    """Raise CommandError unless the directory is missing, empty or contains only the genesis."""
+    try:
+        names = names_in(directory)
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise _unwritable(directory, error) from error
+    if names & {IDENTITY_FILE, NODE_FILE, MEMBER_FILE}:
+        raise CommandError(
+            f"{directory} is already a node's data directory and was not changed",
+            ExitCode.ALREADY_THERE,
+        )
+    if GENESIS_FILE in names and not may_have_genesis:
+        raise CommandError(
+            f"{directory / GENESIS_FILE} already exists. Remove it: a joining node gets the "
+            "genesis from the cluster",
+            ExitCode.ALREADY_THERE,
+        )
+    if names - {GENESIS_FILE}:
+        raise CommandError(
+            f"{directory} is not empty and is not a data directory: choose another --data-dir",
+            ExitCode.FOLDER_FOREIGN,
+        )
+
+
+def _load_json(file: Path) -> dict[str, object]:
+    with reading(file):
+        text = read_text(file)
+    with reading(file, "is not JSON: "):
+        document = json.loads(text)
+    if not isinstance(document, dict):
+        raise CommandError(f"{file}: is not a member file", ExitCode.INPUT)
+    return document
+
+
+def _name_file(error: GenesisError, files: Sequence[Path]) -> CommandError:
+    """Convert a genesis error to a CommandError that names the member file or the option."""
+    prefix, _, rest = error.path.partition("]")
+    if not prefix.startswith("$.members["):
+        option = "--cluster: " if error.path == "$.name" else ""
+        return CommandError(f"{option}{error.detail}", ExitCode.USAGE)
+    file = files[int(prefix.removeprefix("$.members["))]
+    field = rest.lstrip(".")
+    what = f"{field}: {error.detail}" if field else error.detail
+    return CommandError(f"{file}: {what}", ExitCode.INPUT)
+
+
+def _unwritable(path: Path, error: OSError) -> CommandError:
+    cause = (error.strerror or str(error)).lower()
+    return CommandError(f"{path} cannot be written: {cause}", ExitCode.FOLDER_UNWRITABLE)
+
+
+def print_created(
+    new: NewNode,
+    member: Member,
+    cluster: Introduction | None,
+    *,
+    join_url: str | None,
+    head: ChainEnd | None,
+    as_json: bool,
+) -> None:
+    """Print what was created and the next steps."""
+    file = new.data_dir / MEMBER_FILE
+    settings, warnings = _optional_settings(new, cluster)
+    for warning in warnings:
+        warn(f"{member.name} {warning} in {new.data_dir / NODE_FILE}")
+    if as_json:
+        made: dict[str, object] = {
+            "name": member.name,
+            "public_key": member.public_key.hex(),
+            "peer": member.peer,
+            "http": member.http,
+            "data_dir": str(new.data_dir.absolute()),
+            "member_file": str(file.absolute()),
+        }
+        made |= {} if cluster is None else _cluster_document(cluster)
+        write_json(
+            made if head is None else made | {"through": head.index, "hash": head.hash.hex()}
+        )
+        return
+    print_line(f"created {new.data_dir} for {member.name}, public key {member.public_key.hex()}")
+    for key, source in new.copied.items():
+        print_line(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
+    if inherited := [key for key in settings if not getattr(new, key, None)]:
+        print_line(f"inherited from the running members: {', '.join(inherited)}")
+    if head is not None:
+        print_line(f"restored the chain through block {head.index}, {head.hash.hex()}")
+    if cluster is None:
+        print_line(f"next: run `bitnexus node genesis` with {file} and the other member files,")
+        print_line(f"      copy the resulting genesis.json into {new.data_dir},")
+        print_line(f"      then run `bitnexus node run --data-dir {new.data_dir}`")
+        return
+    _print_joining(new.data_dir, file, join_url, cluster)
+
+
+def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
+    """Rewrite a node's `join.json` with the members that the node at `url` reports."""
+    config = load_config(data_dir)
+    try:
+        bootstrap = load_bootstrap(config)
+    except GenesisError as error:
+        raise CommandError(f"{config.genesis_file}: {error}", ExitCode.CONFIG) from error
+    cluster = introduce(url, cluster_id=cluster_id(bootstrap.genesis))
+    members = cluster.invitation.members
+    if bootstrap.identity.public_key not in {member.public_key for member in members}:
+        detail = (
+            f"the node in {data_dir} is not a member of this cluster. Create a new node with "
+            f"`bitnexus cluster add` or `bitnexus node init --join {url}`, and add it"
+        )
+        raise CommandError(detail, ExitCode.REFUSED)
+    file = data_dir / JOIN_FILE
+    try:
+        write_atomically(file, dump_invitation(cluster.invitation))
+    except OSError as error:
+        raise _unwritable(file, error) from error
+    listed = f"{file} now lists {', '.join(member.name for member in members)}"
+    advice = "restart the node: it uses this list until its chain has caught up"
+    print_result(_cluster_document(cluster), listed, advice, as_json=as_json)
+
+
+def _cluster_document(cluster: Introduction) -> dict[str, object]:
+    return {
+        "cluster_id": cluster_id(cluster.genesis),
+        "incarnation": cluster.invitation.incarnation.hex(),
+        "cluster": cluster.genesis.name,
+        "members": [member.name for member in cluster.invitation.members],
+    }
+
+
+def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: Introduction) -> None:
+    names = ", ".join(member.name for member in cluster.invitation.members)
+    if join_url is None:
+        print_line(
+            f"the node belongs to cluster {cluster.genesis.name} (members {names}), with cluster id"
+        )
+        print_line(f"      {cluster_id(cluster.genesis)}")
+        print_line(
+            "      check that this is the expected id. The node is not a member of the cluster"
+        )
+        print_line(f"{SETTINGS_NOT_RESTORED} {data_dir / NODE_FILE}")
+        print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
+        print_line("      to restore the cluster, see docs/restoring.md")
+        return
+    print_line(f"the node joins cluster {cluster.genesis.name} (members {names}), with cluster id")
+    print_line(f"      {cluster_id(cluster.genesis)}")
+    print_line("      compare this id with `bitnexus status --json` on another node")
+    print_line(f"next: bitnexus node run --data-dir {data_dir}")
+    print_line(f"      bitnexus member add --file {file} --node {hide_passwords(join_url)}")
+
+
+def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> Introduction:
+    """Fetch and verify the genesis and members from `url`. `cluster_id` is the expected id."""
+    cluster, detail = call([url], read_origin, timeout_s=timeout_s)
+    try:
+        first = rebuild_block(detail)
+        genesis = genesis_of(first)
+        members = tuple(
+            Member(one.name, bytes.fromhex(one.public_key), one.peer, one.http)
+            for one in cluster.members
+        )
+        check_members(members)
+        invitation = Invitation(bytes.fromhex(cluster.incarnation), cluster.commit_index, members)
+    except (InvalidBlockError, GenesisError, ValueError) as error:
+        raise CommandError(
+            f"{url} returned an invalid genesis or member list: {error}", ExitCode.VERIFY_FAILED
+        ) from error
+    found = first.hash.hex()
+    if found != cluster.cluster_id:
+        detail_text = (
+            f"{url} reports cluster id {cluster.cluster_id}, but its block 0 hashes to {found}"
+        )
+        raise CommandError(detail_text, ExitCode.VERIFY_FAILED)
+    if cluster_id is not None and found != cluster_id.lower():
+        raise CommandError(
+            f"{url} belongs to cluster {found}, not {cluster_id}", ExitCode.OTHER_CLUSTER
+        )
+    return Introduction(genesis, invitation, cluster)
+
+
+async def read_origin(ledger: LedgerClient) -> tuple[Cluster, BlockDetail]:
+    """Return a node's status and the genesis block, unverified."""
+    return await ledger.cluster(), await ledger.block(0)
+
+
+def refuse_other_chain(url: str, head: ChainEnd) -> None:
+    """Raise CommandError unless the chain of the node at `url` contains the block `head`.
+
+    A recovery may have discarded that block, and the new node would then reject the cluster.
+    """
+
+    async def ask(ledger: LedgerClient) -> tuple[Cluster, BlockDetail | None]:
+        cluster = await ledger.cluster()
+        if cluster.applied_index < head.index:
+            return cluster, None
+        return cluster, await ledger.block(head.index)
+
+    cluster, found = call([url], ask, timeout_s=ASK_S)
+    if found is None:
+        detail = (
+            f"{url} is at block {cluster.applied_index}, but the restored chain ends at block "
+            f"{head.index}. Join through a node that has caught up"
+        )
+        raise CommandError(detail, ExitCode.REFUSED)
+    if found.hash != head.hash.hex():
+        detail = f"block {head.index} of {url} is {found.hash}, not {head.hash.hex()}"
+        raise CommandError(f"{detail}: the chains have diverged", ExitCode.OTHER_CLUSTER)

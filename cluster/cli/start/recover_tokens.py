@@ -1,0 +1,112 @@
+"""Reports the tokens that survive a recovery, and keeps the revocations that `--until` discards.
+
+Otherwise rewinding the ledger to the time before a theft would make the thief's token valid again.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.offline.stored_tokens import read_tokens
+from bitnexus.cluster.output import print_line, warn
+from bitnexus.node.config import ConfigError
+from bitnexus.node.keys.access import block_tokens, revocations
+from bitnexus.node.keys.chain_tokens import entry_of
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.token_types import DIGEST_PREFIX
+from bitnexus.node.system.files.text import TextFileError, read_text
+from bitnexus.storage.errors import DamagedBlockError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from bitnexus.cluster.offline.tail import Tail
+    from bitnexus.node.keys.chain_tokens import TokenRecord
+    from bitnexus.storage.chain.store import ChainStore
+
+_SHOWN_NAMES: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class BlockedToken:
+    """A token whose revocation `--until` discards. Its name may also belong to another token."""
+
+    name: str | None
+    digest: str
+    revoked_by: str
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveredTokens:
+    """The names of the chain's valid tokens, and the discarded revocations."""
+
+    valid: Sequence[str] | None
+    """Unscoped tokens come first. None if a damaged block prevents the list."""
+    blocked: Sequence[BlockedToken]
+
+
+def plan_tokens(
+    chain: ChainStore, tail: Tail, index_secret: bytes, discarded: Sequence[TokenRecord]
+) -> RecoveredTokens:
+    """Return the tokens after a recovery that appends `tail`, and drops the later records."""
+    try:
+        tokens = read_tokens(chain, tail, index_secret)
+    except DamagedBlockError as error:  # --defer-audit accepts damage in the node's own chain
+        if discarded:
+            raise
+        warn(f"the chain's tokens cannot be listed: {error}")
+        return RecoveredTokens(None, ())
+    live, known = dict(tokens.live), len(tokens.history)
+    for record in discarded:
+        tokens.apply(record)
+    history, records = tokens.history, {record.place: record for record in discarded}
+    later = map(history.at, range(known, len(history)))
+    blocked = {}
+    for places in (*map(history.find, live), *(one for one in later if one.issued is None)):
+        assert places is not None
+        entry, digest = entry_of(places, records), places.digest
+        if entry.revoked is not None:
+            name = live[digest].name if digest in live else entry.name
+            blocked[digest] = BlockedToken(name, digest.hex(), entry.revoked.by)
+    now_s = time.time()
+    kept = [one for key, one in live.items() if key not in blocked and not one.is_expired(now_s)]
+    kept.sort(key=lambda client: client.users is not None)
+    return RecoveredTokens([client.name for client in kept], list(blocked.values()))
+
+
+def keep_revocations(tokens: RecoveredTokens, file: Path | None) -> None:
+    """Write the discarded revocations into the node's access file. Raises CommandError."""
+    if file is None or not tokens.blocked:
+        return
+    missing = {bytes.fromhex(one.digest) for one in tokens.blocked}
+    try:
+        if missing := missing - revocations(read_text(file)):
+            block_tokens(file, missing)
+    except (OSError, TextFileError, ConfigError) as error:
+        lines = "; ".join(f"# revoked {DIGEST_PREFIX}{one.hex()}" for one in sorted(missing))
+        raise CommandError(
+            f"--until discards revocations, which cannot be saved in {file}: {error}. Add each of "
+            f"these lines to that file, remove their clients, and repeat the command: {lines}",
+            ExitCode.CONFIG,
+        ) from error
+
+
+def print_tokens(tokens: RecoveredTokens, last_time: str) -> None:
+    """Print the tokens as lines of a recovery plan."""
+    if tokens.valid:
+        print_line(f"  valid tokens    {_names(tokens.valid)}, and those in the access file.")
+        print_line(f"                  Revocations after {last_time} are lost, so repeat them")
+    for one in tokens.blocked:
+        print_line(f"  blocked token   {one.name or '(no name)'}, revoked by {one.revoked_by}")
+        print_line(f"                  {DIGEST_PREFIX}{one.digest}")
+    if tokens.blocked:
+        print_line("                  The access file keeps these discarded revocations. Check")
+        print_line("                  each author, and run `bitnexus token revoke sha256:DIGEST`")
+
+
+def _names(names: Sequence[str]) -> str:
+    more = len(names) - _SHOWN_NAMES
+    return ", ".join(names[:_SHOWN_NAMES]) + (f" and {more:,} more (see --json)" * (more > 0))

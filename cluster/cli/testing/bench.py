@@ -1,0 +1,251 @@
+"""`bitnexus bench`: run benchmarks, and show and compare their results.
+
+Results go to stdout, progress to stderr.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bitnexus.cluster.bench.figures import (
+    BenchError,
+    Growth,
+    Workload,
+    read_any,
+    read_result,
+    write_result,
+)
+from bitnexus.cluster.bench.many_accounts import measure_many_accounts
+from bitnexus.cluster.bench.plan import make_plan
+from bitnexus.cluster.bench.ratios import compare
+from bitnexus.cluster.bench.report import (
+    comparison_rows,
+    print_comparison,
+    print_growth,
+    print_result,
+    write_pictures,
+)
+from bitnexus.cluster.bench.run import measure
+from bitnexus.cluster.bench.scale import measure_growth
+from bitnexus.cluster.bench.stage import BATCH
+from bitnexus.cluster.cli.group import OneLineGroup
+from bitnexus.cluster.cli.node_options import JsonOption
+from bitnexus.cluster.local.process import raise_file_limit
+from bitnexus.cluster.output import write_json
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from bitnexus.cluster.bench.figures import Result
+    from bitnexus.cluster.bench.plan import Plan
+
+bench_app = typer.Typer(cls=OneLineGroup, invoke_without_command=True)
+
+SecondsOption = Annotated[
+    float | None,
+    typer.Option(min=1, max=3600, metavar="S", help="Duration of each round. (default: 5)"),
+]
+RoundsOption = Annotated[
+    int | None,
+    typer.Option(
+        min=1, max=99, metavar="N", help="Number of rounds. The median is reported. (default: 3)"
+    ),
+]
+OnlyOption = Annotated[
+    list[Workload] | None,
+    typer.Option(
+        metavar="NAME",
+        help="Run only this workload, named as in the results table. Repeatable.",
+    ),
+]
+QuickOption = Annotated[
+    bool,
+    typer.Option("--quick", help="Run one short, small round as a smoke test."),
+]
+OutputOption = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", dir_okay=False, help="Save the results to this JSON file."),
+]
+PicturesOption = Annotated[
+    Path | None,
+    typer.Option(metavar="DIR", file_okay=False, help="Write SVG charts to this directory."),
+]
+
+
+@bench_app.callback(invoke_without_command=True)
+@cleaning_up()
+def bench(
+    context: typer.Context,
+    *,
+    seconds: SecondsOption = None,
+    rounds: RoundsOption = None,
+    only: OnlyOption = None,
+    quick: QuickOption = False,
+    output: OutputOption = None,
+    pictures: PicturesOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Benchmark the ledger, and measure this machine's limits in the same run.
+
+    Starts its own clusters in a temporary directory. Set TMPDIR to choose the disk. Takes about 15
+    minutes and reports any workload that it skips. Absolute results vary between runs and machines.
+    Save them with --output and compare them with `bitnexus bench compare`.
+    """
+    if context.invoked_subcommand is not None:
+        return
+    plan = make_plan(seconds=seconds, rounds=rounds, only=only, quick=quick)
+    _finish(_measure(plan), output=output, pictures=pictures, as_json=as_json)
+
+
+@bench_app.command()
+def show(
+    file: Annotated[Path, typer.Argument(metavar="RESULT", help="A file saved with --output.")],
+    *,
+    pictures: PicturesOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show saved results of `bitnexus bench` or `bitnexus bench growth`."""
+    with _reading():
+        result = read_any(file)
+    _finish(result, output=None, pictures=pictures, as_json=as_json)
+
+
+@bench_app.command("compare")
+def compare_command(
+    before: Annotated[
+        Path, typer.Argument(metavar="BEFORE", help="Baseline results, saved with --output.")
+    ],
+    after: Annotated[
+        Path, typer.Argument(metavar="AFTER", help="Results to compare with the baseline.")
+    ],
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Compare two result files and show the factor by which each measurement changed."""
+    with _reading():
+        results = read_result(before), read_result(after)
+    if as_json:
+        write_json(comparison_rows(compare(*results)))
+    else:
+        print_comparison(*results)
+
+
+@bench_app.command()
+@cleaning_up()
+def growth(
+    *,
+    transactions: Annotated[
+        int,
+        typer.Option(
+            min=1_000,
+            max=1_000_000_000,
+            metavar="N",
+            help="Number of transactions, a multiple of 1000.",
+        ),
+    ] = 10_000_000,
+    time_ordered: Annotated[
+        bool, typer.Option("--time-ordered", help="Use UUIDv7 ids instead of random ids.")
+    ] = False,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Measure how the speed and resource use of a three-node cluster change as its chain grows.
+
+    Ten million transactions take about ten minutes and 6 GB in TMPDIR.
+    """
+    if transactions % BATCH:
+        raise CommandError(
+            f"--transactions: {transactions} is not a multiple of {BATCH}", ExitCode.USAGE
+        )
+    try:
+        with tempfile.TemporaryDirectory(prefix="bitnexus-growth-") as directory:
+            found = asyncio.run(
+                measure_growth(
+                    Path(directory),
+                    transactions,
+                    time_ordered=time_ordered,
+                    report=lambda line: typer.echo(line, err=True),
+                )
+            )
+    except (BenchError, OSError) as error:
+        raise CommandError(str(error), ExitCode.FAILED) from error
+    _finish(found, output=output, pictures=None, as_json=as_json)
+
+
+@bench_app.command()
+@cleaning_up()
+def accounts(
+    *,
+    count: Annotated[
+        int,
+        typer.Option("--accounts", min=2, max=9_999_999, metavar="N", help="Number of accounts."),
+    ] = 1_000_000,
+    transfers: Annotated[
+        int, typer.Option(min=0, max=1_000_000_000, metavar="N", help="Number of transfers.")
+    ] = 10_000_000,
+    baseline: Annotated[
+        str | None,
+        typer.Option(metavar="PYTHON", help="Also measure the release that this Python has."),
+    ] = None,
+    seconds: SecondsOption = None,
+    rounds: RoundsOption = None,
+    only: OnlyOption = None,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Compare a ledger of many accounts and transfers with a ledger of 10,000 accounts.
+
+    The default sizes need about 15 GB in TMPDIR.
+    """
+    run = measure_many_accounts(
+        make_plan(seconds=seconds, rounds=rounds, only=only, quick=False),
+        accounts=count,
+        transfers=transfers,
+        baseline=baseline,
+        report=lambda line: typer.echo(line, err=True),
+    )
+    try:
+        found = asyncio.run(run)
+    except (BenchError, OSError) as error:
+        raise CommandError(str(error), ExitCode.FAILED) from error
+    _finish(found, output=output, pictures=None, as_json=as_json)
+
+
+def _measure(plan: Plan) -> Result:
+    raise_file_limit()  # nodes inherit the limit, which caps their client connections
+    return asyncio.run(measure(plan, report=lambda line: typer.echo(line, err=True)))
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
+    try:
+        yield
+    except BenchError as error:
+        raise CommandError(str(error), ExitCode.INPUT) from error
+
+
+def _finish(
+    result: Result | Growth, *, output: Path | None, pictures: Path | None, as_json: bool
+) -> None:
+    """Print the results, then write the JSON file and the charts if requested."""
+    if as_json:
+        write_json(result)
+    elif isinstance(result, Growth):
+        print_growth(result)
+    else:
+        print_result(result)
+    try:
+        if output is not None:
+            write_result(result, output)
+        drawn = [] if pictures is None else write_pictures(result, pictures)
+    except BenchError as error:
+        raise CommandError(str(error), ExitCode.FAILED) from error
+    for path in drawn:
+        typer.echo(f"wrote {path}", err=True)
