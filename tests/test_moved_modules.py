@@ -10,10 +10,10 @@ from importlib import import_module
 import pytest
 
 from tests import old_pickles
-from tests.cluster.old_release import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, unpack_old_release
+from tests.support.releases import unpack_old_release
 
 
-@pytest.mark.parametrize("release", [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
 def test_pickles_of_an_earlier_release_load_as_the_current_classes(release, tmp_path):
     python = unpack_old_release(tmp_path, release)
     pickles = dict(json.loads(subprocess.check_output([*python, old_pickles.__file__])))

@@ -103,7 +103,7 @@ class InProcessCluster:
         member = self.invite(name, backup)
         await self.start(name)
         await self.change(lambda admin: admin.add(member, timeout_s=CHANGE_S))
-        await until(self.nodes[name], lambda node: member.public_key in voters(node))
+        await apply_until(self.nodes[name], lambda node: member.public_key in voters(node))
 
     async def change(self, work):
         """Apply a membership change at the leader, retrying after transient refusals."""
@@ -146,7 +146,7 @@ class InProcessCluster:
         leader = self.nodes[await self.leader()]
         index = await leader.read_barrier(timeout_s=TIMEOUT_S)
         for node in self.nodes.values():
-            await until(node, lambda node: node.applied_index >= index)
+            await apply_until(node, lambda node: node.applied_index >= index)
         return index
 
     async def check(self, receipts):
@@ -177,7 +177,7 @@ class InProcessCluster:
                 group.create_task(node.stop())
 
 
-async def until(node, holds):
+async def apply_until(node, holds):
     """Wait until `holds(node)` is true, checking after each applied block."""
     async with asyncio.timeout(TIMEOUT_S):
         while not holds(node):

@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import InProcessCluster, Load, key_of, until
+from tests.cluster.member_stage import InProcessCluster, Load, apply_until, key_of
 
 pytestmark = pytest.mark.asyncio
 
@@ -48,7 +48,7 @@ async def test_a_lagging_member_fetches_from_followers(tmp_path, monkeypatch):
         behind = Node(cluster.configs[away])
         await behind.start()
         cluster.nodes[away] = behind
-        await until(behind, lambda node: node.applied_index >= height)
+        await apply_until(behind, lambda node: node.applied_index >= height)
         elsewhere = served.total() - served[key_of(lead)]
         sys.stdout.write(f"{elsewhere} of {served.total()} blocks were not the leader's\n")
         assert elsewhere > BLOCKS // 2

@@ -9,15 +9,9 @@ from subprocess import Popen
 from bitnexus import Ledger
 from bitnexus.cluster.chaos.world import World
 from tests.cluster.test_new_cluster_real import NAMES, TIMEOUT_S, Site
+from tests.support.waiting import block_until
 
 DAY_S = 86_400
-
-
-def until(condition):
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
 
 
 def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_path):
@@ -41,7 +35,7 @@ def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_pa
         def step(offsets_s):
             for world, offset_s in zip(worlds, offsets_s, strict=True):
                 world.step_clock(offset_s)
-            until(lambda: [bool(one) for one in offsets_s] == alarms())
+            block_until(lambda: [bool(one) for one in offsets_s] == alarms())
 
         def alarms():
             members = ledger.cluster().members
@@ -52,7 +46,7 @@ def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_pa
             return datetime.fromisoformat(receipt.timestamp).timestamp() - time.time()
 
         nodes = start()
-        until(lambda: ledger.cluster().chain_format == 4)
+        block_until(lambda: ledger.cluster().chain_format == 4)
         ledger.open_account("bank", currency="EUR", floor=None)
         ledger.open_account("shop", currency="EUR")
         hold = ledger.transfer("bank", "shop", "5", "EUR", hold_s=3_600)
@@ -66,13 +60,13 @@ def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_pa
         assert abs(block_time_error_s()) < TIMEOUT_S
         step([0] * 3)
         short = ledger.transfer("bank", "shop", "5", "EUR", hold_s=1)
-        until(lambda: ledger.get_transfer(short.id).status == "expired")
+        block_until(lambda: ledger.get_transfer(short.id).status == "expired")
         assert "held" == ledger.get_transfer(hold.id).status
 
         step([DAY_S] * 3)
         confirmed = site.run("cluster", "confirm-clock", "--json").document["nodes"]
         assert list(NAMES) == [one["node"] for one in confirmed]
         assert [DAY_S] * 2 == [one["step_s"] for one in confirmed[:2]]
-        until(lambda: ledger.get_transfer(hold.id).status == "expired")
+        block_until(lambda: ledger.get_transfer(hold.id).status == "expired")
         assert abs(block_time_error_s() - DAY_S) < TIMEOUT_S
-        until(lambda: not any(alarms()))
+        block_until(lambda: not any(alarms()))

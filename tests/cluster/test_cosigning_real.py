@@ -17,10 +17,10 @@ from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.node.proofs.signed_head import Head, origin_of, parse_head
 from bitnexus.node.runtime.approvals import APPROVALS_FILE
 from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster
-from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_recovery_real import recover
 from tests.cluster.test_upgrade_real import bitnexus
 from tests.node.cli_stage import run
+from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio
 
@@ -85,7 +85,7 @@ async def check_commands(tmp_path, url, record_id, cluster_id):
     await asyncio.to_thread(run, "proof", record_id, "--out", tmp_path / "single", "--node", url)
     assert ExitCode.VERIFY_FAILED == run("proof", "verify", tmp_path / "single", *trust).code
     (tmp_path / "old").mkdir()
-    old = unpack_old_release(tmp_path / "old")
+    old = unpack_old_release(tmp_path / "old", "0.2.0")
     code, output = await bitnexus(old, "proof", "verify", tmp_path / "record", *trust[1:])
     assert 0 == code, output
 

@@ -1,6 +1,5 @@
 """The supervisor of a local cluster, tested with fake nodes that start instantly."""
 
-import asyncio
 import socket
 import sys
 from contextlib import asynccontextmanager
@@ -15,6 +14,7 @@ from bitnexus.cluster.local.process import Backoff, ProcessState
 from bitnexus.cluster.local.supervisor import EMBEDDED, ClusterOptions, LocalCluster
 from bitnexus.node.config import split_address
 from bitnexus.node.process.errors import ExitCode
+from tests.support.waiting import until
 
 FAKE_NODE = Path(__file__).with_name("fake_node.py")
 DEADLINE_S = 20.0
@@ -45,13 +45,6 @@ async def running(options):
         yield cluster, reports
     finally:
         await cluster.stop()
-
-
-async def until(condition):
-    """Poll until `condition()` is true."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110 - a file or a socket of another process
-            await asyncio.sleep(0.005)
 
 
 def prepare(data_dir):

@@ -7,9 +7,9 @@ from tests.cluster.member_stage import (
     CHANGE_S,
     InProcessCluster,
     Load,
+    apply_until,
     has_removed_alarm,
     key_of,
-    until,
     voters,
 )
 from tests.node.real_nodes import free_ports
@@ -40,7 +40,7 @@ async def test_members_join_die_are_replaced_and_leave(tmp_path):
         await cluster.start(dead)
         removed = cluster.nodes.pop(dead)
         try:
-            await until(removed, has_removed_alarm)
+            await apply_until(removed, has_removed_alarm)
             assert await cluster.stays_quiet()
             with pytest.raises(ChangeError) as refused:
                 await cluster.nodes[await cluster.leader()].administration.add(
@@ -65,7 +65,7 @@ async def _lead_and_leave(cluster, load):
         await cluster.leader()
         await load.record()
         assert await cluster.stays_quiet()
-        await until(gone, has_removed_alarm)
+        await apply_until(gone, has_removed_alarm)
     finally:
         await gone.stop()
 

@@ -5,7 +5,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from tests.cluster.test_new_cluster_real import TIMEOUT_S, Site, running
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
+from tests.support.waiting import block_until
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs" / "forced-recovery.md"
 HISTORY = "/api/v1/cluster/history"
@@ -62,7 +62,7 @@ class Bank(Site):
             for name in "bank", "ada", "shop", "cafe":
                 ledger.open_account(name, currency="EUR", floor=None if name == "bank" else 0)
             ledger.transfer("bank", "ada", "100", "EUR")
-            until(lambda: ledger.cluster().recovery_key)
+            block_until(lambda: ledger.cluster().recovery_key)
             self.cluster_id = ledger.cluster().cluster_id
         for url in self.urls:
             with self.ledger(url) as ledger:
@@ -88,14 +88,6 @@ class Bank(Site):
             with (self.folder / name / "node.toml").open("a") as file:
                 file.write(f'ignored_recoveries = ["{incarnation}"]\n')
         self.start(*names)
-
-
-def until(condition):
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not (value := condition()):
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
-    return value
 
 
 def new_place():
@@ -145,7 +137,7 @@ def test_old_majority_stops_is_reported_and_is_reconciled(tmp_path):
         status = run("status", "--json", env=bank.env)
         histories = {incarnation: bank.urls[:1], bank.cluster_id: sorted(bank.urls[1:])}
         assert (9, histories) == (status.code, status.document["histories"])
-        until(lambda: bank.alarm(bank.urls[0], "SPLITBRAIN"))
+        block_until(lambda: bank.alarm(bank.urls[0], "SPLITBRAIN"))
         assert 9 == run("status", "--node", bank.urls[0], env=bank.env).code
         for name in "node1", "node2":
             doctor = run("doctor", bank.folder / name, env=bank.env)
@@ -190,7 +182,7 @@ def test_drill_stops_nothing_but_a_restore_stops_the_old_cluster_through_its_rep
             drill.start("node1")
             with drill.ledger() as ledger:
                 ledger.transfer("bank", "cafe", "1", "EUR")
-            until(lambda: drill.alarm(None, "SPLITBRAIN"))
+            block_until(lambda: drill.alarm(None, "SPLITBRAIN"))
             bank.kill("node1")
             bank.start("node1")  # a start checks every source
             with bank.ledger(bank.urls[0]) as ledger:
@@ -201,7 +193,7 @@ def test_drill_stops_nothing_but_a_restore_stops_the_old_cluster_through_its_rep
         restored, incarnation = restore("restored", "--backup-repository", repository)
         with restored:
             restored.start("node1")
-            until(
+            block_until(
                 lambda: open_repository(str(repository)).objects.read(
                     f"recoveries/{incarnation}.json"
                 )
@@ -225,7 +217,7 @@ def test_running_voters_stop_when_a_promoted_replica_responds(tmp_path):
         incarnation = bank.recover("node4", "--although-they-answer")
         bank.start("node4")
         for url in bank.urls:
-            until(lambda url=url: bank.alarm(url, "SUPERSEDED"))
+            block_until(lambda url=url: bank.alarm(url, "SUPERSEDED"))
             bank.assert_stopped(url, bank.cluster_id, incarnation)
         assert 9 == run("status", env=bank.env).code
 
@@ -239,9 +231,9 @@ def test_rival_recovery_stops_itself_until_it_overrules_the_first_recovery(tmp_p
         bank.start("node1")
         bank.start("node2")
         bank.assert_stopped(bank.urls[1], first, second)
-        assert second in until(lambda: bank.alarm(bank.urls[0], "SPLITBRAIN"))
+        assert second in block_until(lambda: bank.alarm(bank.urls[0], "SPLITBRAIN"))
         assert None is bank.alarm(bank.urls[0], "SUPERSEDED")
         bank.overrule(first, "node2")
-        until(lambda: bank.alarm(bank.urls[0], "SUPERSEDED"))
+        block_until(lambda: bank.alarm(bank.urls[0], "SUPERSEDED"))
         with bank.ledger(bank.urls[1]) as ledger:
             ledger.transfer("ada", "shop", "100", "EUR")

@@ -12,12 +12,12 @@ import pytest
 
 from bitnexus import ProofError, verify_proof
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, TIMEOUT_S, Site, running
 from tests.cluster.test_upgrade_real import bitnexus
 from tests.node.cli_stage import run
 from tests.node.crashing import crash
 from tests.node.real_nodes import free_ports
+from tests.support.releases import unpack_old_release
 
 WAIT = ("--timeout", TIMEOUT_S)
 
@@ -123,7 +123,7 @@ def ports():
 async def test_release_0_2_accepts_proofs_after_a_registration(lost, tmp_path):
     assert [0] == [one["index"] for one in json.loads(lost.proof.read_text())["members"]]
     command = ("proof", "verify", lost.proof, "--cluster-id", lost.cluster_id)
-    code, output = await bitnexus(unpack_old_release(tmp_path), *command)
+    code, output = await bitnexus(unpack_old_release(tmp_path, "0.2.0"), *command)
     assert 0 == code, output
 
 

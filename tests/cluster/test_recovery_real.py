@@ -8,7 +8,7 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.member.catchup import CatchUp
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import CHANGE_S, InProcessCluster, Load, until, voters
+from tests.cluster.member_stage import CHANGE_S, InProcessCluster, Load, apply_until, voters
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 
@@ -114,11 +114,11 @@ async def test_a_joiner_may_restart_before_it_has_the_recovery_block(tmp_path, m
             patched.setattr(CatchUp, "take", take_ten)
             half = Node(cluster.configs["node5"])
             await half.start()
-            await until(half, lambda node: node.applied_index >= 10)
+            await apply_until(half, lambda node: node.applied_index >= 10)
             await half.stop()
         # Its chain has a membership change, but not the recovery block.
         roster = half._parts.raft.log.roster
         assert (True, half.cluster_id) == (roster.latest_index > 0, roster.incarnation)
         await cluster.start("node5")
-        await until(cluster.nodes["node5"], lambda node: member.public_key in voters(node))
+        await apply_until(cluster.nodes["node5"], lambda node: member.public_key in voters(node))
         await cluster.check(load.receipts)

@@ -6,14 +6,14 @@ from bitnexus import LedgerClient, RejectedError
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.search import SearchFilters
-from tests.cluster.old_release import RELEASE_0_5, unpack_old_release
 from tests.cluster.test_upgrade_real import DEADLINE_S
+from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio
 
 
 async def test_an_older_node_rejects_every_filter(tmp_path):
-    python = unpack_old_release(tmp_path, RELEASE_0_5)
+    python = unpack_old_release(tmp_path, "0.5.0")
     options = ClusterOptions(
         data_dir=tmp_path / "data",
         shape=Shape(nodes=1, http_port=0),

@@ -11,8 +11,8 @@ import pytest
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
-from tests.cluster.old_release import RELEASE_0_5, unpack_old_release
 from tests.cluster.test_upgrade_real import DEADLINE_S, NEW
+from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio
 
@@ -59,7 +59,7 @@ async def write_and_read(url, user, until):
 
 @pytest.mark.parametrize("followers", ["current", "0.5.0"])
 async def test_leader_keeps_its_office_through_a_stall_of_3_s(tmp_path, followers):
-    python = NEW if followers == "current" else unpack_old_release(tmp_path, RELEASE_0_5)
+    python = NEW if followers == "current" else unpack_old_release(tmp_path, "0.5.0")
     async with led_by_node1(tmp_path / "data", python) as cluster:
         leader, *others = cluster.urls
         term = await metric(leader, "term")

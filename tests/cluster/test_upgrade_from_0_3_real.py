@@ -11,7 +11,6 @@ import pytest
 
 from bitnexus import DeclinedError, LedgerClient, Prepared
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.old_release import RELEASE_0_3, unpack_old_release
 from tests.cluster.run_old_payer import CUSTOMERS, keyed_orders
 from tests.cluster.test_upgrade_real import (
     DEADLINE_S,
@@ -23,6 +22,7 @@ from tests.cluster.test_upgrade_real import (
 )
 from tests.postgres_fixture import database, postgres
 from tests.programs import require_program
+from tests.support.releases import unpack_old_release
 
 __all__ = ["database", "postgres"]
 
@@ -35,7 +35,7 @@ SWITCHED = (0, "the chain has format 4\n")
 def old(tmp_path_factory):
     """Build release 0.3.0 with its C library, and return the command that runs its Python."""
     directory = tmp_path_factory.mktemp("release")
-    python, sources = unpack_old_release(directory, RELEASE_0_3), directory / "consensus"
+    python, sources = unpack_old_release(directory, "0.3.0"), directory / "consensus"
     library = sources / f"_compiled{sysconfig.get_config_var('EXT_SUFFIX')}"
     files = [sources / f"_{name}.c" for name in ("hashing", "accounts")]
     subprocess.run([require_program("cc"), "-shared", "-fPIC", *files, "-o", library], check=True)

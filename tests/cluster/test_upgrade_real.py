@@ -16,11 +16,12 @@ from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node import VERSION
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.old_release import unpack_old_release
 from tests.cluster.test_client_port_real import Callers
 from tests.cluster.test_rolling_restart import call
 from tests.node.real_nodes import free_ports
 from tests.postgres_fixture import database, postgres
+from tests.support.releases import unpack_old_release
+from tests.support.waiting import until
 
 __all__ = ["database", "postgres"]
 
@@ -48,14 +49,6 @@ async def run(python, *arguments):
 
 async def bitnexus(python, *arguments):
     return await run(python, "-m", "bitnexus.cluster", *arguments)
-
-
-async def until(condition):
-    """Poll an async condition, which depends on another process."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not (result := await condition()):  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(0.05)
-    return result
 
 
 class Releases:
@@ -204,7 +197,7 @@ async def check_old_release_refuses(releases, data_dir):
 @pytest.mark.thorough
 async def test_upgrade_from_0_2_under_load(tmp_path, database):
     (tmp_path / "old").mkdir()
-    old = unpack_old_release(tmp_path / "old")
+    old = unpack_old_release(tmp_path / "old", "0.2.0")
     releases, callers = Releases(tmp_path, database, old=old, version="0.2.0"), Callers()
     async with releases.cluster as cluster:
         async with asyncio.TaskGroup() as group:

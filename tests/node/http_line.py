@@ -32,13 +32,13 @@ def let_pass(server, seconds):
     server.check_timeouts(asyncio.get_running_loop().time() + seconds)
 
 
-async def until(condition):
-    """Run the event loop until `condition()` is true."""
+async def iterate_until(condition):
+    """Run at most 100,000 event-loop iterations, until `condition()` is true."""
     for _ in range(100_000):
         if condition():
             return
         await asyncio.sleep(0)
-    pytest.fail("it never came to be so")
+    pytest.fail("the condition never became true")
 
 
 def reset(writer):
@@ -60,7 +60,7 @@ class Line:
         others = set(connections)
         host, port = self._server.host, self._server.port
         self.reader, self.writer = await asyncio.open_connection(host, port, local_addr=(source, 0))
-        await until(lambda: connections - others)
+        await iterate_until(lambda: connections - others)
         (self.end,) = connections - others
         return self
 

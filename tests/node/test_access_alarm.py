@@ -1,6 +1,5 @@
 """Two real nodes raise the alarm ACCESS while their access files differ."""
 
-import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
@@ -10,12 +9,7 @@ from bitnexus.node.keys.access import remove_client
 from bitnexus.node.runtime.monitors import members_watch
 from tests.node.access_stage import credentials_in
 from tests.node.real_nodes import cluster_folders, start_all
-
-
-async def until(condition):
-    async with asyncio.timeout(120):
-        while not condition():  # noqa: ASYNC110 - an alarm has no event
-            await asyncio.sleep(0.05)
+from tests.support.waiting import until
 
 
 def access_alarms(nodes):

@@ -28,13 +28,6 @@ async def soon(awaitable):
     return await asyncio.wait_for(awaitable, DEADLINE_S)
 
 
-async def until(condition):
-    """Run the event loop until the condition is true."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await turn()
-
-
 async def turn():
     """Run one event-loop iteration."""
     loop = asyncio.get_running_loop()

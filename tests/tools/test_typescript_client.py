@@ -26,11 +26,11 @@ from bitnexus.node.config import NodeConfig
 from tests.cluster.client_faults.generator import OUTCOMES, ViolationError, search_at
 from tests.cluster.client_faults.nodes import running_nodes
 from tests.cluster.client_faults.progress import burst, hanging_node, slow_follower
-from tests.cluster.old_release import RELEASE_0_6
 from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
 from tests.node.client.failover_scenarios import SCENARIOS
 from tests.programs import require_commit, require_npm_packages, require_program
+from tests.support.releases import COMMITS
 from tools.packages import cluster
 
 PACKAGE = Path("tools/client/typescript")
@@ -357,7 +357,7 @@ async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
     assert int(await run("node", "--eval", COMPARE_COPIES, cwd=project)) >= 17
 
 
-@pytest.mark.parametrize("release", [None, thorough(RELEASE_0_6)], ids=["current", "0.6.0"])
+@pytest.mark.parametrize("release", [None, thorough(COMMITS["0.6.0"])], ids=["current", "0.6.0"])
 @pytest.mark.asyncio
 async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path, release):
     """The program of an earlier release's guide must also compile and run."""

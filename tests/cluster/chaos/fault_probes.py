@@ -26,6 +26,7 @@ from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink
 from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.protocol.port_messages import Submit
+from tests.support.waiting import block_until
 
 TIMEOUT_S = 90.0
 TARGET = "node1"
@@ -33,14 +34,6 @@ NAMES = ("node1", "node2", "node3", "node4")
 PAIRS = {frozenset(pair) for pair in combinations(NAMES, 2)}
 ISOLATED = {pair for pair in PAIRS if TARGET in pair}
 HTTP = httpx.Client(trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
-
-
-def until(condition, every_s=0.1):
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not (value := condition()):
-        assert time.monotonic() < deadline_s, "the condition never became true"
-        time.sleep(every_s)
-    return value
 
 
 def get(url, path="/api/v1/cluster"):
@@ -53,7 +46,7 @@ def get(url, path="/api/v1/cluster"):
 
 
 def status(site, name):
-    return until(lambda: get(site.nodes[name].url)).json()
+    return block_until(lambda: get(site.nodes[name].url)).json()
 
 
 def write(url, *, payload=0, timeout_s=20):
@@ -68,7 +61,7 @@ def write(url, *, payload=0, timeout_s=20):
 
 def committed(url):
     """Sends records until one is committed, and returns its receipt."""
-    return until(lambda: (one := write(url)[1]) is not None and one.is_success and one).json()
+    return block_until(lambda: (one := write(url)[1]) is not None and one.is_success and one).json()
 
 
 def is_recorded(site, identifier):
@@ -90,10 +83,10 @@ def healthy(site):
     """Waits until every node has contact with the others, the right time, and accepts a write."""
     for node in site.nodes.values():
         committed(node.client_url)
-    until(lambda: not silences(site) and abs(clock_offset_s(site)) < 60)
+    block_until(lambda: not silences(site) and abs(clock_offset_s(site)) < 60)
     # A member that has not reported since it connected is `unknown`, and never becomes `silent`.
     for name in site.names:
-        until(
+        block_until(
             lambda name=name: (
                 "unknown" not in {one["state"] for one in status(site, name)["members"]}
             )
@@ -112,7 +105,7 @@ def index_of(site):
 
 
 def clock_offset_s(site):
-    date = until(lambda: get(site.nodes[TARGET].url)).headers["date"]
+    date = block_until(lambda: get(site.nodes[TARGET].url)).headers["date"]
     return parsedate_to_datetime(date).timestamp() - time.time()
 
 
@@ -122,7 +115,7 @@ def clock_offset_s(site):
 def ended_with(*codes):
     def probe(site):
         process = site.nodes[TARGET].process
-        until(lambda: process.pid is None)
+        block_until(lambda: process.pid is None)
         assert process.exit_code in codes
         mute(site)
         assert get(site.nodes[TARGET].url) is None
@@ -136,18 +129,20 @@ stopped = ended_with(0)
 
 def crashing(site):
     pids = set()
-    until(lambda: pids.add(site.pid(TARGET)) or len(pids - {None}) > 3, every_s=0.01)
+    block_until(lambda: pids.add(site.pid(TARGET)) or len(pids - {None}) > 3, every_s=0.01)
     assert -signal.SIGKILL == site.nodes[TARGET].process.exit_code
 
 
 def paused(site):
-    until(lambda: "T" == state_of(site.pid(TARGET)) == state_of(index_of(site)))
+    block_until(lambda: "T" == state_of(site.pid(TARGET)) == state_of(index_of(site)))
 
 
 def throttled(site):
     for pid in (site.pid(TARGET), index_of(site)):
         for is_stopped in (True, False, True):
-            until(lambda pid=pid, wanted=is_stopped: wanted == (state_of(pid) == "T"), 0.001)
+            block_until(
+                lambda pid=pid, wanted=is_stopped: wanted == (state_of(pid) == "T"), every_s=0.001
+            )
 
 
 def clock_stepped(site):
@@ -158,14 +153,14 @@ def clock_stepped(site):
             dates.add(int(offset_s + time.time()))
         return len(dates) == 3
 
-    until(has_three_dates)
+    block_until(has_three_dates)
 
 
 def disk_full(site):
     for _ in range(2):
-        until(lambda: (one := write(site.nodes[TARGET].url)[1]) and "no-space" in one.text)
+        block_until(lambda: (one := write(site.nodes[TARGET].url)[1]) and "no-space" in one.text)
     world = str(site.nodes[TARGET].world.file)
-    until(lambda: world in Path(f"/proc/{index_of(site)}/maps").read_text())
+    block_until(lambda: world in Path(f"/proc/{index_of(site)}/maps").read_text())
 
 
 def writes_take(least_s, size=1):
@@ -175,7 +170,7 @@ def writes_take(least_s, size=1):
             _, response = write(site.nodes[TARGET].url, payload=os.urandom(size).hex())
             return response is not None and response.is_success and time.monotonic() - began_s
 
-        assert min(until(duration_s) for _ in range(3)) >= least_s
+        assert min(block_until(duration_s) for _ in range(3)) >= least_s
 
     return probe
 
@@ -197,7 +192,7 @@ def cut(is_expected, names=NAMES):
                 return False
             return all(seconds >= first[pair] + 2 for pair, seconds in now.items())
 
-        until(has_grown, every_s=0.3)
+        block_until(has_grown, every_s=0.3)
 
     return probe
 
@@ -217,12 +212,12 @@ def only_mute(site):
     """The other nodes receive nothing from the target, but the target receives their reports."""
     mute(site)
     index = committed(site.nodes["node2"].url)["index"]
-    until(lambda: status(site, TARGET)["members"][1]["applied_index"] >= index)
+    block_until(lambda: status(site, TARGET)["members"][1]["applied_index"] >= index)
 
 
 def flapping(site):
     for expected in (ISOLATED, set(), ISOLATED):
-        until(lambda expected=expected: expected == set(silences(site)), every_s=0.3)
+        block_until(lambda expected=expected: expected == set(silences(site)), every_s=0.3)
 
 
 def swizzled(site):
@@ -230,8 +225,8 @@ def swizzled(site):
         return {name for name in NAMES if status(site, name)["role"] == "leader"}
 
     term = max(status(site, name)["term"] for name in NAMES)
-    until(lambda: not leaders())
-    until(lambda: leaders() and max(status(site, name)["term"] for name in NAMES) > term)
+    block_until(lambda: not leaders())
+    block_until(lambda: leaders() and max(status(site, name)["term"] for name in NAMES) > term)
 
 
 def links_reset(site):
@@ -242,8 +237,8 @@ def links_reset(site):
         return {row[1] for row in rows if row[2].endswith(port) and row[3] == "01"}
 
     for _ in range(2):
-        old = until(connections, every_s=0.01)
-        until(lambda old=old: not old & connections())
+        old = block_until(connections, every_s=0.01)
+        block_until(lambda old=old: not old & connections())
 
 
 # Clients
@@ -276,8 +271,8 @@ def responses_lost(site):
         return identifier
 
     # The probe repeats, because a request can meet an election and expire.
-    until(lambda: is_delivered_without_response(over_http()))
-    until(lambda: is_delivered_without_response(asyncio.run(over_the_port())))
+    block_until(lambda: is_delivered_without_response(over_http()))
+    block_until(lambda: is_delivered_without_response(asyncio.run(over_the_port())))
 
 
 def clients_reset(site):
@@ -294,13 +289,13 @@ def clients_reset(site):
 
 def postgres_stopped(site):
     pids = set()
-    until(lambda: pids.add(site.database.pid) or len(pids - {None}) > 2, every_s=0.01)
+    block_until(lambda: pids.add(site.database.pid) or len(pids - {None}) > 2, every_s=0.01)
     log = "".join(file.read_text() for file in site.path("postgres").glob("postgres.log*"))
     assert "immediate shutdown" in log
 
 
 def postgres_paused(site):
-    until(lambda: {"T"} == set(map(state_of, with_children([site.database.pid]))) - {"Z"})
+    block_until(lambda: {"T"} == set(map(state_of, with_children([site.database.pid]))) - {"Z"})
     with pytest.raises(psycopg.errors.ConnectionTimeout):
         psycopg.connect(site.dsn, connect_timeout=2)
 
@@ -320,7 +315,10 @@ def impersonated(*, is_same_cluster):
     def probe(site):
         (directory,) = (one for one in site.path().glob("stranger-*") if one.is_dir())
         port = tomllib.loads((directory / "node.toml").read_text())["http_port"]
-        impostor, real = until(lambda: get(f"http://127.0.0.1:{port}")).json(), status(site, TARGET)
+        impostor, real = (
+            block_until(lambda: get(f"http://127.0.0.1:{port}")).json(),
+            status(site, TARGET),
+        )
         assert real["node"] == impostor["node"]
         assert is_same_cluster == (real["cluster_id"] == impostor["cluster_id"])
 

@@ -20,8 +20,9 @@ from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.run import Network, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario, plan
 from tests.cluster.chaos import fault_probes as probes
-from tests.cluster.chaos.fault_probes import NAMES, TARGET, TIMEOUT_S, status, until
+from tests.cluster.chaos.fault_probes import NAMES, TARGET, TIMEOUT_S, status
 from tests.house_rules import ROOT
+from tests.support.waiting import block_until
 
 IN_NAMESPACES = "BITNEXUS_TEST_IN_NAMESPACES" in os.environ
 LONG_S = 300
@@ -147,10 +148,10 @@ def test_scenario_fault_has_its_effect_until_the_last_overlapping_fault_ends(
     second = fault | {"at_s": 0.1, "for_s": 30 if fault["kind"] == "swizzle" else LONG_S}
     before = cluster.context.journal.faults.total()
     with scenario_of(cluster, first, second) as nemesis:
-        until(lambda: cluster.context.journal.faults.total() == before + 2)
+        block_until(lambda: cluster.context.journal.faults.total() == before + 2)
         while len(nemesis.active) > 1 and fault["kind"] in NEED_CLIENTS:
             probe(site)
-        until(lambda: len(nemesis.active) == 1)
+        block_until(lambda: len(nemesis.active) == 1)
         probe(site)
 
 
@@ -167,7 +168,7 @@ def through_scenario(cluster, *faults):
     journal = cluster.context.journal
     wanted = journal.faults.total() + len(faults)
     with scenario_of(cluster, *(fault | {"at_s": 0} for fault in faults)):
-        until(lambda: journal.faults.total() == wanted)
+        block_until(lambda: journal.faults.total() == wanted)
         yield
 
 
@@ -188,14 +189,14 @@ def test_rolling_restarts_replace_every_process(cluster, site, inject):
 def test_rolling_restart_stops_a_node_only_if_the_previous_node_serves(cluster, site):
     pid = site.pid("node2")
     cluster.nemesis.rolling_restart([TARGET, "node2"]).now()
-    until(lambda: site.is_held("node2") or site.pid("node2") != pid, every_s=0.005)
+    block_until(lambda: site.is_held("node2") or site.pid("node2") != pid, every_s=0.005)
     assert probes.get(site.nodes[TARGET].url) is not None
 
 
 @both_ways
 @pytest.mark.thorough
 def test_transfers_make_the_last_target_the_leader(cluster, site, inject):
-    first, last, *_ = (name for name in NAMES if name != until(cluster.leader))
+    first, last, *_ = (name for name in NAMES if name != block_until(cluster.leader))
     with inject(cluster, *({"kind": "transfer", "target": name} for name in (first, last))):
         assert "leader" == status(site, last)["role"]
 
@@ -204,7 +205,7 @@ def test_transfers_make_the_last_target_the_leader(cluster, site, inject):
 @pytest.mark.thorough
 def test_member_change_waits_for_another_and_adds_a_voter_until_it_ends(cluster, site, inject):
     def roles():
-        return [member["role"] for member in status(site, until(cluster.leader))["members"]]
+        return [member["role"] for member in status(site, block_until(cluster.leader))["members"]]
 
     with inject(cluster, *({"kind": "member-change", "for_s": s} for s in (0.1, LONG_S))):
         assert ["follower"] * len(NAMES) + ["leader"] == sorted(roles())
@@ -220,7 +221,7 @@ def test_wiped_nodes_rejoin_with_new_keys(cluster, site, inject):
 
     before = keys()
     with inject(cluster, *({"kind": "wipe", "target": name} for name in NAMES[2:])):
-        until(lambda: [*NAMES[2:]] == sorted(dict(keys().items() - before.items())))
+        block_until(lambda: [*NAMES[2:]] == sorted(dict(keys().items() - before.items())))
 
 
 @pytest.mark.thorough
@@ -228,7 +229,7 @@ def test_paused_node_stays_paused_after_another_fault_restarts_it(cluster, site)
     with cluster.nemesis.pause(TARGET):
         with cluster.nemesis.kill(TARGET):
             pass
-        until(lambda: probes.state_of(site.pid(TARGET)) == "T")
+        block_until(lambda: probes.state_of(site.pid(TARGET)) == "T")
 
 
 @pytest.mark.thorough

@@ -16,7 +16,7 @@ from bitnexus.storage.chain.store import ChainStore
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import CommandFailedError, Site, wait
 from tests.cluster.disasters.procedures import Operator
-from tests.cluster.old_release import RELEASE_0_8, unpack_old_release
+from tests.support.releases import unpack_old_release
 
 NEW = ""
 
@@ -110,7 +110,7 @@ def check_authors(voter, ledger, senders):
 
 @pytest.mark.timeout(900)
 def test_every_payment_after_the_switch_has_its_author(tmp_path, tmp_path_factory):
-    unpack_old_release(directory := tmp_path_factory.mktemp("release"), RELEASE_0_8)
+    unpack_old_release(directory := tmp_path_factory.mktemp("release"), "0.8.0")
     old = str(directory / "tools/src")
     with closing(Site(tmp_path, python_path=old)) as site:
         first, second, third = voters = Operator(site, ledger := Ledger()).create(3)

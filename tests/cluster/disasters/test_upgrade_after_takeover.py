@@ -9,9 +9,9 @@ from bitnexus.node.system.files.recovery_marker import MARKER_FILE
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import Site, wait
 from tests.cluster.disasters.procedures import Operator
-from tests.cluster.old_release import RELEASE_0_6, RELEASE_0_7, unpack_old_release
 from tests.postgres_fixture import postgres
 from tests.programs import require_program
+from tests.support.releases import unpack_old_release
 
 __all__ = ["postgres"]
 
@@ -27,7 +27,7 @@ def pay_and_copy(ledger, machine):
 @pytest.mark.timeout(600)
 def test_the_upgraded_cluster_keeps_paying(tmp_path, tmp_path_factory, postgres):
     require_program("jq")
-    unpack_old_release(old := tmp_path_factory.mktemp("release"), RELEASE_0_6)
+    unpack_old_release(old := tmp_path_factory.mktemp("release"), "0.6.0")
     with closing(Site(tmp_path, server=postgres, python_path=old / "tools/src")) as site:
         operator = Operator(site, ledger := Ledger())
         (lost,) = operator.create(1)
@@ -63,7 +63,7 @@ def test_the_upgraded_cluster_keeps_paying(tmp_path, tmp_path_factory, postgres)
 def test_an_unused_recovery_survives_an_upgrade_a_downgrade_and_an_upgrade(
     tmp_path, tmp_path_factory, case
 ):
-    unpack_old_release(old := tmp_path_factory.mktemp("release"), RELEASE_0_7)
+    unpack_old_release(old := tmp_path_factory.mktemp("release"), "0.7.0")
     with closing(Site(tmp_path, python_path=old / "tools/src")) as site:
         operator = Operator(site, ledger := Ledger())
         (lost,) = operator.create(1)

@@ -7,8 +7,8 @@ import pytest
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import Site, wait
 from tests.cluster.disasters.procedures import Operator
-from tests.cluster.old_release import RELEASE_0_7, unpack_old_release
 from tests.programs import require_program
+from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.thorough
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.thorough
 @pytest.mark.timeout(900)
 def test_a_revoked_token_stays_revoked(tmp_path, tmp_path_factory):
     require_program("jq")
-    unpack_old_release(old := tmp_path_factory.mktemp("release"), RELEASE_0_7)
+    unpack_old_release(old := tmp_path_factory.mktemp("release"), "0.7.0")
     with closing(Site(tmp_path, python_path=old / "tools/src")) as site:
         operator = Operator(site, ledger := Ledger())
         voters = operator.create(3)

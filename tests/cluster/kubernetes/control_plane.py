@@ -7,13 +7,14 @@ import json
 import os
 import ssl
 import subprocess
-import time
 from contextlib import closing, suppress
+from functools import partial
 from http.client import HTTPSConnection
 
 from bitnexus.cluster.local.child import launcher
 from tests.cluster.kubernetes.network import HUB
 from tests.programs import require_program
+from tests.support.waiting import block_until
 
 API_PORT = 6443
 DRIVER = "directories.example"
@@ -36,13 +37,7 @@ _CONTROLLERS = (
 )
 
 
-def until(check, timeout_s=300):
-    """Poll until `check` returns a true value, and return that value."""
-    deadline_s = time.monotonic() + timeout_s
-    while not (found := check()):
-        assert time.monotonic() < deadline_s, "timed out"
-        time.sleep(0.2)
-    return found
+until = partial(block_until, timeout_s=300, every_s=0.2)  # each check runs kubectl
 
 
 class ControlPlane:

@@ -12,7 +12,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import digest_of
 from tests.node.access_stage import bearer, guarded, write_clients
 from tests.node.api_fixture import TRANSACTIONS, problem_of
-from tests.node.http_line import until
+from tests.node.http_line import iterate_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -133,7 +133,7 @@ async def test_client_revoked_during_its_upload_is_refused(
         f"Authorization: Bearer token-to-{right}\r\n{more}Content-Length: {len(body)}\r\n\r\n"
     )
     writer.write(head.encode() + body[:-1])
-    await until(lambda: bool(asked))  # the request was authenticated
+    await iterate_until(lambda: bool(asked))  # the request was authenticated
     write_clients(tmp_path / "access.toml", {"new": frozenset({Right.READ})})
     api[0]._renew()
     writer.write(body[-1:])

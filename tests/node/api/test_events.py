@@ -13,7 +13,7 @@ from bitnexus.node.protocol.outcomes import BehindError
 from tests.node.api_fixture import api_stage, problem_of, stage
 from tests.node.event_consumer import Consumer, seal
 from tests.node.fake_ledger import FakeNode
-from tests.node.http_line import Line, until
+from tests.node.http_line import Line, iterate_until
 
 __all__ = ["stage"]
 
@@ -390,7 +390,7 @@ def test_client_that_disconnects_at_once_releases_its_slot(run, turns):
             line.end.transport.abort()
             await line.end.gone
             line.writer.transport.abort()
-            await until(lambda: not stage.server.service._tasks)
+            await iterate_until(lambda: not stage.server.service._tasks)
             assert 0 == stage_feed(stage).metrics["event_streams"]
 
     run(disconnect())

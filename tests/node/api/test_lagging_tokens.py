@@ -19,6 +19,7 @@ from bitnexus.node.runtime import token_registry
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.real_nodes import free_ports
 from tests.node.token_stage import RECORD, WAIT_S, token_cluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 HISTORY = "/api/v1/ledger/transactions/ada"
@@ -68,12 +69,6 @@ for _state, _names, *_statuses in map(str.split, TABLE.splitlines()[2:]):
 @pytest.fixture(autouse=True)
 def no_wait_for_members(monkeypatch):
     monkeypatch.setattr(token_registry, "MEMBERS_WAIT_S", 0)
-
-
-async def until(condition):
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110 - these states have no event
-            await asyncio.sleep(0.01)
 
 
 async def check_responses(cluster, at, expected):

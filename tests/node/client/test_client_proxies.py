@@ -23,7 +23,7 @@ from tests.node.client.test_client_retries import (
     record,
     watch_pauses,
 )
-from tests.node.http_line import until
+from tests.node.http_line import iterate_until
 from tests.node.port_stage import port_stage
 from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
 from tests.stream_server import stream_server
@@ -171,7 +171,7 @@ async def test_an_abandoned_request_closes_the_idle_connections_too(call):
         (idle,) = client._http._http._idle.values()
         assert len(idle) > 1
         waiting = asyncio.ensure_future(call(client))
-        await until(lambda: len(node.seen) == len(script))
+        await iterate_until(lambda: len(node.seen) == len(script))
         waiting.cancel()
         await asyncio.wait([waiting])
         assert [] == idle

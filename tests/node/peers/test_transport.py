@@ -11,15 +11,8 @@ from nacl.signing import SigningKey
 from bitnexus.node.keys.identity import Identity
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.transport import MAX_PAYLOAD_BYTES, TransportError
-from tests.node.transport_members import (
-    NOWHERE,
-    Member,
-    Members,
-    open_descriptors,
-    soon,
-    turn,
-    until,
-)
+from tests.node.transport_members import NOWHERE, Member, Members, open_descriptors, soon, turn
+from tests.support.waiting import spin_until
 
 
 @pytest.mark.asyncio
@@ -58,8 +51,8 @@ async def test_order_holds_within_a_lane(members):
     expected = [number.to_bytes(2, "big") for number in range(1_000)]
     heard = {b"c": [], b"b": []}
     for number in expected:
-        await until(partial(first.send, second, b"c" + number, Channel.CONTROL))
-        await until(partial(first.send, second, b"b" + number, Channel.BULK))
+        await spin_until(partial(first.send, second, b"c" + number, Channel.CONTROL))
+        await spin_until(partial(first.send, second, b"b" + number, Channel.BULK))
     while sum(map(len, heard.values())) < 2 * len(expected):
         _, payload = await soon(second.inbox.get())
         heard[payload[:1]].append(payload[1:])
@@ -209,7 +202,7 @@ async def test_closing_releases_every_descriptor(members):
         first.transport.set_peers({second.id: second.address, nobody: NOWHERE})
         third = await brief.open()
         third.meet(first)
-        await until(lambda: first.transport.counters.refused_keys > 0)
+        await spin_until(lambda: first.transport.counters.refused_keys > 0)
     gc.collect()
     assert before == open_descriptors()
 

@@ -18,8 +18,8 @@ from tests.node.transport_members import (
     RawClient,
     only_message_is_from,
     soon,
-    until,
 )
+from tests.support.waiting import spin_until
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ async def test_client_without_the_server_key_is_refused(members, stranger, speak
     stranger.socket.send(CLUSTER + b"hello")
     await stranger.event(zmq.EVENT_DISCONNECTED)
     await only_message_is_from(first, second)
-    await until(lambda: first.transport.counters.refused_handshakes > 0)
+    await spin_until(lambda: first.transport.counters.refused_handshakes > 0)
 
 
 @pytest.mark.asyncio
@@ -88,7 +88,7 @@ async def test_a_message_of_another_cluster_is_dropped(members):
     foreign.meet(first)
     assert first.id == await soon(foreign.ups.get())
     assert foreign.send(first, b"from elsewhere")
-    await until(lambda: first.transport.counters.wrong_cluster == 1)
+    await spin_until(lambda: first.transport.counters.wrong_cluster == 1)
     await only_message_is_from(first, second)
 
 
@@ -144,7 +144,7 @@ async def test_idle_connections_do_not_lock_out_a_member(members):
         for connection in silent:
             connection.settimeout(DEADLINE_S)
             await asyncio.to_thread(_read_to_end, connection)
-    await until(lambda: first.transport.counters.refused_handshakes == len(silent))
+    await spin_until(lambda: first.transport.counters.refused_handshakes == len(silent))
 
 
 def _read_to_end(connection):
@@ -161,7 +161,7 @@ async def test_messages_of_a_removed_peer_are_dropped(members):
     first.meet(third)
     assert first.id == await soon(third.ups.get())
     assert second.send(first, b"am I still there?")
-    await until(lambda: first.transport.counters.refused_senders == 1)
+    await spin_until(lambda: first.transport.counters.refused_senders == 1)
     await only_message_is_from(first, third)
     assert not first.send(second, b"nor spoken to")
     assert 1 == first.transport.counters.dropped_unknown

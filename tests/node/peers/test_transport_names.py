@@ -19,9 +19,9 @@ from tests.node.transport_members import (
     open_descriptors,
     soon,
     unknown_member,
-    until,
 )
 from tests.stream_server import stream_server
+from tests.support.waiting import spin_until
 
 
 @pytest.fixture
@@ -39,12 +39,12 @@ async def test_a_name_that_appears_late_is_found(members, names):
     second.meet(first)
     with capture_logs() as logs:
         first.transport.set_peers({second.id: "late.test:7001"})
-        await until(lambda: first.transport.counters.unusable == 3)
+        await spin_until(lambda: first.transport.counters.unusable == 3)
         assert {
             second.id: "cannot connect to peer late.test:7001: no such name"
         } == first.transport.unusable
         names.answers["late.test"] = (NOWHERE,)
-        await until(lambda: not first.transport.unusable)
+        await spin_until(lambda: not first.transport.unusable)
         names.answers["late.test"] = (second.address,)
         assert second.id == await soon(first.ups.get())
     assert {} == first.transport.unusable
@@ -65,7 +65,7 @@ async def test_lack_of_threads_postpones_a_lookup(members, names, monkeypatch):
 
         scarce.setattr(threading.Thread, "start", refuse)
         first.transport.set_peers({second.id: "peer.test:7001"})
-        await until(lambda: first.transport.counters.unusable > 0)
+        await spin_until(lambda: first.transport.counters.unusable > 0)
     assert {
         second.id: "cannot connect to peer peer.test:7001: can't start new thread"
     } == first.transport.unusable
@@ -133,7 +133,7 @@ async def test_hanging_lookups_do_not_block_other_peers(members, names):
         | {second.id: second.address, third.id: "peer.test:7001"}
     )
     assert {second.id, third.id} == {await soon(first.ups.get()), await soon(first.ups.get())}
-    await until(lambda: len(names.asked) == len(hanging) + 1)
+    await spin_until(lambda: len(names.asked) == len(hanging) + 1)
     await only_message_is_from(second, first)
 
 
@@ -150,7 +150,7 @@ async def test_hanging_lookups_are_bounded(members, names):
         first.transport.set_peers({unknown_member(): f"{name}:7001"})
     first.transport.set_peers({second.id: "peer.test:7001"})
     cause = "cannot connect to peer peer.test:7001: too many DNS lookups are in progress"
-    await until(lambda: {second.id: cause} == first.transport.unusable)
+    await spin_until(lambda: {second.id: cause} == first.transport.unusable)
     names.release()
     assert second.id == await soon(first.ups.get())
 
@@ -206,7 +206,7 @@ async def test_name_that_resolves_to_another_member_does_not_connect(members, na
     absent = unknown_member()
     names.answers["absent.test"] = (second.address,)
     first.transport.set_peers({absent: "absent.test:7001"})
-    await until(lambda: second.transport.counters.refused_handshakes > 3)
+    await spin_until(lambda: second.transport.counters.refused_handshakes > 3)
     assert frozenset() == first.transport.connected
     assert not any(first.transport.send(absent, channel, b"for you alone") for channel in Channel)
 
@@ -241,7 +241,9 @@ async def test_a_connection_outlives_its_name(members, names):
         names.answers["peer.test"] = (second.address,)
         max(network.connections, key=lambda each: each.carried_bytes).cut()
         assert second.id == await soon(first.ups.get())
-        await until(lambda: first.transport._peers[second.id].route.endpoints == (second.address,))
+        await spin_until(
+            lambda: first.transport._peers[second.id].route.endpoints == (second.address,)
+        )
         control = first.transport._peers[second.id].links[Channel.CONTROL]
         assert (True, network.address) == (control.connected, control._endpoint)
         assert first.downs.empty()
@@ -254,7 +256,7 @@ async def test_name_of_an_unreachable_endpoint_is_resolved_again(members, names,
     second.meet(first)
     names.answers["peer.test"] = endpoints
     first.transport.set_peers({second.id: "peer.test:7001"})
-    await until(lambda: names.times_asked("peer.test") > 1)
+    await spin_until(lambda: names.times_asked("peer.test") > 1)
     assert {} == first.transport.unusable
     names.answers["peer.test"] = (second.address,)
     assert second.id == await soon(first.ups.get())
@@ -274,13 +276,13 @@ async def test_a_resolver_that_is_down_breaks_nothing(members, names, hangs):
     names.answers.clear()
     address = second.address
     await second.transport.close()
-    await until(lambda: names.times_asked("peer.test") > 1)
+    await spin_until(lambda: names.times_asked("peer.test") > 1)
     back = await members.open(identity=second.identity, bind=address)
     back.meet(first)
     assert second.id == await soon(first.ups.get())
     with capture_logs() as logs:
         names.release()
-        await until(lambda: first.transport._resolver._running == 0)
+        await spin_until(lambda: first.transport._resolver._running == 0)
     assert first.transport.counters.unusable > 0
     assert {} == first.transport.unusable
     assert (address,) == first.transport._peers[second.id].route.endpoints
@@ -293,7 +295,7 @@ async def test_lookups_back_off(members, names):
     """Both channels share one lookup, and its retry interval grows."""
     first = await members.open(look_up=names)
     first.transport.set_peers({unknown_member(): "absent.test:7001"})
-    await until(lambda: len(names.asked) == 4)
+    await spin_until(lambda: len(names.asked) == 4)
     pauses = [later - sooner for (_, sooner), (_, later) in pairwise(names.asked)]
     assert [True] * 3 == [
         least <= pause for least, pause in zip((0.1, 0.2, 0.4), pauses, strict=True)
@@ -311,11 +313,11 @@ async def test_a_new_address_does_not_wait_for_the_old_name(members, names):
     names.answers["old.test"] = (NOWHERE,)
     names.hold("old.test")
     first.transport.set_peers({second.id: "old.test:7001"})
-    await until(lambda: names.times_asked("old.test") == 1)
+    await spin_until(lambda: names.times_asked("old.test") == 1)
     first.transport.set_peers({second.id: second.address})
     assert second.id == await soon(first.ups.get())
     names.release()
-    await until(lambda: first.transport._resolver._running == 0)
+    await spin_until(lambda: first.transport._resolver._running == 0)
     assert frozenset([second.id]) == first.transport.connected
     assert (second.address,) == first.transport._peers[second.id].route.endpoints
     await only_message_is_from(second, first)
@@ -329,7 +331,7 @@ async def test_setting_the_same_peers_does_not_restart_a_lookup(members, names):
     names.hold("peer.test")
     for _ in range(2):
         first.transport.set_peers({second.id: "peer.test:7001"})
-        await until(lambda: names.times_asked("peer.test") == 1)
+        await spin_until(lambda: names.times_asked("peer.test") == 1)
     names.release()
     assert second.id == await soon(first.ups.get())
     assert 1 == names.times_asked("peer.test")
@@ -342,10 +344,10 @@ async def test_lookup_result_for_a_removed_peer_is_ignored(members, names):
     names.hold("peer.test", "absent.test")
     before = open_descriptors()
     first.transport.set_peers({second.id: "peer.test:7001", unknown_member(): "absent.test:7001"})
-    await until(lambda: len(names.asked) == 2)
+    await spin_until(lambda: len(names.asked) == 2)
     first.transport.set_peers({})
     names.release()
-    await until(lambda: first.transport._resolver._running == 0)
+    await spin_until(lambda: first.transport._resolver._running == 0)
     assert before == open_descriptors()
     assert 0 == first.transport.counters.unusable
 
@@ -362,9 +364,9 @@ async def test_closing_leaves_no_lookup(members, names, waits):
     if waits == "to ask again":
         names.answers.clear()
     first.transport.set_peers({unknown_member(): "peer.test:7001"})
-    await until(lambda: len(names.asked) == (2 if waits == "to connect again" else 1))
+    await spin_until(lambda: len(names.asked) == (2 if waits == "to connect again" else 1))
     if waits == "to ask again":
-        await until(lambda: first.transport.counters.unusable == 1)
+        await spin_until(lambda: first.transport.counters.unusable == 1)
     asked, unusable = len(names.asked), first.transport.counters.unusable
     (peer,) = first.transport._peers.values()
     await soon(first.transport.close())
@@ -372,7 +374,7 @@ async def test_closing_leaves_no_lookup(members, names, waits):
     assert before == open_descriptors()
     assert {asyncio.current_task()} == asyncio.all_tasks()
     names.release()
-    await until(lambda: first.transport._resolver._running == 0)
+    await spin_until(lambda: first.transport._resolver._running == 0)
     assert before == open_descriptors()
     assert asked == len(names.asked)
     assert unusable == first.transport.counters.unusable
@@ -385,7 +387,7 @@ def test_lookup_that_outlasts_the_event_loop_ends_silently(names):
         async with Members() as members:
             first = await members.open(look_up=names)
             first.transport.set_peers({unknown_member(): "absent.test:7001"})
-            await until(lambda: len(names.asked) == 1)
+            await spin_until(lambda: len(names.asked) == 1)
 
     asyncio.run(ask())
     (thread,) = names.threads

@@ -22,9 +22,9 @@ from tests.node.transport_members import (
     Relay,
     only_message_is_from,
     soon,
-    until,
 )
 from tests.stream_server import stream_server
+from tests.support.waiting import spin_until
 
 PROJECT = Path(__file__).parents[3]
 CHILD = """
@@ -119,7 +119,7 @@ async def test_a_member_admitted_late_gets_in(members):
     """The refused member must retry explicitly, because libzmq does not."""
     first, second = await members.open(), await members.open()
     second.meet(first)
-    await until(lambda: first.transport.counters.refused_keys > 1)
+    await spin_until(lambda: first.transport.counters.refused_keys > 1)
     first.meet(second)
     assert first.id == await soon(second.ups.get())
     assert second.downs.empty()
@@ -273,7 +273,7 @@ async def test_nothing_stale_reaches_a_peer_that_returns(members):
     address = second.address
     await second.transport.close()
     assert second.id == await soon(first.downs.get())
-    await until(lambda: first.transport.counters.disconnects == 2)
+    await spin_until(lambda: first.transport.counters.disconnects == 2)
     for channel in Channel:
         assert not any(first.send(second, b"stale", channel) for _ in range(1_000))
     assert 2_000 == first.transport.counters.dropped_disconnected
@@ -309,7 +309,7 @@ async def test_reconnect_is_retried_when_descriptors_run_out(members, monkeypatc
 
     monkeypatch.setattr(SocketHub, "socket", scarce)  # patch first: links reopen during the close
     await second.transport.close()
-    await until(lambda: refusals == 0)
+    await spin_until(lambda: refusals == 0)
     back = await members.open(identity=second.identity, bind=address)
     back.meet(first)
     assert second.id == await soon(first.ups.get())

@@ -8,14 +8,8 @@ import zmq
 from structlog.testing import capture_logs
 
 from bitnexus.node.system.aio.zmq_loop import SocketHub
-from tests.node.transport_members import (
-    NOWHERE,
-    Member,
-    only_message_is_from,
-    soon,
-    unknown_member,
-    until,
-)
+from tests.node.transport_members import NOWHERE, Member, only_message_is_from, soon, unknown_member
+from tests.support.waiting import spin_until
 
 ODD_ADDRESSES = [
     "",
@@ -58,7 +52,7 @@ async def test_unusable_address_does_not_stop_a_running_member(members, address)
     first.transport.set_peers({odd: address, second.id: second.address})
     assert second.id == await soon(first.ups.get())
     await only_message_is_from(second, first)
-    await until(lambda: odd in first.transport.unusable)
+    await spin_until(lambda: odd in first.transport.unusable)
     assert [odd] == list(first.transport.unusable)
     assert first.transport.unusable[odd].startswith(f"cannot connect to peer {address}: ")
     assert first.transport.counters.unusable > 0
@@ -76,7 +70,7 @@ async def test_unusable_address_does_not_prevent_a_start(members, address):
     members.callback(first.nothing_failed)
     second.meet(first)
     assert second.id == await soon(first.ups.get())
-    await until(lambda: [odd] == list(first.transport.unusable))
+    await spin_until(lambda: [odd] == list(first.transport.unusable))
 
 
 @pytest.mark.asyncio
@@ -105,7 +99,7 @@ async def test_peer_that_is_merely_down_raises_no_alarm(members, monkeypatch):
     scarce_sockets(monkeypatch, zmq.PUSH, zmq.PUSH)
     first.transport.set_peers({down: NOWHERE})
     assert [down] == list(first.transport.unusable)
-    await until(lambda: not first.transport.unusable)
+    await spin_until(lambda: not first.transport.unusable)
     assert not first.transport.connected
 
 
@@ -130,7 +124,7 @@ async def test_a_peer_that_turns_unusable_again_is_logged_again(members, monkeyp
             left = scarce_sockets(monkeypatch, zmq.PUSH, zmq.PUSH)
             address = second.address
             await second.transport.close()
-            await until(partial(list.__eq__, left, []))
+            await spin_until(partial(list.__eq__, left, []))
             second = await members.open(identity=second.identity, bind=address)
             second.meet(first)
             assert second.id == await soon(first.ups.get())

@@ -8,12 +8,12 @@ import pytest
 from bitnexus import ProofError, verify_decision, verify_payment, verify_proof
 from bitnexus.node.proofs.decisions import OUTCOMES, without_balance
 from tests.browser.proof_cases import VECTORS
-from tests.cluster.old_release import RELEASE_0_8, unpack_old_release
 from tests.node.proofs.authors_bank import AUTHORS, tampered_proofs, vectors
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.short_cases import short
 from tests.programs import require_program
+from tests.support.releases import unpack_old_release
 
 TAMPERED = tampered_proofs()
 OLD_PYTHON = """
@@ -88,7 +88,7 @@ def test_proof_with_an_author_proves_a_payment_and_a_record():
 
 @pytest.mark.parametrize("language", ["python", "javascript"])
 def test_verifiers_of_0_8_accept_default_proofs_and_reject_an_author(language, tmp_path):
-    command = [*unpack_old_release(tmp_path, RELEASE_0_8), "-c", OLD_PYTHON]
+    command = [*unpack_old_release(tmp_path, "0.8.0"), "-c", OLD_PYTHON]
     if language == "javascript":
         (tmp_path / "package.json").write_text('{"type": "module"}')
         command = [require_program("node"), "--input-type=module", "--eval", OLD_JAVASCRIPT]

@@ -11,10 +11,10 @@ from bitnexus.cluster.cli.audits.proof_report import report_decision
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.proof_cases import VECTORS
 from tests.browser.test_proof_agreement import in_node
-from tests.cluster.old_release import RELEASE_0_3, unpack_old_release
 from tests.node.proofs.bank import lines, time_of
 from tests.node.proofs.payments_bank import by_date, payments_bank, vectors
 from tests.node.proofs.tampering import PAYMENTS, edited, stripped
+from tests.support.releases import unpack_old_release
 
 CLUSTER_ID = PAYMENTS.cluster_id
 BOUND = "requested up to {} (a bound, not the amount that moved)"
@@ -181,7 +181,7 @@ def test_anchor_spans_the_switch_blocks(switches, tmp_path):
 
 def test_verifiers_of_0_3_accept_or_reject_and_never_misread(tmp_path):
     (old := tmp_path / "old").mkdir()
-    command = [*unpack_old_release(old, RELEASE_0_3), "-c", OLD_VERIFIER, str(old)]
+    command = [*unpack_old_release(old, "0.3.0"), "-c", OLD_VERIFIER, str(old)]
     cases = {
         (name, number): proof
         for name in PAYMENTS.ids

@@ -14,7 +14,7 @@ from bitnexus.node.protocol.outcomes import UnknownChangeError
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, free_ports, start_all
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 KEY = bytes(SigningKey(b"4" * 32).verify_key)
 NODE4 = Member("node4", KEY, "127.0.0.1:1", "127.0.0.1:1")
@@ -95,7 +95,7 @@ async def test_leader_initializes_the_format_and_the_key(tmp_path, initial, newe
     ]
     async with AsyncExitStack() as stack:
         node, _ = await start_all(stack, configs)
-        await until(lambda: node.status().recovery_key is not None)
+        await spin_until(lambda: node.status().recovery_key is not None)
         await node.read_barrier(timeout_s=5)
         assert (KEY, expected) == (node.status().recovery_key, node.status().chain_format)
 

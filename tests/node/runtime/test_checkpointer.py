@@ -30,6 +30,7 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from bitnexus.storage.postgres.compare import Comparison, compare
 from bitnexus.storage.postgres.schema import LOCK_KEY
 from tests.postgres_fixture import Chain
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres
 
@@ -70,13 +71,6 @@ async def cancel(task):
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
-
-
-async def until(condition):
-    """Run the event loop until a condition holds."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - counters have no event to await
-            await asyncio.sleep(0.001)
 
 
 async def copy_all(checkpointer):

@@ -10,9 +10,9 @@ from tests.node.runtime.test_checkpointer import (
     copy_all,
     make_checkpointer,
     running,
-    until,
 )
 from tests.postgres_fixture import Chain
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres
 

@@ -13,7 +13,7 @@ from bitnexus.node.runtime.monitors import members_watch
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.runtime.test_full_disks import AHEAD_BYTES, RESERVE_BYTES, limited, submit
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -26,7 +26,7 @@ def frequent_reports(monkeypatch):
 async def test_timeouts_and_readiness_name_a_lost_majority(tmp_path):
     why = "no majority: 1 of 3 voters available (node2 is unreachable, node3 is unreachable)"
     async with Node(cluster_folders(tmp_path, 3)[0]) as node:
-        await until(lambda: why == node.unready_reason)
+        await spin_until(lambda: why == node.unready_reason)
         with pytest.raises(RefusedError) as submit_error:
             await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=0.01)
         with pytest.raises(NoLeaderError) as read_error:
@@ -43,8 +43,8 @@ async def test_full_disk_of_a_follower_is_not_reported_as_a_missing_leader(tmp_p
         while not full.metrics["saves_refused_total"]:
             await submit(first, 64)
 
-        await until(lambda: (full.unready_reason or "").startswith("NOSPACE"))
-        await until(lambda: first.status().verdict.text == "node3 has a full disk")
+        await spin_until(lambda: (full.unready_reason or "").startswith("NOSPACE"))
+        await spin_until(lambda: first.status().verdict.text == "node3 has a full disk")
         with pytest.raises(BehindError, match=r"the read needs block \d+, .*NOSPACE"):
             await full.read_barrier(timeout_s=2)
 
@@ -67,7 +67,7 @@ async def test_metrics_have_latencies_round_trips_and_the_version(tmp_path):
         node, _ = await start_all(stack, cluster_folders(tmp_path, 2))
         await submit(node, 3)
         await node.read_barrier(timeout_s=60)
-        await until(lambda: node.round_trips)
+        await spin_until(lambda: node.round_trips)
         samples = samples_of(node)
 
     assert 1 == samples["build_info", VERSION]

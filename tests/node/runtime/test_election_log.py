@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 
 def events(logs, name):
@@ -18,7 +18,7 @@ def events(logs, name):
 async def test_single_node_logs_its_election(tmp_path):
     with capture_logs() as logs:
         async with Node(cluster_folders(tmp_path, 1)[0]) as node:
-            await until(lambda: node.ready)
+            await spin_until(lambda: node.ready)
     assert [1] == [line["term"] for line in events(logs, "election_started")]
     assert [(1, "node1")] == [
         (one["term"], one["leader"]) for one in events(logs, "leader_elected")
@@ -33,14 +33,14 @@ async def test_change_of_leader_and_loss_of_quorum_are_logged(tmp_path):
         def leaders():
             return [node for node in nodes if node.failed is None and node.metrics["is_leader"]]
 
-        await until(lambda: leaders() and all(node.ready for node in nodes))
+        await spin_until(lambda: leaders() and all(node.ready for node in nodes))
         with capture_logs() as logs:
             first = leaders()[0]
             first.fail(RuntimeError("crash"))
-            await until(lambda: leaders() and len(events(logs, "leader_elected")) >= 2)
+            await spin_until(lambda: leaders() and len(events(logs, "leader_elected")) >= 2)
             second = leaders()[0]
             next(node for node in nodes if node not in {first, second}).fail(RuntimeError("crash"))
-            await until(lambda: events(logs, "leader_stepped_down"))
+            await spin_until(lambda: events(logs, "leader_stepped_down"))
 
     assert first.config.name == events(logs, "leader_lost")[0]["leader"]
     assert second.config.name == events(logs, "leader_elected")[-1]["leader"]

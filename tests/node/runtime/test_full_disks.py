@@ -26,7 +26,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import NoSpaceError
 from bitnexus.storage.index.store import INDEXED_BYTES, remove_index
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -98,8 +98,8 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
         nodes = await start_all(stack, [limited(one, max_map_bytes=small) for one in folders])
         receipts = await fill(nodes[0])
         assert receipts
-        await until(lambda: all(map(is_out_of_space, nodes)))
-        await until(lambda: leading(nodes) is not None)
+        await spin_until(lambda: all(map(is_out_of_space, nodes)))
+        await spin_until(lambda: leading(nodes) is not None)
         first = leading(nodes)
         assert first is not None
         (refusal,) = await submit(first, 1)
@@ -111,7 +111,7 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
             await assert_recorded(node, receipts)
         await first.stop()
         others = [node for node in nodes if node is not first]
-        await until(lambda: leading(others) is not None)
+        await spin_until(lambda: leading(others) is not None)
         for node in others:
             await assert_recorded(node, receipts)
             assert node.failed is None
@@ -127,7 +127,7 @@ async def test_full_node_reloads_a_larger_limit(tmp_path):
     """The limit is written to `node.toml` while the node runs."""
     config = limited(cluster_folders(tmp_path, 1)[0], max_map_bytes=2 * RESERVE_BYTES)
     async with Node(config) as node:
-        await until(lambda: is_out_of_space(node))
+        await spin_until(lambda: is_out_of_space(node))
         (refusal,) = await submit(node, 1)
         assert RefusalReason.NO_SPACE is refusal.reason
         settings = {
@@ -137,7 +137,7 @@ async def test_full_node_reloads_a_larger_limit(tmp_path):
             "max_map_bytes": 2 * RESUME_BYTES,
         }
         (config.data_dir / NODE_FILE).write_text(dump_toml(settings))
-        await until(lambda: node.alarms == ())
+        await spin_until(lambda: node.alarms == ())
         receipts = [one for one in await submit(node, 3) if isinstance(one, NodeReceipt)]
         assert 3 == len(receipts)
         await assert_recorded(node, receipts)
@@ -198,12 +198,12 @@ async def fill_and_recover(nodes, victim):
     ballast.fill(but_bytes=RESERVE_BYTES // 2)
     receipts = [one for one in await submit(others[0], 16) if isinstance(one, NodeReceipt)]
     assert 16 == len(receipts)
-    await until(lambda: is_out_of_space(victim) and leading(others) is not None)
+    await spin_until(lambda: is_out_of_space(victim) and leading(others) is not None)
     (refusal,) = await submit(victim, 1)
     assert RefusalReason.NO_SPACE is refusal.reason
-    await until(lambda: victim.status().leader is not None)
+    await spin_until(lambda: victim.status().leader is not None)
     ballast.remove()
-    await until(lambda: not is_out_of_space(victim))
+    await spin_until(lambda: not is_out_of_space(victim))
     receipts += [one for one in await submit(victim, 1) if isinstance(one, NodeReceipt)]
     assert 17 == len(receipts)
     assert [None] * 3 == [node.failed for node in nodes]
@@ -215,7 +215,7 @@ async def test_one_full_disk_does_not_block_the_cluster(tmp_path, disks):
     configs = [onto(*pair) for pair in zip(disks, cluster_folders(tmp_path, 3), strict=True)]
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, configs)
-        await until(lambda: leading(nodes) is not None)
+        await spin_until(lambda: leading(nodes) is not None)
         follower = next(node for node in nodes if node is not leading(nodes))
         receipts = await fill_and_recover(nodes, follower)
         leader = leading(nodes)
@@ -233,18 +233,18 @@ async def test_reads_work_while_the_index_disk_is_full_and_the_index_catches_up(
         receipts = [one for one in await submit(node, 4) if isinstance(one, NodeReceipt)]
         ballast = Ballast(disks[0])
         ballast.fill(but_bytes=400 << 10)
-        await until(lambda: is_out_of_space(node))
+        await spin_until(lambda: is_out_of_space(node))
     (disks[0] / "index" / "data.mdb").unlink()
     (disks[0] / "index" / "lock.mdb").unlink()
     (disks[0] / "index").rmdir()
     async with Node(config) as node:
-        await until(lambda: any("NOSPACE for the index" in one for one in node.alarms))
-        await until(lambda: bool(node.metrics["is_leader"]))
+        await spin_until(lambda: any("NOSPACE for the index" in one for one in node.alarms))
+        await spin_until(lambda: bool(node.metrics["is_leader"]))
         assert node.metrics["indexed_index"] < receipts[-1].index
         await assert_recorded(node, receipts)
         ballast.remove()
-        await until(lambda: node.metrics["indexed_index"] >= receipts[-1].index)
-        await until(lambda: node.alarms == ())
+        await spin_until(lambda: node.metrics["indexed_index"] >= receipts[-1].index)
+        await spin_until(lambda: node.alarms == ())
         await assert_recorded(node, receipts)
 
 
@@ -279,7 +279,7 @@ async def test_index_that_is_stuck_despite_free_space_does_not_prevent_a_start(
     monkeypatch.setattr(Indexer, "catch_up", wait_for_nothing)
     monkeypatch.setattr("bitnexus.node.recovery.startup_repair.at_start.HELD_TRANSACTIONS", 0)
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
-        await until(lambda: node.applied_index >= 0)
+        await spin_until(lambda: node.applied_index >= 0)
 
 
 async def test_node_reports_lack_of_space_for_an_empty_index(tmp_path, disks):

@@ -7,7 +7,7 @@ import pytest
 from bitnexus.node import VERSION
 from bitnexus.node.protocol.outcomes import VerdictState
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 
 def verdict_of(node):
@@ -21,16 +21,16 @@ async def test_each_node_reports_the_health_of_the_cluster(tmp_path):
     """The cluster is healthy, then loses one node, then loses its majority."""
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await until(lambda: {"All 3 nodes in sync"} == {verdict_of(node) for node in nodes})
+        await spin_until(lambda: {"All 3 nodes in sync"} == {verdict_of(node) for node in nodes})
         for member in nodes[0].status().members:
             assert member.health.version == VERSION
             assert 0 < (member.health.disk_free_bytes or 0) <= (member.health.disk_total_bytes or 0)
 
         await nodes[2].stop()
-        await until(lambda: all("node3 silent for " in verdict_of(node) for node in nodes[:2]))
+        await spin_until(lambda: all("node3 silent for " in verdict_of(node) for node in nodes[:2]))
         assert [1, 1] == [node.metrics["members_silent"] for node in nodes[:2]]
 
         await nodes[1].stop()
-        await until(lambda: verdict_of(nodes[0]) == "No majority is reachable from this node")
+        await spin_until(lambda: verdict_of(nodes[0]) == "No majority is reachable from this node")
         verdict = nodes[0].status().verdict
         assert VerdictState.DOWN is verdict.state

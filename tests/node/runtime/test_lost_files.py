@@ -18,7 +18,7 @@ from bitnexus.node.runtime.monitors import halt_guard
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import IndexMismatchError
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.test_access_alarm import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

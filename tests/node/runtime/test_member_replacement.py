@@ -14,9 +14,9 @@ from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.runtime.monitors import history_watch
 from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run
-from tests.node.polling import until
 from tests.node.real_nodes import cluster_folders, free_ports
 from tests.storage.builders import make_key
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -6,9 +6,9 @@ import pytest
 
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.runtime.node import Node
-from tests.node.polling import until
 from tests.node.real_nodes import cluster_folders
 from tests.storage.builders import make_key
+from tests.support.waiting import until
 
 GONE = "retired.invalid"
 

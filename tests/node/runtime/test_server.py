@@ -31,7 +31,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError
 from bitnexus.storage.errors import BlockNotFoundError, StorageFailedError
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 ROOT = Path(__file__).parents[3]
 
@@ -132,7 +132,7 @@ async def test_a_peer_that_cannot_be_connected_to_is_an_alarm(tmp_path, monkeypa
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, configs)
         receipt = await nodes[0].record_transaction(user_id="ada", kind="note", payload=1)
-        await until(lambda: all(node.alarms for node in nodes))
+        await spin_until(lambda: all(node.alarms for node in nodes))
         address = next(
             one.member.peer for one in nodes[0].status().members if one.member.name == gone.name
         )
@@ -150,7 +150,7 @@ async def test_halted_node_logs_the_reason_once_and_is_not_ready(tmp_path):
         with capture_logs() as logs:
             node._parts.raft.alarm = "CORRUPT: planted"
             assert ("CORRUPT: planted", False) == (node.obstacle, node.ready)
-            await until(lambda: bool(logs))
+            await spin_until(lambda: bool(logs))
             for _ in range(3):
                 node._parts.loop._driver._pump_once()
     said = {"event": "takes_no_part", "log_level": "error", "reason": "CORRUPT: planted"}

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from bitnexus.node.api.http import admission, connection
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.api_fixture import stage
-from tests.node.http_line import HOST, LIVE, Line, submit, until
+from tests.node.http_line import HOST, LIVE, Line, iterate_until, submit
 
 __all__ = ["stage"]
 
@@ -79,7 +79,7 @@ async def test_streams_and_requests_in_progress_are_never_replaced(stage, fill):
     half_closed.writer.write_eof()
     in_head.writer.write(submit()[:9])
     in_body.writer.write(submit()[:-9])
-    await until(lambda: half_closed.end._has_eof and in_body.end._head)
+    await iterate_until(lambda: half_closed.end._has_eof and in_body.end._head)
     with capture_logs() as logs:
         assert not any([await is_served(stage.server) for _ in range(12)])
     assert not any(closed(lines))

@@ -13,7 +13,7 @@ from bitnexus.node.api.submit import single_replies
 from bitnexus.node.protocol.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
 from tests.node.api.http.test_http_connections import FreedProbe
 from tests.node.api_fixture import TRANSACTIONS, stage
-from tests.node.http_line import HOST, ID, STATUS, Line, reset, submit, until
+from tests.node.http_line import HOST, ID, STATUS, Line, iterate_until, reset, submit
 
 __all__ = ["stage"]
 
@@ -111,7 +111,7 @@ async def test_submit_of_a_client_that_left_early_is_not_recorded(stage):
     lines[0].end.transport.abort()  # reported in the next iteration, before the batch starts
     for number, line in enumerate(lines):
         line.end.data_received(submit(body("alice", number)))
-    await until(lambda: stage.node.calls)
+    await iterate_until(lambda: stage.node.calls)
     reset(lines[2].writer)
     await lines[2].end.gone
     (call,) = stage.node.calls

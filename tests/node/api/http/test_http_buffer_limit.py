@@ -9,7 +9,7 @@ from bitnexus.node.api.http.connection import ARRIVAL_TIMEOUT_S, SMALL_BODY_BYTE
 from bitnexus.node.api.http.service import BUDGET_SHARE_BYTES
 from bitnexus.node.system.limits.buffer_limits import RATE_GRACE_S
 from tests.node.api_fixture import TRANSACTIONS, stage
-from tests.node.http_line import GOOD, LIVE, STATUS, let_pass, reset, until
+from tests.node.http_line import GOOD, LIVE, STATUS, iterate_until, let_pass, reset
 
 __all__ = ["stage"]
 
@@ -29,7 +29,7 @@ SMALL_CHUNK = b"%x\r\n%b\r\n" % (SMALL_BODY_BYTES, SMALL_BODY)
 
 async def connection_of(stage):
     """Return the server's end of its only connection."""
-    await until(lambda: len(stage.server.connections) == 1)
+    await iterate_until(lambda: len(stage.server.connections) == 1)
     (connection,) = stage.server.connections
     return connection
 
@@ -78,12 +78,12 @@ async def test_source_that_exceeds_its_share_gets_retry_after(stage):
         room = (await connection_of(stage))._service.budget
         for _ in range(BUDGET_SHARE_BYTES // LARGE - 1):
             await senders.begin(HEAD)
-        await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
+        await iterate_until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
         await _expect_full_buffer(stage, senders)
         senders.writers[0].transport.abort()
-        await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES - LARGE)
+        await iterate_until(lambda: room.used_bytes == BUDGET_SHARE_BYTES - LARGE)
         await senders.begin(HEAD)
-        await until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
+        await iterate_until(lambda: room.used_bytes == BUDGET_SHARE_BYTES)
 
 
 async def _expect_full_buffer(stage, senders):
@@ -101,10 +101,10 @@ async def test_chunked_body_reserves_buffer_space_as_it_arrives(stage):
     async with Senders(stage) as senders:
         reader = await senders.begin(chunked + b"%x\r\n" % size + b" " * size)
         room = (await connection_of(stage))._service.budget
-        await until(lambda: room.used_bytes >= size)
+        await iterate_until(lambda: room.used_bytes >= size)
         senders.writers[0].write(b"\r\n0\r\n\r\n")
         await reader.readuntil(b"\r\n")
-        await until(lambda: room.used_bytes == 0)
+        await iterate_until(lambda: room.used_bytes == 0)
 
 
 async def test_slow_sender_of_a_large_body_loses_its_buffer_space(stage):
@@ -112,7 +112,7 @@ async def test_slow_sender_of_a_large_body_loses_its_buffer_space(stage):
     async with Senders(stage) as senders:
         reader = await senders.begin(HEAD)
         connection = await connection_of(stage)
-        await until(lambda: connection._service.budget.used_bytes == LARGE)
+        await iterate_until(lambda: connection._service.budget.used_bytes == LARGE)
         let_pass(stage.server, RATE_GRACE_S - 1)
         assert connection._service.budget.used_bytes == LARGE
         let_pass(stage.server, RATE_GRACE_S + 1)
@@ -128,10 +128,10 @@ async def test_timeout_of_a_large_body_starts_after_the_previous_response(stage,
     async with Senders(stage) as senders:
         reader = await senders.begin(READ_HEAD + b"\r\n" + head)
         connection = await connection_of(stage)
-        await until(lambda: bool(applied._waiters))
+        await iterate_until(lambda: bool(applied._waiters))
         let_pass(stage.server, 2 * ARRIVAL_TIMEOUT_S)
         applied.set()
-        await until(lambda: connection._head is not None)
+        await iterate_until(lambda: connection._head is not None)
         let_pass(stage.server, RATE_GRACE_S - 1)
         senders.writers[0].write(GOOD.ljust(size))
         assert [b"200", b"201"] == STATUS.findall(await reader.read())
@@ -145,7 +145,7 @@ async def test_closed_connection_holds_no_buffer_space(stage):
     async with Senders(stage) as senders:
         await senders.begin(first + HEAD + b" ")
         connection = await connection_of(stage)
-        await until(lambda: bool(connection._buffer))
+        await iterate_until(lambda: bool(connection._buffer))
         assert size == connection._service.budget.used_bytes
         reset(senders.writers[0])
         await connection.gone
@@ -162,12 +162,12 @@ async def test_pipelined_body_reserves_no_buffer_space_while_it_waits(stage, mon
         reader = await senders.begin(LIVE + READ_HEAD + b"\r\n" + head)
         await reader.readuntil(b'"live"}')
         connection = await connection_of(stage)
-        await until(lambda: bool(applied._waiters))
+        await iterate_until(lambda: bool(applied._waiters))
         assert 0 == connection._service.budget.used_bytes
         senders.writers[0].write(b" ")
         applied.set()
         if head is HEAD:
-            await until(lambda: connection._service.budget.used_bytes == LARGE)
+            await iterate_until(lambda: connection._service.budget.used_bytes == LARGE)
         else:
             assert [b"200", b"413"] == STATUS.findall(await reader.read())
 
@@ -179,7 +179,7 @@ async def test_pipelined_body_is_refused_if_the_buffer_is_full(stage):
     async with Senders(stage) as senders:
         reader = await senders.begin(first + HEAD + b" ")
         connection = await connection_of(stage)
-        await until(lambda: bool(connection._buffer))
+        await iterate_until(lambda: bool(connection._buffer))
         assert connection._service.budget.take("another", connection.source, BUDGET_SHARE_BYTES)
         stage.node.gate.set()
         assert [b"201", b"429"] == STATUS.findall(await reader.read())

@@ -12,7 +12,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.system.limits.fair_scheduling import TURN_S
 from tests.node.api_fixture import TRANSACTIONS, stage
-from tests.node.http_line import submit, until
+from tests.node.http_line import iterate_until, submit
 
 __all__ = ["stage"]
 
@@ -120,7 +120,7 @@ async def test_pages_for_many_clients_are_built_in_short_iterations(stage, meter
 @pytest.mark.parametrize("is_read", [True, False])
 async def test_others_do_not_wait_for_the_pages_of_one_source(stage, meter, is_read):
     async with clients(stage, meter, PAGE) as readers:
-        await until(lambda: meter.api.pages.waiting > CLIENTS // 2)
+        await iterate_until(lambda: meter.api.pages.waiting > CLIENTS // 2)
         if not is_read:
             for reader in readers:
                 reader._transport.pause_reading()
@@ -133,7 +133,7 @@ async def test_others_do_not_wait_for_the_pages_of_one_source(stage, meter, is_r
 async def test_others_do_not_wait_for_refused_requests_of_one_source(stage, meter):
     async with clients(stage, meter, "/api/v1/nothing", requests=50):
         counts = meter.api.counts
-        await until(lambda: counts.get(404, 0) > CLIENTS)
+        await iterate_until(lambda: counts.get(404, 0) > CLIENTS)
         assert b"HTTP/1.1 201 Created\r\n" == await ask(stage, submit())
         assert b"HTTP/1.1 200 OK\r\n" == await ask(stage, get("/api/v1/cluster"))
         assert CLIENTS * 25 > counts[404]

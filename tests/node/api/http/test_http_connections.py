@@ -34,10 +34,10 @@ from tests.node.http_line import (
     TRANSACTIONS,
     WITH_ID,
     Line,
+    iterate_until,
     let_pass,
     reset,
     submit,
-    until,
 )
 from tools.bench.guard import no_collection
 
@@ -196,7 +196,7 @@ async def test_read_ahead_is_bounded_while_a_request_is_in_flight(stage):
     line = await Line(stage).open()
     count = 1_500
     line.writer.write(submit() + LONG * count)
-    await until(lambda: line.end.is_paused)
+    await iterate_until(lambda: line.end.is_paused)
     assert len(line.end._buffer) < 1 << 20
     stage.node.gate.set()
     assert [201, *[200] * count] == await line.statuses(count + 1)
@@ -273,7 +273,7 @@ async def test_submit_of_a_disconnected_client_is_abandoned(stage, monkeypatch):
     stage.node.gate = asyncio.Event()
     line = await Line(stage).open()
     line.end.data_received(submit())
-    await until(lambda: stage.node.calls)
+    await iterate_until(lambda: stage.node.calls)
     (call,) = stage.node.calls
     told = []
 
@@ -301,13 +301,13 @@ async def test_change_continues_after_its_client_disconnects(stage, monkeypatch)
     monkeypatch.setattr(stage.node.administration, "remove", remove)
     line = await Line(stage).open()
     line.writer.write(b"DELETE /api/v1/cluster/members/node2 HTTP/1.1\r\n" + HOST + b"\r\n")
-    await until(lambda: gate._waiters)
+    await iterate_until(lambda: gate._waiters)
     reset(line.writer)
     await line.end.gone
     gate.set()
     async with asyncio.timeout(5):
         await made.wait()
-    await until(lambda: stage.faults)
+    await iterate_until(lambda: stage.faults)
     stage.faults.clear()
 
 
@@ -319,7 +319,7 @@ def test_response_to_a_just_disconnected_client_is_dropped():
             gate = stage.node.gate = asyncio.Event()
             line = await Line(stage).open()
             line.writer.write(submit() + LIVE)
-            await until(lambda: gate._waiters)
+            await iterate_until(lambda: gate._waiters)
             line.end.transport.abort()
             gate.set()
             await line.end.gone
@@ -342,7 +342,7 @@ def test_reset_after_the_final_response_is_not_an_error(run):
         async with api_stage() as stage:
             with socket.create_connection((stage.server.host, stage.server.port)) as client:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-                await until(lambda: stage.server.connections)
+                await iterate_until(lambda: stage.server.connections)
                 (end,) = stage.server.connections
                 end.transport = Resetting(end.transport)
                 end.transport.client = client
@@ -387,7 +387,7 @@ async def test_pipelined_body_does_not_time_out_while_it_waits(stage):
     let_pass(stage.server, 2 * ARRIVAL_TIMEOUT_S)
     stage.node.gate.set()
     assert [201] == await line.statuses(1)
-    await until(lambda: line.end._begun_at is not None)
+    await iterate_until(lambda: line.end._begun_at is not None)
     let_pass(stage.server, ARRIVAL_TIMEOUT_S - 1)
     line.end.data_received(submit()[-3:])
     assert [201] == await line.statuses(1)
@@ -403,7 +403,7 @@ async def test_timed_out_request_is_refused_after_the_previous_response(stage):
     let_pass(stage.server, ARRIVAL_TIMEOUT_S)
     stage.node.gate.set()
     assert [201] == await line.statuses(1)
-    await until(lambda: line.end._begun_at is not None)
+    await iterate_until(lambda: line.end._begun_at is not None)
     let_pass(stage.server, ARRIVAL_TIMEOUT_S)
     assert [b"408"] == STATUS.findall(await line.reader.read())
     await line.close()
@@ -442,7 +442,7 @@ async def leave_unread(line, rows):
     server = line.end.transport.get_extra_info("socket")
     server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32_768)
     line.writer.write(HISTORY.replace(b" HTTP", b"?limit=%d HTTP" % rows))
-    await until(lambda: line.end.unread_since is not None)
+    await iterate_until(lambda: line.end.unread_since is not None)
 
 
 @pytest.mark.asyncio
@@ -532,7 +532,7 @@ async def test_one_source_cannot_lock_out_other_sources(stage):
     assert (await resting.ask(LIVE)).startswith(b"HTTP/1.1 200 ")
     stage.node.gate = asyncio.Event()
     waiting.writer.write(submit())
-    await until(lambda: waiting.end.job)
+    await iterate_until(lambda: waiting.end.job)
     other = await Line(stage).open(source="127.0.0.2")
     async with asyncio.timeout(5):
         assert b"" == await resting.reader.read()
@@ -572,7 +572,7 @@ async def test_shutdown_completes_a_partly_received_request(stage):
     line = await Line(stage).open()
     line.end.data_received(submit()[:-5])
     stopping = asyncio.ensure_future(stage.server.stop())
-    await until(lambda: line.end._is_stopping)
+    await iterate_until(lambda: line.end._is_stopping)
     line.end.data_received(submit()[-5:])
     answer = await line.reader.read()
     assert [b"201"] == STATUS.findall(answer)
@@ -605,7 +605,7 @@ async def test_shutdown_sends_a_final_response_and_abandons_the_submit_at_its_de
     assert b"urn:bitnexus:problem:" + kind in answer
     assert b"\r\nconnection: close\r\n" in answer
     for call in stage.node.calls.values():
-        await until(call.done)
+        await iterate_until(call.done)
         assert call.cancelled()
     await line.close()
 

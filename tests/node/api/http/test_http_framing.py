@@ -16,8 +16,8 @@ from tests.node.http_line import (
     STATUS,
     TRANSACTIONS,
     Line,
+    iterate_until,
     submit,
-    until,
 )
 
 __all__ = ["stage"]
@@ -135,6 +135,6 @@ async def test_tiny_chunks_are_decoded_in_steps_with_backpressure(stage):
     assert 2 * CHUNKS_PER_STEP == line.end._chunks.size_bytes
     line.end.data_received(sent[-5:-2])
     assert line.end.is_paused
-    await until(lambda: not line.end.is_paused)
+    await iterate_until(lambda: not line.end.is_paused)
     assert (await line.ask(b"\r\n")).startswith(b"HTTP/1.1 201 ")
     await line.close()

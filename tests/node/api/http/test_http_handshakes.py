@@ -9,7 +9,7 @@ import uvloop
 
 from bitnexus.node.api.http import handshakes
 from tests.node.access_stage import CERTIFICATE, guarded
-from tests.node.http_line import reset, until
+from tests.node.http_line import iterate_until, reset
 from tests.node.leftovers import leftovers, without_collector
 
 LIVE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -113,7 +113,7 @@ def test_disconnect_during_a_handshake_leaks_nothing(run, last, tmp_path, caplog
                 client.writer.write(last)
                 client.writer.close()
             arriving, there = server._acceptor._arriving, server.connections
-            await until(lambda: not arriving and not there)
+            await iterate_until(lambda: not arriving and not there)
 
     with caplog.at_level(logging.WARNING):
         run(go())
@@ -157,7 +157,7 @@ async def test_each_handshake_runs_in_its_own_iteration(tmp_path):
             client.writer.write(said[:1])
         connect = server._acceptor and server._acceptor._connect
         stalled_clients = connect.__self__._admitted._sources
-        await until(lambda: 20 == sum(not one.is_idle for one in stalled_clients))
+        await iterate_until(lambda: 20 == sum(not one.is_idle for one in stalled_clients))
         for client in clients:
             client.writer.write(said[1:])
         for client in clients:
@@ -179,7 +179,7 @@ def test_ended_connection_is_freed_without_the_collector(tmp_path, monkeypatch, 
             last = await client.last_flight()
         if flights == 2:
             client.writer.write(last)
-            await until(lambda: server.connections)
+            await iterate_until(lambda: server.connections)
         if ending == "garbage":
             client.writer.write(b"\x16\x03\x03\x00\x05wrong")
         elif ending == "timeout":

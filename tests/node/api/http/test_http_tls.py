@@ -9,7 +9,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.api.http.connection import UNREAD_TIMEOUT_S, HttpConnection
 from tests.node.access_stage import CERTIFICATE, bearer, guarded
-from tests.node.http_line import let_pass, until
+from tests.node.http_line import iterate_until, let_pass
 
 pytestmark = pytest.mark.asyncio
 
@@ -52,7 +52,7 @@ async def ask(server, target, more=""):
 async def connection_to(server):
     """Wait for the only connection and return it."""
     connections = server.connections
-    await until(lambda: connections)
+    await iterate_until(lambda: connections)
     (connection,) = connections
     assert isinstance(connection, HttpConnection)
     return connection
@@ -61,7 +61,7 @@ async def connection_to(server):
 async def unread_connection_to(server):
     """Return the only connection once it has an unsent response."""
     connection = await connection_to(server)
-    await until(lambda: connection.unsent_bytes)
+    await iterate_until(lambda: connection.unsent_bytes)
     return connection
 
 
@@ -110,7 +110,7 @@ async def test_unsent_tls_bytes_are_counted(tmp_path):
         fill(server)
         _, writer = await ask(server, EVENTS)
         connection = await connection_to(server)
-        await until(lambda: connection.unread_since is not None)
+        await iterate_until(lambda: connection.unread_since is not None)
         let_pass(server, UNREAD_TIMEOUT_S)
         await connection.gone
         writer.transport.abort()

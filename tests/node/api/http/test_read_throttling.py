@@ -17,7 +17,7 @@ from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.api.http.test_http_handshakes import LIVE as ASKED
 from tests.node.api.http.test_http_handshakes import Client
 from tests.node.api_fixture import stage
-from tests.node.http_line import LIVE, LONG, Line, reset, submit, until
+from tests.node.http_line import LIVE, LONG, Line, iterate_until, reset, submit
 
 __all__ = ["stage"]
 
@@ -79,7 +79,7 @@ async def test_simultaneous_disconnects_are_handled_over_several_iterations(
     stage.node.gate = asyncio.Event()
     for line in lines:
         line.writer.write(submit())
-    await until(lambda: all(line.end.job is not None for line in lines))
+    await iterate_until(lambda: all(line.end.job is not None for line in lines))
     for line in lines:
         reset(line.writer)
     gone = asyncio.gather(*(line.end.gone for line in lines))
@@ -95,7 +95,7 @@ async def test_paused_connection_is_not_read_until_it_is_answered(stage, lines):
     stage.node.gate = asyncio.Event()
     line, *others = lines
     line.writer.write(submit() + LONG * 1_500)
-    await until(lambda: line.end.is_paused)
+    await iterate_until(lambda: line.end.is_paused)
     kept = len(line.end._buffer)
     for other in others:
         await other.ask(LIVE)
@@ -113,7 +113,7 @@ def test_tls_connections_are_throttled_on_uvloop(tmp_path):
             for client in clients:
                 client.writer.write(client.first_flight())
                 client.writer.write(await client.last_flight())
-            await until(lambda: count == len(server.connections))
+            await iterate_until(lambda: count == len(server.connections))
             known = server.service.reading
             assert AT_WILL == len(known._active) == len(known._watched)
             for client in clients:
@@ -133,7 +133,7 @@ def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
             client = await Client().open(server)
             client.writer.write(client.first_flight())
             client.writer.write(await client.last_flight())
-            await until(lambda: server.connections)
+            await iterate_until(lambda: server.connections)
             (connection,) = server.connections
             server.service.reading._watch(connection)
             connection.is_paused = True

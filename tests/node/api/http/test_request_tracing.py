@@ -21,9 +21,9 @@ from tests.node.http_line import (
     RECEIPT,
     WITH_ID,
     Line,
+    iterate_until,
     reset,
     submit,
-    until,
 )
 from tests.node.real_nodes import cluster_folders, start_all
 
@@ -168,7 +168,7 @@ async def test_a_slow_write_is_logged_with_its_phases(
     line = await Line(stage).open()
     line.end.data_received(with_fields(submit(body)))
     clock.now_s += 0.25
-    await until(lambda: line.end.trace.transaction)
+    await iterate_until(lambda: line.end.trace.transaction)
     clock.now_s += 1.25
     stage.node.gate.set()
     await line.answer()
@@ -207,7 +207,7 @@ async def test_a_slow_upload_and_a_client_that_gives_up_are_logged(stage, clock,
     line.end.data_received(submit()[:-1])
     clock.now_s += 1
     line.end.data_received(submit()[-1:])
-    await until(lambda: line.end.trace.transaction)
+    await iterate_until(lambda: line.end.trace.transaction)
     clock.now_s += 2
     reset(line.writer)
     await line.end.gone

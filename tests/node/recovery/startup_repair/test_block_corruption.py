@@ -21,6 +21,7 @@ from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.store import IndexStore
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.storage.chain_folder import edit, flip, key_of, open_store
+from tests.support.waiting import until
 
 PAYLOAD = "m" * 300
 DEADLINE_S = 60.0
@@ -35,13 +36,6 @@ def quick(config):
 def quiet(config):
     """Return the configuration without a scrubber."""
     return msgspec.structs.replace(config, scrub_mb_per_s=0)
-
-
-async def until(condition):
-    """Poll a condition, sleeping in between so that the nodes can run."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110 - there is no event to await
-            await asyncio.sleep(0.02)
 
 
 async def record(node, count):

@@ -18,12 +18,12 @@ from tests.node.recovery.startup_repair.test_block_corruption import (
     DEADLINE_S,
     quick,
     rows_of,
-    until,
     written,
 )
 from tests.storage.builders import Author
 from tests.storage.chain_folder import MIB, open_store
 from tests.storage.forger import FORGED_AMOUNT, forge_last_write, forge_signature, put_forged
+from tests.support.waiting import until
 
 FORGED = 20
 

@@ -21,11 +21,7 @@ from bitnexus.node.index.process_handle import (
 from bitnexus.node.process import run as cli_run
 from bitnexus.node.process.errors import CommandError
 from bitnexus.node.process.run import MOST_REPAIRS, REPAIRS_WITHIN_S, _serve_once
-from bitnexus.node.protocol.outcomes import (
-    NodeFailedError,
-    RefusalReason,
-    TransactionState,
-)
+from bitnexus.node.protocol.outcomes import NodeFailedError, RefusalReason, TransactionState
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, prepare_restart
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
@@ -39,11 +35,12 @@ from bitnexus.storage.errors import (
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore, remove_index, user_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.recovery.startup_repair.test_block_corruption import quick, quiet, until, write
+from tests.node.recovery.startup_repair.test_block_corruption import quick, quiet, write
 from tests.storage.builders import Author
 from tests.storage.chain.test_salvage import damage
 from tests.storage.chain_folder import append, edit, flip, key_of, open_store, rows_of
 from tests.storage.index_rows import move_row
+from tests.support.waiting import until
 
 USERS = ("ada", "bob")
 

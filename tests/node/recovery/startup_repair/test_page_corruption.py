@@ -20,9 +20,9 @@ from tests.node.recovery.startup_repair.test_block_corruption import (
     quick,
     record,
     rows_of,
-    until,
     written,
 )
+from tests.support.waiting import until
 
 PAGE_BYTES = 4096
 KINDS = (

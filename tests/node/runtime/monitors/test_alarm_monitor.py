@@ -23,7 +23,7 @@ from bitnexus.node.runtime.monitors.certificate_alarm import DAY_S, CertificateM
 from bitnexus.node.runtime.monitors.clock_alarm import CHAIN_AHEAD_S, chain_ahead_s, chain_alarm
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 
 def test_certificate_alarm_is_raised_30_and_7_days_before_expiry(tmp_path):
@@ -140,7 +140,7 @@ async def test_running_node_reports_its_certificate_expiry(tmp_path, monkeypatch
     file = config.data_dir / "tls.pem"
     file.write_text(Authority.create("test").certify("node1", "127.0.0.1"))
     async with Node(msgspec.structs.replace(config, tls_certificate=file)) as node:
-        await until(lambda: any("expires in 6 days" in alarm for alarm in node.alarms))
+        await spin_until(lambda: any("expires in 6 days" in alarm for alarm in node.alarms))
         assert node.metrics["certificate_ends_s"] > 0
         (member,) = node.status().members
         assert member.health.alarms == node.alarms

@@ -41,9 +41,9 @@ from tests.node.runtime.monitors.test_rollback import (
     write_session,
 )
 from tests.node.runtime.test_lost_files import codes, record
-from tests.node.test_access_alarm import until
 from tests.slow_database import slow_database
 from tests.storage.builders import make_key
+from tests.support.waiting import until
 
 __all__ = ["copy", "dead_store", "quick_polls_and_patient_reads"]
 

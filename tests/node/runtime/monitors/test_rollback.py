@@ -21,9 +21,9 @@ from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.runtime.test_lost_files import codes, record
-from tests.node.test_access_alarm import until
 from tests.storage.builders import make_key
 from tests.storage.membership_chain import MembershipChain
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 

@@ -19,7 +19,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.log import LogQueue
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.system.test_log import fill
-from tests.node.transport_members import until
+from tests.support.waiting import spin_until
 
 
 def monitor_of(progress, *, refusing=()):
@@ -73,7 +73,7 @@ async def check_with_responsive_index(node):
     for _ in range(STALL_CHECKS + 1):
         reports = node._parts.indexer.reports
         check(node, 1)
-        await until(lambda: node._parts.indexer.reports > reports)  # noqa: B023 - awaited at once
+        await spin_until(lambda: node._parts.indexer.reports > reports)  # noqa: B023 - awaited at once
 
 
 def freeze_index(stack, node):
@@ -98,38 +98,40 @@ async def record(node):
 async def test_leader_with_a_frozen_index_transfers_leadership_until_all_are_frozen(tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await until(lambda: leader_of(nodes) and "in sync" in verdict_of(leader_of(nodes)))
+        await spin_until(lambda: leader_of(nodes) and "in sync" in verdict_of(leader_of(nodes)))
         first = leader_of(nodes)
         others = [node for node in nodes if node is not first]
         await check_with_responsive_index(first)
         assert () == first.alarms
 
         freeze_index(stack, first)
-        await until(lambda: check(first) or leader_of(others))
+        await spin_until(lambda: check(first) or leader_of(others))
         assert first.unready_reason.startswith("STALLED: the index process")
         assert (False, 1) == (first.ready, first.metrics["dependencies_stalled"])
-        await until(lambda: f"{first.config.name} has a stalled index" in verdict_of(others[0]))
+        await spin_until(
+            lambda: f"{first.config.name} has a stalled index" in verdict_of(others[0])
+        )
         await record(others[0])
 
         for node in others:
             freeze_index(stack, node)
             check(node)
-        await until(lambda: all(verdict_of(node).count("stalled") == 3 for node in nodes))
-        await until(lambda: leader_of(nodes) and leader_of(nodes)._parts.raft.may_propose)
+        await spin_until(lambda: all(verdict_of(node).count("stalled") == 3 for node in nodes))
+        await spin_until(lambda: leader_of(nodes) and leader_of(nodes)._parts.raft.may_propose)
         leader = leader_of(nodes)
         await record(leader)  # a voter has responded, so a transfer would be possible
         check(leader)
         assert leader._parts.raft.may_propose
 
         os.kill(first._parts.indexer.process_id, signal.SIGCONT)
-        await until(lambda: check(first, 1) or first.ready)
+        await spin_until(lambda: check(first, 1) or first.ready)
 
 
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("manual_checks")
 async def test_responsive_index_is_stalled_only_if_its_backlog_blocks_writes(node, monkeypatch):
     await record(node)
-    await until(lambda: node._parts.indexer.applied_index == node.applied_index)
+    await spin_until(lambda: node._parts.indexer.applied_index == node.applied_index)
     await check_with_responsive_index(node)
     assert node.ready
     monkeypatch.setattr(replica, "RECENT_TRANSACTIONS", 0)
@@ -155,13 +157,13 @@ async def test_hanging_disk_fails_readiness(node, monkeypatch, hanging):
     node._parts.disk_space._probe_due_s = 0
     write = asyncio.create_task(record(node))
     try:
-        await until(entered.is_set)
+        await spin_until(entered.is_set)
         check(node, only="disk")
         assert node.unready_reason.startswith("DISKFAULT: the disk has not responded")
     finally:
         released.set()
     await write
-    await until(lambda: check(node, 1, only="disk") or node.ready)
+    await spin_until(lambda: check(node, 1, only="disk") or node.ready)
 
 
 @pytest.mark.asyncio
@@ -173,13 +175,13 @@ async def test_blocked_log_fails_readiness_and_writes_continue(tmp_path, monkeyp
     monkeypatch.setattr(components, "current_queue", lambda: queue)
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         queue.write("line\n" * 5)
-        await until(lambda: queue.progress is not None)
+        await spin_until(lambda: queue.progress is not None)
         await record(node)
         check(node, only="log")
         assert node.unready_reason.startswith("STALLED: a write to the log")
         assert 3 == node.metrics["log_lines_dropped_total"]
         os.read(reading, 1 << 20)
-        await until(lambda: check(node, 1, only="log") or node.ready)
+        await spin_until(lambda: check(node, 1, only="log") or node.ready)
     assert queue.drain(timeout_s=60)
     os.close(reading)
     os.close(writing)

@@ -8,7 +8,8 @@ import zmq
 
 from bitnexus.node.system.aio.failure_guard import FailureGuard
 from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub
-from tests.node.transport_members import open_descriptors, turn, until
+from tests.node.transport_members import open_descriptors, turn
+from tests.support.waiting import spin_until
 
 
 class Pipe:
@@ -68,7 +69,7 @@ async def test_messages_queued_before_the_reader_starts_are_read(pipe, count):
     expected = [number.to_bytes(2, "big") for number in range(count)]
     pipe.send(*expected)
     reader = pipe.read(ignore)
-    await until(lambda: len(pipe.heard) == count)
+    await spin_until(lambda: len(pipe.heard) == count)
     assert expected == pipe.heard
     reader.close()
 
@@ -80,7 +81,7 @@ async def test_later_message_is_read(pipe):
     await turn()
     await turn()
     pipe.send(b"later")
-    await until(lambda: pipe.heard == [b"later"])
+    await spin_until(lambda: pipe.heard == [b"later"])
     reader.close()
 
 
@@ -109,7 +110,7 @@ async def test_slow_drain_yields_to_the_event_loop(pipe, monkeypatch):
     reader = pipe.read(slow)
     await turn()
     assert 0 < len(pipe.heard) < 10
-    await until(lambda: len(pipe.heard) == 10)
+    await spin_until(lambda: len(pipe.heard) == 10)
     reader.close()
 
 
@@ -122,7 +123,7 @@ async def test_nothing_is_read_after_a_failure(pipe):
 
     pipe.send(b"first", b"second")
     reader = pipe.read(faulty)
-    await until(lambda: bool(pipe.failures))
+    await spin_until(lambda: bool(pipe.failures))
     pipe.send(b"third")
     for _ in range(10):
         await turn()
@@ -136,7 +137,7 @@ async def test_a_reader_may_be_closed_while_it_reads(pipe):
     """The message that closes the reader is the last message read."""
     pipe.send(b"first", b"second")
     reader = pipe.read(lambda _: reader.close())
-    await until(lambda: bool(pipe.heard))
+    await spin_until(lambda: bool(pipe.heard))
     for _ in range(10):
         await turn()
     assert [b"first"] == pipe.heard
@@ -171,5 +172,5 @@ async def test_failed_monitor_closes_its_socket(pipe, monkeypatch):
     before = open_descriptors()
     with pytest.raises(zmq.ZMQError, match="Address already in use"):
         Monitor(pipe.hub, pipe.receiver, zmq.EVENT_ALL, lambda _event: None)
-    await until(lambda: before == open_descriptors())
+    await spin_until(lambda: before == open_descriptors())
     monitor.close()

@@ -1,0 +1,8 @@
+"""The commit of each release, from the heading of the table of stored formats."""
+
+import re
+from pathlib import Path
+from typing import Final
+
+_PAGE: Final = Path(__file__).resolve().parents[1] / "docs/spec/stored-formats.md"
+COMMITS: Final = dict(re.findall(r"\| ([\d.]+) \(`(\w+)`\)", _PAGE.read_text("utf-8")))
