@@ -20,6 +20,16 @@ import structlog.dev
 import typer.testing
 from hypothesis import settings
 
+# The shared fixtures. A module follows those that it imports, or pytest could not rewrite them.
+pytest_plugins = [
+    "tests.postgres_fixture",
+    "tests.s3_fixture",
+    "tests.node.api_fixture",
+    "tests.node.books_stage",
+    "tests.node.cli_stage",
+    "tests.node.books_thread",
+]
+
 ROOT = Path(__file__).resolve().parents[1]
 TOTALS = os.environ.pop("BITNEXUS_TEST_TOTALS", None)
 """The file in which `tools/check.py` collects the totals. Nested pytest runs do not inherit it."""

@@ -7,12 +7,13 @@ The rules read syntax trees and import nothing, so they also check files that do
 from __future__ import annotations
 
 import ast
+import fnmatch
 import graphlib
 import io
 import re
 import tokenize
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -369,3 +370,25 @@ def lock_breaches(path: str, text: str) -> list[str]:
         if not re.match(r"[A-Za-z0-9._-]+==[^ ;]+", first) or "--hash=sha256:" not in entry:
             breaches.append(f"{path}: not pinned with a hash: {first}")
     return breaches
+
+
+@cache
+def ignored_patterns() -> tuple[str, ...]:
+    lines = (ROOT / ".gitignore").read_text().splitlines()
+    return tuple(line.strip("/") for line in lines if line and not line.startswith("#"))
+
+
+def ignored(name: str) -> bool:
+    """Whether .gitignore names an entry."""
+    return any(fnmatch.fnmatch(name, pattern) for pattern in ignored_patterns())
+
+
+def files_under(folder: Path) -> Iterator[Path]:
+    """Yield the project's files, without generated and vendored files."""
+    for entry in sorted(folder.iterdir()):
+        if ignored(entry.name) or entry.name in {".git", "vendor"} or entry.is_symlink():
+            continue
+        if entry.is_dir():
+            yield from files_under(entry)
+        else:
+            yield entry

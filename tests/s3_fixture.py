@@ -147,3 +147,8 @@ def s3(s3_port, monkeypatch):
         finally:
             proxy.shutdown()
             thread.join()
+
+
+def delete(s3, name):
+    path = f"{s3.location.removeprefix('s3:/')}/{name}"
+    assert 204 == forward(s3.upstream, "DELETE", path)[0]

@@ -6,10 +6,8 @@ Each rule is also tested with a planted violation. The dependency checks need th
 
 from __future__ import annotations
 
-import fnmatch
 import importlib.metadata
 import re
-import subprocess
 import sys
 import tomllib
 from functools import cache
@@ -21,12 +19,10 @@ from packaging.utils import canonicalize_name
 
 from bitnexus.node import VERSION
 from tests import house_rules
-from tests.house_rules import ROOT, Source
-from tests.programs import require_commit
+from tests.house_rules import ROOT, Source, files_under, ignored
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
+    from collections.abc import Callable
 
 TOP_LEVEL = frozenset(
     ".ci .git .gitattributes .github .gitignore ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md "
@@ -67,28 +63,6 @@ def expect_none(breaches: list[str]) -> None:
 
 
 @cache
-def ignored_patterns() -> tuple[str, ...]:
-    lines = (ROOT / ".gitignore").read_text().splitlines()
-    return tuple(line.strip("/") for line in lines if line and not line.startswith("#"))
-
-
-def ignored(name: str) -> bool:
-    """Whether .gitignore names an entry."""
-    return any(fnmatch.fnmatch(name, pattern) for pattern in ignored_patterns())
-
-
-def files_under(folder: Path) -> Iterator[Path]:
-    """Yield the project's files, without generated and vendored files."""
-    for entry in sorted(folder.iterdir()):
-        if ignored(entry.name) or entry.name in {".git", "vendor"} or entry.is_symlink():
-            continue
-        if entry.is_dir():
-            yield from files_under(entry)
-        else:
-            yield entry
-
-
-@cache
 def sources() -> tuple[Source, ...]:
     """Every Python file of the project, the launcher included."""
     return tuple(
@@ -119,17 +93,12 @@ def test_every_file_keeps_the_rule(rule: Callable[[Source], list[str]]) -> None:
 
 
 def test_new_tests_import_no_other_test_file():
-    """The files of release 0.7.0 are older than this rule."""
-    require_commit("24aa870")
-    listing = ("git", "ls-tree", "-r", "--name-only", "24aa870")
-    exempt = set(subprocess.check_output(listing, cwd=ROOT, text=True).splitlines())
-    planted = Source("tests/a.py", "from tests.node import test_a\nfrom tests.test_b import c")
+    planted = Source("tests/a.py", "from tests.node import test_a\nfrom tests.conftest import c")
     breaches = [
-        source.at(each.line, "move what it imports from a test file to a support module")
+        source.at(each.line, "move what it imports from a test or a conftest to a support module")
         for source in (planted, *sources())
-        if source.path not in exempt
         for each in house_rules.imports_of(source, source.nodes)
-        if re.match(r"tests\b.*\.test_", f"{each.module}.{each.name}")
+        if re.match(r"tests\b.*\.(test_|conftest)", f"{each.module}.{each.name}")
     ]
     assert 2 == sum(one.startswith(planted.path) for one in breaches)
     expect_none(breaches[2:])

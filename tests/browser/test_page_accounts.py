@@ -1,11 +1,9 @@
 """The explorer's views of accounts and transfers, on a real cluster that requires tokens."""
 
-import asyncio
 import os
 import re
 import subprocess
 import sys
-import threading
 from uuid import UUID
 
 import pytest
@@ -14,48 +12,11 @@ from playwright.sync_api import expect
 from bitnexus import verify_decision
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.operations import simple_postings, transfer_operation
+from tests.browser.books_page import MARKUP, PHONE, books, search, url_of, visit
 from tests.browser.proof_cases import encode
-from tests.node.books_stage import served_books
 from tests.storage.bank import ANN, BEN, EVE, signed
 
-MARKUP = '<img src="x" onerror="document.title = 1"><i>tea</i>'
-PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_scheme": "dark"}
-
-
-@pytest.fixture(scope="module")
-def books(tmp_path_factory):
-    """`Books` on a thread, because Playwright has this thread's event loop. `run` awaits there."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-
-    def run(work):
-        return asyncio.run_coroutine_threadsafe(work, loop).result(120)
-
-    stage = served_books(tmp_path_factory.mktemp("books"))
-    try:
-        served = run(stage.__aenter__())
-        served.run = run
-        yield served
-        run(stage.__aexit__(None, None, None))
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
-
-
-def visit(page, books, address, token="admin"):  # noqa: S107 - the name of a token
-    page.add_init_script(f"sessionStorage.setItem('bitnexus-token', '{books.tokens[token]}')")
-    page.goto(f"{url_of(books)}#{address}")
-
-
-def url_of(books):
-    return str(books.http.base_url.join("/"))
-
-
-def search(page, text):
-    page.get_by_role("combobox", name="Search").fill(text)
-    page.keyboard.press("Enter")
+__all__ = ["books"]
 
 
 def type_in(page, label, first, second):

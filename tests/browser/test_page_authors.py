@@ -3,10 +3,6 @@
 import pytest
 from playwright.sync_api import expect
 
-from tests.node.books_thread import served
-
-__all__ = ["served"]
-
 
 @pytest.fixture(scope="module")
 def order(served):

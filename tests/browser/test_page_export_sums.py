@@ -4,11 +4,10 @@ from collections import Counter
 
 import pytest
 
-from tests.browser.test_page_search import download
-from tests.cluster.bookkeeping.reports.test_export_sums import balances, sums
-from tests.node.books_thread import served
+from tests.browser.books_page import download
+from tests.cluster.bookkeeping.reports.seeded_books import balances, sums
 
-__all__ = ["balances", "served"]
+__all__ = ["balances"]
 
 
 @pytest.fixture(scope="module", autouse=True)

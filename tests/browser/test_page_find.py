@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from bitnexus import NewTransfer
 from bitnexus.node.books import read_budget
-from tests.browser.test_page_accounts import MARKUP, PHONE, books, search, visit
+from tests.browser.books_page import MARKUP, PHONE, books, search, visit
 
 __all__ = ["books"]
 

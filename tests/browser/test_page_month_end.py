@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus.node.books import account_tree
-from tests.browser.test_page_accounts import PHONE, books, url_of, visit
+from tests.browser.books_page import PHONE, books, url_of, visit
 
 __all__ = ["books"]
 

@@ -1,6 +1,5 @@
 """The search on the explorer's Transfers and Accounts pages."""
 
-import csv
 import json
 from urllib.parse import parse_qs
 
@@ -9,7 +8,7 @@ from playwright.sync_api import expect
 
 from bitnexus.node.api import account_reads
 from bitnexus.node.books import read_budget
-from tests.browser.test_page_accounts import MARKUP, PHONE, books, visit
+from tests.browser.books_page import MARKUP, PHONE, books, download, visit
 from tests.node.books_stage import pay
 
 __all__ = ["books"]
@@ -24,13 +23,6 @@ def search(page, noun="transfers", **fields):
 
 def results(page):
     return page.get_by_role("region", name="Search results")
-
-
-def download(page, name):
-    with page.expect_download() as started:
-        page.get_by_role("button", name=name).click()
-    with started.value.path().open(encoding="utf-8-sig", newline="") as file:
-        return started.value.suggested_filename, list(csv.DictReader(file))
 
 
 @pytest.mark.parametrize("context_options", [{}, PHONE])

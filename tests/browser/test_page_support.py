@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from bitnexus import DeclinedError
 from bitnexus.node.api import account_reads
-from tests.browser.test_page_accounts import MARKUP, PHONE, books, search, visit
+from tests.browser.books_page import MARKUP, PHONE, books, search, visit
 from tests.storage.bank import ANN
 
 __all__ = ["books"]

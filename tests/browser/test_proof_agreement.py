@@ -1,60 +1,15 @@
 """The JavaScript checker agrees with `bitnexus proof verify`, in Chromium and in Node.js."""
 
 import json
-import shutil
-import subprocess
-from pathlib import Path
 
 import pytest
 
 from tests.browser.account_cases import account_cases, javascript_verdict, python_verdict
 from tests.browser.proof_cases import Chain, all_cases, encode, recovery_cases
+from tests.browser.verifiers import in_chromium, in_node
 from tests.node.proofs.policy_cases import policy_cases
 from tests.node.proofs.short_cases import short
 from tests.node.proofs.tampering import BANK, DATED, NOVEMBER
-from tests.programs import require_program
-
-WEB = Path(__file__).parents[2] / "node" / "web"
-ORIGIN = "http://localhost/"
-"""The test serves this origin itself. Browsers enable Web Crypto for localhost."""
-CHECK_ALL = """
-async ([module, method, cases]) => {
-  const call = (await import(module))[method];
-  const results = [];
-  for (const one of cases) results.push(await call(...one));
-  return JSON.stringify(results, (_, one) => (typeof one === "bigint" ? String(one) : one));
-}
-"""
-
-
-def module_of(method):
-    return "proof.js" if method in {"checkProof", "checkHead"} else "account_proof.js"
-
-
-def in_chromium(page, method, cases):
-    def answer(route):
-        file = WEB / route.request.url.removeprefix(ORIGIN)
-        if file.is_file():
-            route.fulfill(path=file, content_type="text/javascript")
-        else:
-            route.fulfill(body="", content_type="text/html")
-
-    page.route("**", answer)
-    page.goto(ORIGIN)
-    return json.loads(page.evaluate(CHECK_ALL, [f"/{module_of(method)}", method, cases]))
-
-
-def in_node(folder, method, cases, web=WEB):
-    node = require_program("node")
-    shutil.copytree(web, folder / "web", dirs_exist_ok=True)
-    (folder / "web" / "package.json").write_text('{"type": "module"}')
-    (folder / "cases.json").write_text(json.dumps([f"./web/{module_of(method)}", method, cases]))
-    program = "import { readFileSync } from 'node:fs';"
-    program += f"console.log(await ({CHECK_ALL})(JSON.parse(readFileSync('cases.json'))))"
-    (folder / "check.mjs").write_text(program)
-    done = subprocess.run([node, "check.mjs"], cwd=folder, capture_output=True, check=False)
-    assert (0, "") == (done.returncode, done.stderr.decode())
-    return json.loads(done.stdout)
 
 
 @pytest.fixture(params=["chromium", pytest.param("node", marks=pytest.mark.thorough)])

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from bitnexus import Ledger
 from bitnexus.node.api.explorer import make_checker
-from tests.browser.proof_cases import Chain, encode
+from tests.browser.verifiers import CHAIN, checker, give, heading
 from tests.node.proofs.authors_bank import AUTHORS, tampered_proofs
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
@@ -27,30 +27,10 @@ from tests.node.proofs.tampering import (
 )
 from tests.storage.bank import ANN, BEN
 
-CHAIN = Chain().seal(encode({"amount": "1250.00", "memo": "<b>Rent</b>", "rate": 1.0, "n": 2**63}))
+__all__ = ["checker"]
+
 PROOF = json.dumps(CHAIN.prove())
 CHANGED = PROOF.replace(b"1250.00".hex(), b"9250.00".hex())
-
-
-@pytest.fixture
-def checker(page, tmp_path):
-    """The file, opened from disk where there is no network."""
-    file = tmp_path / "checker.html"
-    file.write_bytes(make_checker())
-    page.context.set_offline(True)
-    page.goto(file.as_uri())
-    return page
-
-
-def give(checker, proof, ledger_id=CHAIN.cluster_id):
-    """Type the id and choose a file."""
-    checker.get_by_label("Cluster id").fill(ledger_id)
-    file = {"name": "proof.json", "mimeType": "application/json", "buffer": proof.encode()}
-    checker.get_by_label("Choose a proof").set_input_files(file)
-
-
-def heading(checker, text):
-    return checker.get_by_role("heading", name=text)
 
 
 def test_a_sound_proof_is_shown_with_each_step(checker):

@@ -17,7 +17,7 @@ from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.account_cases import GOLDEN
 from tests.browser.proof_cases import GOLDEN as RECORD
 from tests.browser.proof_cases import VECTORS, recovery_cases
-from tests.browser.test_proof_agreement import in_node
+from tests.browser.verifiers import in_node
 from tests.node.proofs.bank import lines, time_of
 from tests.node.proofs.policy_cases import policy_cases
 from tests.node.proofs.tampering import BANK, edited, field_edits, repeated_keys

@@ -5,8 +5,7 @@ import json
 import pytest
 from playwright.sync_api import Error, expect
 
-from tests.browser.test_proof_agreement import in_chromium
-from tests.browser.test_proof_checker import checker, give, heading
+from tests.browser.verifiers import checker, give, heading, in_chromium
 from tests.node.proofs.witness_cases import INVALID_POLICIES, PINNED, payment, witness_cases
 
 __all__ = ["checker"]

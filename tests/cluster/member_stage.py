@@ -18,6 +18,8 @@ from bitnexus.node.config import NodeConfig, load_config
 from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.shared_settings import shared_settings
+from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders, free_ports
 
 if TYPE_CHECKING:
@@ -37,6 +39,16 @@ _LATER = frozenset(
     }
 )
 """Transient refusals: the leader is newly elected, or has not reached all members yet."""
+SHARED = {
+    "audit_all_writes": True,
+    "allowed_hosts": ("ledger.example",),
+    "cors_origins": ("https://app.example",),
+    "clock_grace_s": 0,
+    "queue_wait_ms": 900,
+    "heartbeat_ms": 200,
+    "election_timeout_min_ms": 1_200,
+    "election_timeout_max_ms": 2_400,
+}
 
 
 class InProcessCluster:
@@ -254,3 +266,15 @@ class Load:
             for task in self._tasks:
                 task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=error is not None)
+
+
+def reported(**settings):
+    return shared_settings(NodeConfig(data_dir=".", name="node1", http_port=0, **settings))
+
+
+def recover(cluster, name):
+    """Run a forced recovery on a stopped node."""
+    folder = cluster.configs[name].data_dir
+    (folder / "node.toml").write_text(f'name = "{name}"\nhttp_port = {free_ports(1)[0]}\n')
+    result = run("node", "recover", "--unsafe", "--yes", "--data-dir", folder)
+    assert (0, "") == (result.code, result.stderr)

@@ -1,7 +1,6 @@
 """Client ports of three real processes: pipelined submits survive `kill -9` of any node."""
 
 import asyncio
-import time
 import uuid
 from collections import Counter
 from contextlib import closing
@@ -13,46 +12,13 @@ from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction
 from bitnexus.storage.chain.store import ChainStore
+from tests.cluster.callers import Callers
 
 pytestmark = pytest.mark.asyncio
 
 CALLERS = 64
 RECORDED = 3_000
 TIMEOUT_S = 60.0
-
-
-class Callers:
-    """Concurrent callers that each keep one transaction in flight until they are stopped."""
-
-    def __init__(self):
-        self.receipts = {}
-        self.sent = set()
-        self.is_over = False
-        self.more = asyncio.Event()
-        self.longest_gap_s = 0.0
-        self._last_s = time.monotonic()
-
-    async def run(self, ledger, number, *, pause_s=0.0):
-        """Run one caller. Any error fails the test."""
-        while not self.is_over:
-            wanted = uuid.uuid4()
-            self.sent.add(str(wanted))
-            receipt = await ledger.record_transaction(
-                user_id=f"user{number}", kind="note", payload=number, transaction_id=wanted
-            )
-            assert str(wanted) == receipt.id
-            now_s = time.monotonic()
-            self.longest_gap_s = max(self.longest_gap_s, now_s - self._last_s)
-            self._last_s = now_s
-            self.receipts[receipt.id] = receipt
-            self.more.set()
-            await asyncio.sleep(pause_s)
-
-    async def until(self, count):
-        """Wait until there are `count` receipts."""
-        while len(self.receipts) < count:
-            self.more.clear()
-            await self.more.wait()
 
 
 def blocks_of(folder, last):

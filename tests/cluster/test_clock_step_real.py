@@ -8,7 +8,7 @@ from subprocess import Popen
 
 from bitnexus import Ledger
 from bitnexus.cluster.chaos.world import World
-from tests.cluster.test_new_cluster_real import NAMES, TIMEOUT_S, Site
+from tests.support.secured_cluster import NAMES, TIMEOUT_S, Site
 from tests.support.waiting import block_until
 
 DAY_S = 86_400

@@ -23,23 +23,10 @@ from bitnexus.node.runtime.shared_settings import (
     LOCAL,
     shared_settings,
 )
+from tests.cluster.member_stage import SHARED, reported
 from tests.node.cli_stage import run
 
 NODES = "10.0.0.1,10.0.0.2,10.0.0.3"
-SHARED = {
-    "audit_all_writes": True,
-    "allowed_hosts": ("ledger.example",),
-    "cors_origins": ("https://app.example",),
-    "clock_grace_s": 0,
-    "queue_wait_ms": 900,
-    "heartbeat_ms": 200,
-    "election_timeout_min_ms": 1_200,
-    "election_timeout_max_ms": 2_400,
-}
-
-
-def reported(**settings):
-    return shared_settings(NodeConfig(data_dir=".", name="node1", http_port=0, **settings))
 
 
 @pytest.fixture

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.config import load_config
-from tests.cluster.test_new_cluster import may_mount
-from tests.cluster.test_new_cluster_real import AS_NOBODY, NOBODY, TIMEOUT_S
+from tests.cluster.hosts import may_mount
 from tests.node.access_stage import CERTIFICATE
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
+from tests.support.secured_cluster import AS_NOBODY, NOBODY, TIMEOUT_S
 
 pytestmark = [
     pytest.mark.skipif(not may_mount(), reason="needs root and mount namespaces"),

@@ -16,9 +16,8 @@ from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.node.proofs.signed_head import Head, origin_of, parse_head
 from bitnexus.node.runtime.approvals import APPROVALS_FILE
-from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster
-from tests.cluster.test_recovery_real import recover
-from tests.cluster.test_upgrade_real import bitnexus
+from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, recover
+from tests.cluster.mixed_releases import bitnexus
 from tests.node.cli_stage import run
 from tests.support.releases import unpack_old_release
 

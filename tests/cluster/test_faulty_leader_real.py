@@ -11,7 +11,7 @@ from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import LOG_FILE, ClusterOptions, LocalCluster, node_command
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
-from tests.cluster.test_upgrade_real import NEW, bitnexus
+from tests.cluster.mixed_releases import NEW, bitnexus
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio

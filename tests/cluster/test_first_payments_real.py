@@ -6,8 +6,7 @@ import psycopg
 import pytest
 
 from bitnexus import Ledger
-from tests.cluster.test_real_up import ROOT, up
-from tests.cluster.up_stage import DEADLINE_S
+from tests.cluster.up_stage import DEADLINE_S, ROOT, up
 
 pytestmark = pytest.mark.postgres
 

@@ -1,6 +1,5 @@
 """The files that `bitnexus cluster` writes and the input that it refuses. No node runs."""
 
-import os
 import shutil
 import subprocess
 import tomllib
@@ -16,12 +15,12 @@ from bitnexus.cluster.new.authority import Authority, certified_hosts
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.process.errors import ExitCode
+from tests.cluster.hosts import NAMESPACE, may_mount
 from tests.node.cli_stage import run
 from tests.programs import require_program
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = "10.0.0.1,10.0.0.2,10.0.0.3"
-NAMESPACE = ("unshare", "--mount", "--propagation", "private")
 INSTALL = """
 set -eu
 mkdir -p bin lib
@@ -349,13 +348,6 @@ def test_systemd_accepts_the_unit(tmp_path):
         ["systemd-analyze", "verify", file], capture_output=True, text=True, check=False
     )
     assert (0, "") == (done.returncode, done.stderr)
-
-
-def may_mount():
-    """Return whether the process is root and can create a mount namespace."""
-    if os.geteuid() != 0 or shutil.which("unshare") is None:
-        return False
-    return subprocess.run([*NAMESPACE, "true"], capture_output=True, check=False).returncode == 0
 
 
 @pytest.mark.skipif(not may_mount(), reason="needs root and mount namespaces")

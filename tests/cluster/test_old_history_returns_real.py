@@ -13,10 +13,10 @@ import pytest
 
 from bitnexus import DeclinedError, Ledger, UnavailableError
 from bitnexus.node.recovery.repository.repository import open_repository
-from tests.cluster.test_new_cluster_real import TIMEOUT_S, Site, running
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
+from tests.support.secured_cluster import TIMEOUT_S, Site, running
 from tests.support.waiting import block_until
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs" / "forced-recovery.md"

@@ -1,7 +1,7 @@
 """An auditor's documented commands, run against a real node."""
 
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.test_real_up import up
+from tests.cluster.up_stage import up
 from tests.node.cli_stage import run
 
 

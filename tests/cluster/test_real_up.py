@@ -11,24 +11,10 @@ import pytest
 
 from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, running, wait_for_ends
+from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, up, wait_for_ends
 from tests.node.cli_stage import run
 
 pytestmark = pytest.mark.postgres
-
-
-def up(data_dir, *arguments):
-    """Start `bitnexus up` with real nodes."""
-    return running(
-        data_dir,
-        "-m",
-        "bitnexus.cluster.cli.app",
-        "up",
-        "--data-dir",
-        data_dir,
-        "--json",
-        *arguments,
-    )
 
 
 def nodes_of(ready):

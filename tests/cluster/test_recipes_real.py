@@ -18,10 +18,8 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.disasters.machines import script
-from tests.cluster.test_host_names_real import NAMES
-from tests.cluster.test_host_names_real import pytestmark as needs_namespaces
-from tests.cluster.test_new_cluster_real import base
-from tests.cluster.test_operator_real import (
+from tests.cluster.hosts import NAMES, NEEDS_NAMESPACES
+from tests.cluster.operator_shell import (
     ADDRESSES,
     SUBMIT,
     TODAY,
@@ -32,11 +30,12 @@ from tests.cluster.test_operator_real import (
     load,
     say,
 )
-from tests.s3_fixture import BUCKET, KEY, SECRET, S3Proxy, s3_port
+from tests.s3_fixture import BUCKET, KEY, SECRET, S3Proxy
+from tests.support.secured_cluster import base
 
-__all__ = ["base", "s3_port"]
+__all__ = ["base"]
 
-pytestmark = [*needs_namespaces, pytest.mark.thorough, pytest.mark.timeout(1_800)]
+pytestmark = [*NEEDS_NAMESPACES, pytest.mark.thorough, pytest.mark.timeout(1_800)]
 
 REPOSITORY = f"s3://{BUCKET}/ledger"
 WRITER = shlex.join((sys.executable, str(Path(__file__).with_name("run_payer.py"))))

@@ -12,12 +12,12 @@ import pytest
 
 from bitnexus import ProofError, verify_proof
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, TIMEOUT_S, Site, running
-from tests.cluster.test_upgrade_real import bitnexus
+from tests.cluster.mixed_releases import bitnexus
 from tests.node.cli_stage import run
 from tests.node.crashing import crash
 from tests.node.real_nodes import free_ports
 from tests.support.releases import unpack_old_release
+from tests.support.secured_cluster import NAMES, SUBMIT, TIMEOUT_S, Site, running
 
 WAIT = ("--timeout", TIMEOUT_S)
 

@@ -8,9 +8,15 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.member.catchup import CatchUp
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import CHANGE_S, InProcessCluster, Load, apply_until, voters
+from tests.cluster.member_stage import (
+    CHANGE_S,
+    InProcessCluster,
+    Load,
+    apply_until,
+    recover,
+    voters,
+)
 from tests.node.cli_stage import run
-from tests.node.real_nodes import free_ports
 
 pytestmark = pytest.mark.asyncio
 
@@ -33,14 +39,6 @@ async def test_a_node_whose_chain_is_gone_comes_back_as_a_new_one(tmp_path):
         await load.record()
         assert 3 == len(voters(cluster.nodes[lost]))
         await cluster.check(load.receipts)
-
-
-def recover(cluster, name):
-    """Run a forced recovery on a stopped node."""
-    folder = cluster.configs[name].data_dir
-    (folder / "node.toml").write_text(f'name = "{name}"\nhttp_port = {free_ports(1)[0]}\n')
-    result = run("node", "recover", "--unsafe", "--yes", "--data-dir", folder)
-    assert (0, "") == (result.code, result.stderr)
 
 
 async def test_one_of_three_recovers_and_the_others_cannot_interfere(tmp_path):

@@ -16,10 +16,7 @@ from tests.cluster.member_stage import TIMEOUT_S, InProcessCluster, Load, voters
 from tests.node.archive_stage import NEW_NODE, chain_of
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
-from tests.postgres_fixture import database, postgres
 from tests.storage.builders import ROOT
-
-__all__ = ["database", "postgres"]
 
 pytestmark = pytest.mark.asyncio
 

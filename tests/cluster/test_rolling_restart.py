@@ -9,7 +9,7 @@ from bitnexus.cluster.cli.start.init import cluster_id, introduce
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
-from tests.cluster.test_client_port_real import Callers
+from tests.cluster.callers import Callers, call
 
 pytestmark = pytest.mark.asyncio
 
@@ -17,14 +17,6 @@ CLIENTS = 4
 DEADLINE_S = 30.0
 LONGEST_GAP_S = 5.0
 """A loose bound, so that a busy machine passes. The measured gap is printed."""
-
-
-async def call(callers, urls, number):
-    """Run one client. Each client prefers a different node."""
-    first = number % len(urls)
-    async with LedgerClient([*urls[first:], *urls[:first]]) as ledger:
-        # More load would only slow the test, because it reads every block at the end.
-        await callers.run(ledger, number, pause_s=0.05)
 
 
 async def caught_up(cluster, name):

@@ -6,7 +6,7 @@ from bitnexus import LedgerClient, RejectedError
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.search import SearchFilters
-from tests.cluster.test_upgrade_real import DEADLINE_S
+from tests.cluster.mixed_releases import DEADLINE_S
 from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio

@@ -11,7 +11,7 @@ import pytest
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
-from tests.cluster.test_upgrade_real import DEADLINE_S, NEW
+from tests.cluster.mixed_releases import DEADLINE_S, NEW
 from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio

@@ -11,20 +11,18 @@ import pytest
 
 from bitnexus import DeclinedError, LedgerClient, Prepared
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.run_old_payer import CUSTOMERS, keyed_orders
-from tests.cluster.test_upgrade_real import (
+from tests.cluster.mixed_releases import (
     DEADLINE_S,
     NEW,
     Releases,
     bitnexus,
     check_old_release_refuses,
     check_switch_is_refused,
+    verify,
 )
-from tests.postgres_fixture import database, postgres
+from tests.cluster.run_old_payer import CUSTOMERS, keyed_orders
 from tests.programs import require_program
 from tests.support.releases import unpack_old_release
-
-__all__ = ["database", "postgres"]
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
@@ -99,11 +97,6 @@ def check_report(report):
     assert ["272.00", "16.00"] == last["closing"]
     others = {"bank": -400 - sum(last["paid"].values()), "ada": 272, "shop": 35, "vault": 93}
     assert dict.fromkeys(CUSTOMERS, 0) | last["paid"] | others == last["balances"]
-
-
-async def verify(python, data_dir, *options):
-    code, output = await bitnexus(python, "verify", "--data-dir", data_dir, *options)
-    assert 0 == code, output
 
 
 @pytest.mark.thorough

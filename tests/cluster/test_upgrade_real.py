@@ -2,92 +2,29 @@
 
 import asyncio
 import json
-import sys
 from contextlib import asynccontextmanager
-from hashlib import sha256
 from pathlib import Path
 
 import httpx
 import psycopg
 import pytest
 
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
-from bitnexus.node import VERSION
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.process.errors import ExitCode
-from tests.cluster.test_client_port_real import Callers
-from tests.cluster.test_rolling_restart import call
+from tests.cluster.callers import Callers, call
+from tests.cluster.mixed_releases import (
+    DEADLINE_S,
+    NEW,
+    Releases,
+    bitnexus,
+    check_old_release_refuses,
+    check_switch_is_refused,
+    run,
+)
 from tests.node.real_nodes import free_ports
-from tests.postgres_fixture import database, postgres
 from tests.support.releases import unpack_old_release
 from tests.support.waiting import until
 
-__all__ = ["database", "postgres"]
-
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
-
-NEW = (sys.executable, "-P")
-DEADLINE_S = 60.0
-
-
-async def run(python, *arguments):
-    """Run Python, and return its exit code and its output."""
-    process = await asyncio.create_subprocess_exec(
-        *python,
-        *map(str, arguments),
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    try:
-        output, _ = await asyncio.wait_for(process.communicate(), DEADLINE_S)
-    finally:
-        if process.returncode is None:
-            process.kill()
-    return process.returncode, output.decode()
-
-
-async def bitnexus(python, *arguments):
-    return await run(python, "-m", "bitnexus.cluster", *arguments)
-
-
-class Releases:
-    """A local cluster in which each node runs the old or the new release."""
-
-    def __init__(self, base, dsn, *, old, version):
-        self.base, self.old, self.version = base, old, version
-        self.reports = []
-        options = ClusterOptions(
-            data_dir=base / "data",
-            shape=Shape(nodes=3, http_port=0),
-            postgres=dsn,
-            command=self._command,
-        )
-        self.cluster = LocalCluster(options, report=self.reports.append)
-
-    def _command(self, data_dir):
-        self._link(data_dir.name, self.old)
-        return ("/bin/sh", f"{self.base}/{data_dir.name}.sh", "--data-dir", str(data_dir))
-
-    def _link(self, name, python):
-        (self.base / f"{name}.sh").write_text(f'exec {" ".join(python)} -m bitnexus.node "$@"\n')
-
-    async def restart(self, python, *names):
-        """Restart nodes with a release, one at a time, as the upgrade recipe does."""
-        for name in names or self.cluster.names:
-            await self.cluster.stop_node(name)
-            self._link(name, python)
-            await self.cluster.start_node(name)
-            code, output = await bitnexus(
-                NEW, "node", "wait", "--data-dir", self.cluster.data_dirs[name]
-            )
-            assert 0 == code, output
-            async with LedgerClient(self.cluster.urls[self.cluster.names.index(name)]) as ledger:
-                version = (await ledger.cluster()).version
-            assert (VERSION if python == NEW else self.version) == version
-
-    async def upgrade(self):
-        return await bitnexus(NEW, "cluster", "upgrade", "--node", self.cluster.urls[0])
 
 
 @asynccontextmanager
@@ -112,17 +49,6 @@ async def transfers(url):
             group.create_task(send(http))
             yield indexes
             is_over.set()
-
-
-async def check_switch_is_refused(releases, old_format):
-    """The last old member prevents the switch, as a follower and as the leader."""
-    async with LedgerClient(releases.cluster.urls) as ledger:
-        for leader in ("node1", "node3"):
-            if await releases.cluster.leader() != leader:
-                await ledger.transfer_leadership(leader)
-            code, output = await releases.upgrade()
-            assert ExitCode.CHANGE_REFUSED == code, output
-            assert f"node3 accepts only format {old_format}" in output
 
 
 async def check_old_client(releases):
@@ -178,19 +104,6 @@ async def check_old_joiner(releases):
     finally:
         node.terminate()
         await node.wait()
-
-
-def checksums(data_dir):
-    files = (file for file in data_dir.rglob("*") if file.is_file())
-    return {file: sha256(file.read_bytes()).hexdigest() for file in files if file.name != "lock"}
-
-
-async def check_old_release_refuses(releases, data_dir):
-    before = checksums(data_dir)
-    code, output = await run(releases.old, "-m", "bitnexus.node", "--data-dir", data_dir)
-    assert 7 == code, output
-    assert "format version 4" in output
-    assert before == checksums(data_dir)
 
 
 @pytest.mark.timeout(600)

@@ -85,3 +85,17 @@ def wait_for_ends(descriptors):
         ended, _, _ = select.select([descriptor], [], [], DEADLINE_S)
         os.close(descriptor)
         assert ended, "a process outlived its supervisor"
+
+
+def up(data_dir, *arguments):
+    """Start `bitnexus up` with real nodes."""
+    return running(
+        data_dir,
+        "-m",
+        "bitnexus.cluster.cli.app",
+        "up",
+        "--data-dir",
+        data_dir,
+        "--json",
+        *arguments,
+    )

@@ -12,7 +12,8 @@ from random import Random
 from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import Sealer, encode_transaction, tip_after
-from bitnexus.consensus.membership.changes import is_membership_change
+from bitnexus.consensus.membership.changes import Change, change_transaction, is_membership_change
+from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.consensus.messages import Append
 
@@ -161,3 +162,39 @@ class DurableChain:
         assert save.hard_state.term >= self.hard_state.term
         assert save.hard_state.commit_index <= self.last_index
         self.hard_state = save.hard_state
+
+
+class Chain:
+    """A growing chain of three members, with its roster."""
+
+    def __init__(self):
+        self.blocks = [genesis_of_size(3)]
+        self.tip = tip_after(None, self.blocks[0])
+        self.roster = Roster(self.blocks[0])
+
+    def seal(self, *transactions, sealer="a"):
+        """The next block, which is not in the roster yet."""
+        term = self.tip.term + 1
+        sealing = sealer_of(sealer, 3, seed=f"{sealer} {term}")
+        return sealing.seal(self.tip, term=term, transactions=transactions, wall_us=0)
+
+    def changing(self, kind, name, *, sealer="a"):
+        """The next block, with that change of the latest membership."""
+        change = Change(kind, member_of(name))
+        raw = change_transaction(change, self.roster.latest, change_id=bytes(16))
+        return self.seal(raw, sealer=sealer)
+
+    def take(self, block):
+        """Verifies the block, and appends it to the chain and the roster."""
+        self.roster.verify(block)
+        self.roster.append(block)
+        self.tip = tip_after(self.tip, block)
+        self.blocks.append(block)
+        return block
+
+    def change(self, kind, name):
+        return self.take(self.changing(kind, name))
+
+
+def ids(names):
+    return frozenset(map(member_id, names))

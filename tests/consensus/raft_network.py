@@ -494,3 +494,17 @@ def terms_of(network, name):
 def progress_of(network, name):
     """The leader's `Progress` for a follower."""
     return network[network.leader].leadership.followers[member_id(name)]
+
+
+def set_full(network, name, *, is_disk_full=True):
+    """Reports the result of a disk check to a member."""
+    network.advance(name)
+    with network.event(name) as raft:
+        raft.set_disk_full(is_disk_full=is_disk_full)
+
+
+def beat(network, name="a"):
+    """Sends the leader's heartbeat and delivers the replies."""
+    network.now_us += network.config.idle_heartbeat_us
+    network.tick(name)
+    network.settle()

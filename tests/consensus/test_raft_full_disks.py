@@ -18,7 +18,7 @@ from bitnexus.consensus.ready import HardState, Role
 from bitnexus.consensus.send_after_save import REFUSED_PAUSE_US
 from tests.consensus.raft_chains import transaction
 from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
-from tests.consensus.raft_network import Network, led_network
+from tests.consensus.raft_network import Network, beat, led_network, set_full
 
 
 def refuse(network, name):
@@ -39,20 +39,6 @@ def propose_and_refuse(network, names):
     for name in names:
         refuse(network, name)
     return index
-
-
-def set_full(network, name, *, is_disk_full=True):
-    """Reports the result of a disk check to a member."""
-    network.advance(name)
-    with network.event(name) as raft:
-        raft.set_disk_full(is_disk_full=is_disk_full)
-
-
-def beat(network, name="a"):
-    """Sends the leader's heartbeat and delivers the replies."""
-    network.now_us += network.config.idle_heartbeat_us
-    network.tick(name)
-    network.settle()
 
 
 def ask_for_vote(network, candidate, voter):

@@ -7,7 +7,7 @@ import pytest
 
 from tests.consensus.raft_chains import transaction
 from tests.consensus.raft_network import Network
-from tests.consensus.test_raft_random import RandomRun
+from tests.consensus.raft_random import RandomRun
 
 
 class ClockedNetwork(Network):

@@ -12,8 +12,7 @@ from bitnexus.consensus.messages import (
 from bitnexus.consensus.ready import Role
 from tests.consensus.raft_chains import member_id, transaction
 from tests.consensus.raft_delivery import SECOND_US
-from tests.consensus.raft_network import cut_off, led_network
-from tests.consensus.test_raft_full_disks import beat, set_full
+from tests.consensus.raft_network import beat, cut_off, led_network, set_full
 
 
 def stall(network, duration_us=3 * SECOND_US):

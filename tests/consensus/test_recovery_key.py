@@ -12,10 +12,9 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.storage.chain.sealers import check_sealed, roster_of_signed
 from bitnexus.storage.errors import DamagedBlockError
-from tests.consensus.raft_chains import member_id, member_of, sealer_of, transaction
+from tests.consensus.raft_chains import Chain, ids, member_id, member_of, sealer_of, transaction
 from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import led_network
-from tests.consensus.test_roster import Chain, ids
 
 WITH_KEY = ChangeKind.RECOVER_WITH_KEY
 KEY, OTHER_KEY, NEW = "g", "f", "e"

@@ -7,7 +7,7 @@ committed" (Ongaro's dissertation, §4.1).
 import msgspec
 import pytest
 
-from bitnexus.consensus.block import InvalidBlockError, Rule, encode_transaction, tip_after
+from bitnexus.consensus.block import InvalidBlockError, Rule, encode_transaction
 from bitnexus.consensus.membership.changes import (
     Change,
     ChangeError,
@@ -20,50 +20,15 @@ from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.keys.identity import curve_public_z85
 from tests.consensus.raft_chains import (
+    Chain,
     genesis_of_size,
+    ids,
     member_id,
     member_of,
-    sealer_of,
     transaction,
 )
 
 ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
-
-
-class Chain:
-    """A growing chain of three members, with its roster."""
-
-    def __init__(self):
-        self.blocks = [genesis_of_size(3)]
-        self.tip = tip_after(None, self.blocks[0])
-        self.roster = Roster(self.blocks[0])
-
-    def seal(self, *transactions, sealer="a"):
-        """The next block, which is not in the roster yet."""
-        term = self.tip.term + 1
-        sealing = sealer_of(sealer, 3, seed=f"{sealer} {term}")
-        return sealing.seal(self.tip, term=term, transactions=transactions, wall_us=0)
-
-    def changing(self, kind, name, *, sealer="a"):
-        """The next block, with that change of the latest membership."""
-        change = Change(kind, member_of(name))
-        raw = change_transaction(change, self.roster.latest, change_id=bytes(16))
-        return self.seal(raw, sealer=sealer)
-
-    def take(self, block):
-        """Verifies the block, and appends it to the chain and the roster."""
-        self.roster.verify(block)
-        self.roster.append(block)
-        self.tip = tip_after(self.tip, block)
-        self.blocks.append(block)
-        return block
-
-    def change(self, kind, name):
-        return self.take(self.changing(kind, name))
-
-
-def ids(names):
-    return frozenset(map(member_id, names))
 
 
 def long_chain():

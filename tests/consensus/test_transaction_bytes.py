@@ -23,7 +23,7 @@ from bitnexus.consensus.block import (
     encode_transaction,
     transaction_id,
 )
-from tests.consensus.test_transaction import (
+from tests.consensus.payloads import (
     IDENTIFIER,
     MAXIMUM,
     MINIMUM,

@@ -5,10 +5,6 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
-
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = "".join((DOCS / name).read_text("utf-8") for name in ("importing.md", "bookkeeping.md"))
 BLOCKS = re.findall(r"(?s)```(\w+)\n(.*?)```", PAGES)

@@ -10,10 +10,7 @@ from pathlib import Path
 
 from bitnexus.node.process.errors import ExitCode
 from tests.house_rules import ROOT
-from tests.node.books_thread import command, served
 from tests.programs import require_program
-
-__all__ = ["command", "served"]
 
 PAGE = "".join(
     (ROOT / "docs" / name).read_text("utf-8") for name in ("closing.md", "examples/year-end.md")

@@ -16,9 +16,6 @@ import httpx
 import pytest
 
 from tests.house_rules import ROOT
-from tests.node.books_thread import served
-
-__all__ = ["served"]
 
 EXAMPLE = ROOT / "docs/examples/django"
 KILLER = """

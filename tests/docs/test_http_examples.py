@@ -14,11 +14,8 @@ from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.token_types import TOKENS_PATH
 from bitnexus.node.runtime.node import Node
 from tests.node.access_stage import bearer
-from tests.node.api_fixture import stage
 from tests.node.real_nodes import cluster_folders
 from tests.node.token_stage import token_cluster
-
-__all__ = ["stage"]
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

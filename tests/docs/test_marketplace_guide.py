@@ -13,10 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.chaos.test_pytest_plugin import run_pytest
-from tests.node.books_thread import served
-
-__all__ = ["served"]
+from tests.programs import run_pytest
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples" / "marketplace"

@@ -17,11 +17,9 @@ import pytest
 
 from bitnexus import BatchError, DeclinedError, Ledger
 from bitnexus.testing import MemoryLedger
-from tests.cluster.test_real_up import up
-from tests.docs.test_payment_recipes import Intercepted
-from tests.postgres_fixture import postgres
+from tests.cluster.up_stage import up
+from tests.docs.payment_pages import Intercepted
 
-__all__ = ["postgres"]
 pytestmark = pytest.mark.postgres
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"

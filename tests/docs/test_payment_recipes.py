@@ -13,9 +13,8 @@ import pytest
 
 from bitnexus import ClusterMismatchError, ConflictError, DeclinedError, Ledger, UnknownOutcomeError
 from bitnexus.testing import MemoryLedger
-from tests.cluster.test_real_up import up
-from tests.cluster.up_stage import DEADLINE_S, descendants_of, wait_for_ends
-from tests.docs.test_payments_page import read_page
+from tests.cluster.up_stage import DEADLINE_S, descendants_of, up, wait_for_ends
+from tests.docs.payment_pages import Intercepted, read_page
 
 PAGE = read_page("examples/payment-recipes.md")
 SETUP = re.search(r"(?s)```python\n(.*?)```", PAGE)[1]
@@ -63,19 +62,6 @@ class Application:
             one.account: (one.balance, one.held, one.floor, one.frozen, one.metadata, one.version)
             for one in self.ledger.accounts()
         }
-
-
-class Intercepted:
-    """A ledger that runs an action before the call with a given number."""
-
-    def __init__(self, ledger):
-        self._ledger, self.plan = ledger, (count(), None, None, None)
-
-    def __getattr__(self, name):
-        numbers, position, action, calls = self.plan
-        if (calls is None or name in calls) and next(numbers) == position:
-            action()
-        return getattr(self._ledger, name)
 
 
 def interleavings(name, action, calls=None):

@@ -1,18 +1,11 @@
 """Runs the programs of the payment rules and recipes, and checks the output in their comments."""
 
 import re
-from pathlib import Path
 
 import pytest
 
 from bitnexus.testing import MemoryLedger
-
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-
-
-def read_page(name):
-    """Return a page whose code advances the ledger's clock instead of sleeping."""
-    return (DOCS / name).read_text("utf-8").replace("time.sleep(", "ledger.advance(seconds=")
+from tests.docs.payment_pages import read_page
 
 
 @pytest.mark.parametrize("page", ["payments.md", "examples/payment-recipes.md"])

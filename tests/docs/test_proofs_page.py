@@ -13,11 +13,8 @@ from nacl.signing import SigningKey
 from bitnexus import Prepared
 from bitnexus.consensus.accounts.signatures import content_of, signed_bytes
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import served
 from tests.node.cli_stage import run
 from tests.programs import require_program
-
-__all__ = ["served"]
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/proofs.md").read_text(encoding="utf-8")

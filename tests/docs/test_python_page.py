@@ -15,10 +15,7 @@ import pytest
 
 import bitnexus
 from bitnexus.cluster.local.directory import free_ports
-from tests.cluster.chaos.test_pytest_plugin import run_pytest
-from tests.node.books_thread import served
-
-__all__ = ["served"]
+from tests.programs import run_pytest
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 

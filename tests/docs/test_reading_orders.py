@@ -10,9 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.house_rules import ROOT
-from tests.node.books_thread import _serve, command
-
-__all__ = ["command"]
+from tests.node.books_thread import _serve
 
 SECTIONS = {
     "tutorial.md": r"## Move money.*?## Use HTTP",

@@ -7,10 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
-
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGE = "".join(
     (DOCS / name).read_text("utf-8")

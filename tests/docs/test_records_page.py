@@ -6,11 +6,6 @@ from pathlib import Path
 
 import httpx
 
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
-
-
 PAGE = (Path(__file__).resolve().parents[2] / "docs/records.md").read_text(encoding="utf-8")
 PROGRAM = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))
 

@@ -15,7 +15,7 @@ from random import Random
 from bitnexus import DeclinedError, UnknownOutcomeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.testing import MemoryLedger
-from tests.cluster.test_real_up import up
+from tests.cluster.up_stage import up
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples/sharding"

@@ -2,8 +2,8 @@
 
 import re
 
-from tests.cluster.chaos.test_pytest_plugin import run_pytest
 from tests.house_rules import ROOT
+from tests.programs import run_pytest
 
 NOT_REWRITTEN = """
 def test_the_modules_of_a_node_are_not_rewritten(memory_ledger):

@@ -1,13 +1,14 @@
 """The HTTP API of an in-memory node on a free port, with an HTTP client."""
 
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 
 import httpx
 import pytest_asyncio
 
 from bitnexus.node.api.http.server import HttpServer
+from bitnexus.node.client.ledger import LedgerClient
 from tests.node.fake_ledger import FakeNode
 
 TRANSACTIONS = "/api/v1/ledger/transactions"
@@ -78,3 +79,23 @@ def problem_of(response, status, name):
     assert problem["title"]
     assert problem["detail"]
     return problem
+
+
+def twins(count):
+    """Return nodes of one cluster with identical blocks."""
+    return [FakeNode() for _ in range(count)]
+
+
+@asynccontextmanager
+async def http_apis(*nodes):
+    """Serve the HTTP API of each node."""
+    async with AsyncExitStack() as stack:
+        servers = [HttpServer(node, "127.0.0.1", 0) for node in nodes]
+        for server in servers:
+            await server.start()
+            stack.push_async_callback(server.stop)
+        yield servers
+
+
+def client_of(servers, timeout_s=10.0):
+    return LedgerClient([server.url for server in servers], timeout_s=timeout_s)

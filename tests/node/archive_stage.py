@@ -3,7 +3,10 @@
 import json
 from contextlib import closing, contextmanager
 from hashlib import sha256
+from types import SimpleNamespace
 
+from bitnexus.cluster.offline.export import export
+from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.consensus.ready import HardState
 from bitnexus.storage.chain.store import ChainStore
@@ -99,3 +102,18 @@ def interrupt(number, *arguments):
         process.send_signal(number)
         process.communicate()
         return process.returncode
+
+
+def write(blocks, file, what, **options):
+    source = SimpleNamespace(
+        through=blocks[-1].index, block=blocks.__getitem__, blocks_from=lambda at: blocks[at:]
+    )
+    return export(source, file, what=what, may_resume=True, on_block=lambda _: None, **options)
+
+
+def format_of(file):
+    return json.loads(proof_path(file).read_text().partition("\n")[0])["format"]
+
+
+def lines_in(file):
+    return [json.loads(line) for line in file.read_text().splitlines()]

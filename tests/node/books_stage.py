@@ -1,11 +1,14 @@
 """A real three-node cluster in this process, with the HTTP API of one follower."""
 
 import itertools
+import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import httpx
+import pytest_asyncio
 
+from bitnexus import LedgerClient
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import NodeConfig
@@ -106,3 +109,48 @@ async def served_books(directory, clients=TOKENS, **limits):
             httpx.AsyncClient(base_url=url, trust_env=False, timeout=30)
         )
         yield Books(node, http, tokens, server.service.api)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def books(tmp_path_factory):
+    async with served_books(tmp_path_factory.mktemp("books")) as served:
+        yield served
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def ledger(books):
+    url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
+    async with LedgerClient([url], token=books.tokens["admin"]) as client:
+        yield client
+
+
+def declined(response, reason):
+    assert (409, "urn:bitnexus:problem:declined") == (response.status_code, response.json()["type"])
+    assert reason == response.json()["reason"]
+    return response.json()
+
+
+async def events(books, first, last, **query):
+    """Return the events up to the first that has block `last`."""
+    found, headers = [], bearer(books.tokens[query.pop("token")])
+    async with books.http.stream(
+        "GET", "events", params={"from": first, **query}, headers=headers
+    ) as stream:
+        async for line in stream.aiter_lines():
+            if line.startswith("data: "):
+                found.append(json.loads(line.removeprefix("data: ")))
+                if found[-1]["index"] >= last:
+                    return found
+    raise AssertionError("the stream ended")
+
+
+async def send(books, *operations, token="admin", **options):  # noqa: S107 - a name
+    return await books.post("operations", {"operations": operations, **options}, token=token)
+
+
+def statuses(response):
+    assert response.status_code == 200, response.text
+    return [
+        one["problem"]["type"].rpartition(":")[2] if "problem" in one else one["status"]
+        for one in response.json()["results"]
+    ]

@@ -5,7 +5,7 @@ The history tree is recomputed from all leaves for each query.
 
 import asyncio
 
-from bitnexus.consensus.block import tip_after
+from bitnexus.consensus.block import encode_transaction, tip_after
 from bitnexus.consensus.membership.changes import is_membership_change
 from bitnexus.consensus.merkle import consistency_proof, inclusion_proof, leaf_hash
 from bitnexus.storage.errors import DamagedBlockError
@@ -69,3 +69,10 @@ class FakeChain:
 
     def _leaves(self, size):
         return [leaf_hash(block.hash) for block in self._held.blocks[:size]]
+
+
+def raw_of(number):
+    """The bytes of one of the test's transactions."""
+    return encode_transaction(
+        transaction_id=bytes([number]) * 16, user_id="alice", kind="note", payload={"n": number}
+    )

@@ -46,6 +46,7 @@ from tests.node.fake_administration import FakeAdministration
 from tests.node.fake_chain import FakeChain
 
 START_US = 1_700_000_000_000_000
+FIRST, SECOND, RIVAL = (bytes([number]) * 32 for number in (1, 2, 3))
 
 
 def _is_between(wanted, before, place):
@@ -354,3 +355,10 @@ class FakeNode:
         leads = member.name == (self.leader or self.member.name)
         role = "leader" if leads else "follower"
         return MemberStatus(member, role, self.applied_index, self.health)
+
+
+def node_after(*recoveries):
+    node = FakeNode()
+    if recoveries:
+        *node.recoveries, node.incarnation = recoveries
+    return node

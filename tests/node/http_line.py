@@ -3,9 +3,12 @@
 import asyncio
 import re
 import socket
+import ssl
 import struct
 
 import pytest
+
+from tests.node.access_stage import CERTIFICATE
 
 TRANSACTIONS = b"/api/v1/ledger/transactions"
 GOOD = b'{"user_id":"alice","kind":"deposit","payload":1}'
@@ -82,3 +85,53 @@ class Line:
     async def close(self):
         self.writer.close()
         await self.writer.wait_closed()
+
+
+class TlsClient:
+    """A TLS client that controls which bytes are sent together."""
+
+    def __init__(self):
+        self._heard, self._said = ssl.MemoryBIO(), ssl.MemoryBIO()
+        context = ssl.create_default_context(cafile=CERTIFICATE)
+        self._tls = context.wrap_bio(self._heard, self._said, server_hostname="localhost")
+
+    async def open(self, server):
+        """Connect without sending anything."""
+        self.reader, self.writer = await asyncio.open_connection(server.host, server.port)
+        return self
+
+    def first_flight(self):
+        """Return the first flight of the handshake."""
+        with pytest.raises(ssl.SSLWantReadError):
+            self._tls.do_handshake()
+        return self._said.read()
+
+    async def last_flight(self):
+        """Return the last flight of the handshake, once the server has responded to the first."""
+        while True:
+            await self._listen()
+            try:
+                self._tls.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+            return self._said.read()
+
+    def encrypted(self, data):
+        """Return application data as TLS records."""
+        self._tls.write(data)
+        return self._said.read()
+
+    async def read(self):
+        """Read until the server sends close_notify."""
+        heard = []
+        while not heard or heard[-1]:
+            try:
+                heard.append(self._tls.read(65_536))
+            except ssl.SSLWantReadError:
+                await self._listen()
+        return b"".join(heard)
+
+    async def _listen(self):
+        heard = await self.reader.read(65_536)
+        assert heard
+        self._heard.write(heard)

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import time
 import traceback
+import weakref
 from contextlib import contextmanager
 
 
@@ -32,3 +33,16 @@ def _describe(kinds):
         for one in gc.get_objects(generation=0)
         if issubclass(type(one), kinds)
     ]
+
+
+class FreedProbe:
+    """Detects whether a connection has been freed."""
+
+    def __init__(self, connection):
+        self._freed = asyncio.Event()
+        self._watched = weakref.ref(connection, lambda _: self._freed.set())
+
+    async def expect_freed(self):
+        """Fail unless the connection is freed soon."""
+        async with asyncio.timeout(4):
+            await self._freed.wait()

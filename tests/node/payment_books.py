@@ -1,6 +1,8 @@
 """An in-memory ledger that has used every rule of chain format 3."""
 
 from contextlib import suppress
+from datetime import date, timedelta
+from random import Random
 
 from bitnexus import DeclinedError
 from bitnexus.consensus.accounts.groups import link
@@ -68,4 +70,26 @@ async def payment_ledger():
         ),
     ]
     await node_of(ledger).submit(link(group), timeout_s=5, is_ordered=True)
+    return ledger
+
+
+def misdated_days(ledger):
+    """Record a week of randomly dated transfers to Ada, and return the days around that week."""
+    random = Random(1)
+    for name in ("bank", "ada"):
+        ledger.open_account(name, currency="EUR", floor=None)
+    today = date.fromisoformat(ledger.transfer("bank", "ada", "0.01", "EUR").date)
+    days = [str(today + timedelta(offset)) for offset in range(-1, 9)]
+    for _ in range(10):
+        ledger.advance(seconds=random.randrange(100_000))
+        parties = random.sample(["bank", "ada"], 2)
+        ledger.transfer(*parties, random.randrange(1, 500), "EUR", date=random.choice(days))
+    return days
+
+
+def fund(ledger):
+    ledger.open_account("bank", currency="EUR", floor=None)
+    ledger.open_account("ada", currency="EUR")
+    ledger.open_account("shop", currency="EUR")
+    ledger.transfer("bank", "ada", "100", "EUR")
     return ledger

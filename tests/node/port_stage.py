@@ -186,3 +186,6 @@ class RawClient:
         self.send(self.curve.message(b"\x04PING\0\0?", inner=2))
         async with asyncio.timeout(DEADLINE_S):
             return self.curve.opened(await self.frame()) == [(2, b"\x04PONG?")]
+
+
+KEY = IDENTITY.public_key.hex()

@@ -68,3 +68,11 @@ async def start_all(stack, configs):
     for node in nodes:
         await stack.enter_async_context(node)
     return nodes
+
+
+async def record(node):
+    return await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=120)
+
+
+def codes(node):
+    return [alarm.partition(":")[0] for alarm in node.alarms]

@@ -5,10 +5,13 @@ Each step handles one request. It sends a status, headers and a body, or closes 
 
 import asyncio
 import json
+import uuid
 from dataclasses import dataclass, field
 from typing import Any
 
 from tests.stream_server import stream_server
+
+ID = uuid.UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
 
 
 @dataclass(frozen=True)
@@ -107,3 +110,73 @@ def _encode(answer):
     headers = {"content-length": str(len(body)), **answer.headers}
     lines = [f"HTTP/1.1 {answer.status} X", *(f"{name}: {text}" for name, text in headers.items())]
     return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+
+
+def receipt_for(identifier):
+    """A receipt as a node sends it."""
+    return {
+        "id": identifier,
+        "index": 1,
+        "position": 0,
+        "block_hash": "ab" * 32,
+        "timestamp": "2023-11-14T22:13:21.000000Z",
+    }
+
+
+def committed(seen):
+    """Return the receipt response for a single submit."""
+    return Answer(201, receipt_for(seen.json["id"]))
+
+
+def problem(status, name, **members):
+    """Return a response with problem details."""
+    body = {
+        "type": f"urn:bitnexus:problem:{name}",
+        "title": name,
+        "status": status,
+        "detail": f"scripted {name}",
+        **members,
+    }
+    return Answer(status, body, {"content-type": "application/problem+json"})
+
+
+UNKNOWN = problem(503, "unknown")
+FULL = problem(429, "queue-full", retry_after_s=60)
+
+
+def of_each(*make, status):
+    """Return a step that responds to a batch by applying one function to each id."""
+
+    def answer(seen):
+        ids = [transaction["id"] for transaction in seen.json["transactions"]]
+        return Answer(
+            status, {"receipts": [one(text) for one, text in zip(make, ids, strict=True)]}
+        )
+
+    return answer
+
+
+def refused(status, name):
+    """Make the problem of one transaction of a batch."""
+    return lambda identifier: {**problem(status, name).body, "id": identifier}
+
+
+def record(client, **changes):
+    return client.record_transaction(
+        **{"user_id": "alice", "kind": "deposit", "payload": {"amount": 5}, **changes}
+    )
+
+
+def watch_pauses(client):
+    """Skip the client's pauses, and return a list that records their durations."""
+    pauses = []
+
+    async def sleep(seconds):
+        pauses.append(seconds)
+        await asyncio.sleep(0)
+
+    client._nodes.sleep = sleep
+    return pauses
+
+
+REMOVED = Answer(200, {"index": 3, "block_hash": "ab" * 32, "members": []})

@@ -114,3 +114,12 @@ def flip(offset):
 
 def drop(_value):
     """Delete the row."""
+
+
+def damage_page(path, page, offsets):
+    """Flip a bit in some bytes of a page."""
+    file = path / "data.mdb"
+    raw = bytearray(file.read_bytes())
+    for offset in offsets:
+        raw[page * 4096 + offset] ^= 0x10
+    file.write_bytes(raw)

@@ -4,15 +4,12 @@ A thorough run tries every boundary, and a default run one in 17. `crash_workloa
 boundaries.
 """
 
-import os
 import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 from contextlib import contextmanager
 from itertools import count
-from pathlib import Path
 
 import pytest
 
@@ -64,17 +61,6 @@ def runner():
     program = WorkloadRunner()
     yield program
     program.close()
-
-
-@pytest.fixture
-def memory(tmp_path):
-    """A directory in tmpfs if there is one. A killed process loses no writes even there."""
-    shared = Path("/dev/shm")  # noqa: S108 - the test creates its own directory in it
-    if not os.access(shared, os.W_OK):
-        yield tmp_path
-        return
-    with tempfile.TemporaryDirectory(dir=shared) as folder:
-        yield Path(folder)
 
 
 @pytest.mark.parametrize("step", STEPS)

@@ -18,9 +18,6 @@ from tests.programs import require_program
 from tests.storage.crash_model import Durability, check
 from tests.storage.crash_workload import STATES
 from tests.storage.power_cut import Disk, Printed, TracingError, record
-from tests.storage.test_crash_points import memory
-
-__all__ = ["memory"]
 
 AT_RANDOM = 4
 LEAST_CUTS = 250

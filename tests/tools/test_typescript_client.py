@@ -10,7 +10,6 @@ import os
 import re
 import shutil
 import sys
-from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -31,9 +30,11 @@ from tests.node.books_stage import served_books
 from tests.node.client.failover_scenarios import SCENARIOS
 from tests.programs import require_commit, require_npm_packages, require_program
 from tests.support.releases import COMMITS
+from tests.tools.typescript_package import PACKAGE, built, copy_package, run, thorough
 from tools.packages import cluster
 
-PACKAGE = Path("tools/client/typescript")
+__all__ = ["built"]
+
 GUIDE = (ROOT / "docs/typescript.md").read_text(encoding="utf-8")
 APPS_GUIDE = (ROOT / "docs/examples/typescript-apps.md").read_text(encoding="utf-8")
 NPM = {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
@@ -65,49 +66,6 @@ for await (const block of new Ledger(options).events({ from })) {
   for (const { memo } of block.transfers) console.log(memo);
 }
 """
-
-
-async def run(*command, cwd, **variables):
-    process = await asyncio.create_subprocess_exec(
-        *command,
-        cwd=cwd,
-        limit=1 << 20,
-        env=os.environ | variables,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output = ""
-    try:
-        async for line in process.stdout:
-            print(line.decode(), end="")  # noqa: T201 - pytest shows it, also after a timeout
-            output += line.decode()
-        await process.wait()
-    finally:
-        if process.returncode is None:
-            process.kill()
-    assert 0 == process.returncode, output
-    return output
-
-
-def copy_package(target):
-    ignored = shutil.ignore_patterns("node_modules", "dist", "*.tgz")
-    return shutil.copytree(ROOT / PACKAGE, target, ignore=ignored)
-
-
-@pytest.fixture(scope="module")
-def built(tmp_path_factory):
-    """A copy of the package, with the client and its tests compiled."""
-    return build_once(tmp_path_factory.getbasetemp() / "typescript")
-
-
-@cache
-def build_once(directory):
-    modules = require_npm_packages("typescript", "@types/node", "standardwebhooks")
-    package = copy_package(directory / "package")
-    (package / "node_modules").symlink_to(modules)
-    for project in (".", "test"):
-        asyncio.run(run(modules / ".bin/tsc", "--strict", "--project", project, cwd=package))
-    return package
 
 
 def test_the_package_has_the_version_of_the_ledger():
@@ -186,10 +144,6 @@ async def test_the_event_stream_survives_the_death_of_its_node(built, nodes):
     finally:
         follower.kill()
         await follower.wait()
-
-
-def thorough(*values):
-    return pytest.param(*values, marks=pytest.mark.thorough)
 
 
 @pytest.mark.parametrize("seed", [0, *map(thorough, range(1, 8))])

@@ -9,15 +9,14 @@ import pytest_asyncio
 from bitnexus import Policy, ProofError, verify_payment
 from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
-from tests.node.proofs.capture_cases import generated_claims
+from tests.node.payment_books import misdated_days
+from tests.node.proofs.capture_cases import CAPTURES, generated_claims
+from tests.node.proofs.payment_cases import CAPTURE, CASES, HOLD, PAID
 from tests.node.proofs.tampering import PAYMENTS, SHOP, SIGNED
-from tests.node.proofs.test_captures import CAPTURES
-from tests.node.proofs.test_dated_proofs import misdated_days
-from tests.node.proofs.test_payments import CAPTURE, CASES, HOLD, PAID
 from tests.node.proofs.witness_cases import witness_cases
 from tests.programs import require_npm_packages
 from tests.storage.bank import ANN, EVE
-from tests.tools.test_typescript_client import built, run, thorough
+from tests.tools.typescript_package import built, run, thorough
 
 __all__ = ["built"]
 

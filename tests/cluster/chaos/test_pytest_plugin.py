@@ -26,8 +26,8 @@ from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient, NewTransaction
 from bitnexus.node.protocol.input.uuid7 import uuid7
 from tests.house_rules import ROOT
+from tests.programs import PLUGIN, run_pytest
 
-PLUGIN = "bitnexus.cluster.chaos.pytest_plugin"
 EXAMPLE = "tests/cluster/chaos/example_orders.py"
 HEAVY = (
     "httpx",
@@ -37,26 +37,6 @@ HEAVY = (
     "bitnexus.cluster.chaos.testbed",
 )
 """Modules that must not be imported unless a test requests a fixture."""
-
-
-def run_pytest(folder, *arguments, code=None):
-    """Runs pytest with the plugin, and returns its exit code and output."""
-    if code is not None:
-        (folder / "test_it.py").write_text(code)
-        arguments = (*arguments, str(folder / "test_it.py"))
-    plain = ("-c", str(folder / "none.ini"), "--rootdir", str(folder)) if code is not None else ()
-    (folder / "none.ini").write_text("[pytest]\n")
-    command = [sys.executable, "-m", "pytest", "-p", PLUGIN, "-p", "no:cacheprovider"]
-    done = subprocess.run(
-        [*command, "--basetemp", str(folder / "temp"), *plain, *arguments],
-        cwd=ROOT,
-        env={"PYTHONPATH": str(ROOT), "PATH": "/usr/bin:/bin", "HOME": str(folder)},
-        capture_output=True,
-        text=True,
-        timeout=150,
-        check=False,
-    )
-    return done.returncode, done.stdout + done.stderr
 
 
 @pytest.mark.thorough

@@ -7,9 +7,8 @@ from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.rights import Right
-from tests.cluster.cli.test_cli_submit import line_of, recorded_ids, write
 from tests.node.access_stage import CERTIFICATE, credentials_in
-from tests.node.cli_stage import run, serving
+from tests.node.cli_stage import line_of, recorded_ids, run, serving, write
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE_6
 

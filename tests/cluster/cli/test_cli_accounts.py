@@ -1,18 +1,10 @@
 """The commands for accounts and transfers, against a follower of a real cluster."""
 
-import re
-
 import pytest
 
 from bitnexus.node.api import date_notice, query
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
-
-
-def cells(result):
-    return [re.split(r" {2,}", line.strip()) for line in result.stdout.splitlines()]
+from tests.node.cli_stage import cells
 
 
 def test_lists_take_a_pattern(served, command):

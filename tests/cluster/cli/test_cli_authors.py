@@ -7,10 +7,7 @@ import subprocess
 from pathlib import Path
 
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, node_log, served
 from tests.programs import require_program
-
-__all__ = ["command", "node_log", "served"]
 
 
 def test_commands_and_imports_have_an_author(command, served, node_log, monkeypatch):

@@ -7,9 +7,6 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports import entries
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 HEADER = "Buchungstag;Verwendungszweck;Betrag;Saldo;IBAN"
 ROWS = [

@@ -13,10 +13,7 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.signing import FileSigner
 from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, camt, mt940, ofx, ofx_xml
-from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
-
-__all__ = ["command", "served"]
 
 HEADER = "Date,Text,Amount,Balance"
 ROWS = [

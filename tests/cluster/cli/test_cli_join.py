@@ -5,16 +5,12 @@ from dataclasses import replace
 import pytest
 
 from bitnexus.consensus.membership.changes import Membership
-from bitnexus.consensus.membership.members import (
-    Member,
-    dump_genesis,
-    genesis_of,
-)
+from bitnexus.consensus.membership.members import Member, dump_genesis, genesis_of
 from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import BackupStatus, MemberHealth, MemberState, MemberStatus
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, load_invitation
-from tests.cluster.test_cluster_add import SHARED, reported
+from tests.cluster.member_stage import SHARED, reported
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.builders import make_genesis

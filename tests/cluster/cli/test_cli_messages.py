@@ -4,9 +4,6 @@ import pytest
 
 from bitnexus import DeclinedError, NotFoundError
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 
 @pytest.mark.parametrize("token", ["admin", "ada"])

@@ -9,10 +9,8 @@ import pytest
 
 from bitnexus.cluster.cli.accounts.far_dates import far_date_text, question_dates
 from bitnexus.node.process.errors import CommandError, ExitCode
-from tests.cluster.cli.test_cli_reports import csv_rows, sheet_rows
-from tests.node.books_thread import command, served
+from tests.node.cli_stage import csv_rows, sheet_rows
 
-__all__ = ["command", "served"]
 MARCH = "--from 2020-03-01 --at 2020-03-31"
 
 

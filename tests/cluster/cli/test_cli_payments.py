@@ -5,9 +5,6 @@ import re
 import pytest
 
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 
 def amounts(result):

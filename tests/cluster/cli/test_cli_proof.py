@@ -13,10 +13,10 @@ from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.signed_head import parse_head
 from bitnexus.node.protocol.outcomes import NodeReceipt
 from tests.node.cli_stage import run, serving
+from tests.node.fake_chain import raw_of
 from tests.node.fake_ledger import START_US, FakeNode
 from tests.node.proofs.bank import lines
 from tests.node.proofs.tampering import BANK, SIGNED, tampered_statements
-from tests.node.proofs.test_proofs import raw_of
 from tests.storage.bank import ANN, BEN, EVE
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"

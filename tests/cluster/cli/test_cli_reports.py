@@ -1,8 +1,6 @@
 """Statements, the trial balance and the journal, read back with independent readers."""
 
-import csv
 import datetime as dt
-import io
 import json
 import os
 import subprocess
@@ -11,15 +9,12 @@ from decimal import Decimal
 from urllib.parse import unquote
 
 import pytest
-from python_calamine import CalamineWorkbook
 
 from bitnexus.cluster.bookkeeping.reports import workbook
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.account_requests import NewTransfer
-from tests.node.books_thread import command, served
+from tests.node.cli_stage import csv_rows, sheet_rows
 from tests.programs import require_program
-
-__all__ = ["command", "served"]
 
 TEXTS = [
     *("=1+1", "@SUM(A1)", "-2", "a;b", "a  b", "a\nb", "a\r\n  c  1 EUR", "a\tb", "a\u00a0\u00a0b"),
@@ -34,15 +29,6 @@ def hledger(file, *arguments):
     return subprocess.run(
         words, capture_output=True, encoding="utf-8", env=environment, check=False
     )
-
-
-def csv_rows(text):
-    return list(csv.DictReader(io.StringIO(text, newline="")))
-
-
-def sheet_rows(file):
-    header, *rows = CalamineWorkbook.from_path(file).get_sheet_by_index(0).to_python()
-    return [dict(zip(header, row, strict=True)) for row in rows]
 
 
 @pytest.fixture(scope="module")

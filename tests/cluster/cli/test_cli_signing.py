@@ -7,13 +7,9 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.cli.test_cli_accounts import cells
-from tests.node.books_thread import command, served
-from tests.node.cli_stage import run
+from tests.node.cli_stage import cells, run
 from tests.node.nowhere import NOWHERE
-from tests.node.protocol.test_public_keys import DER, RAW, exported
-
-__all__ = ["command", "served"]
+from tests.node.protocol.key_files import DER, RAW, exported
 
 
 @pytest.fixture

@@ -14,47 +14,18 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports.series import Series
 from bitnexus.cluster.cli.records import submit as cli_submit
-from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
-from tests.node.cli_stage import DEADLINE_S, node, run, serving, submit
+from tests.node.cli_stage import DEADLINE_S, line_of, recorded_ids, run, serving, write
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE
-
-__all__ = ["node", "submit"]
 
 ROOT = Path(__file__).parents[3]
 FROM_STDIN = (
     *(sys.executable, "-m", "bitnexus.cluster.cli.app"),
     *("submit", "--file", "-", "--node"),
 )
-
-
-def line_of(number, **changes):
-    """One line of a file: the transaction whose id and amount are a number."""
-    document = {
-        "id": str(UUID(int=number)),
-        "user_id": "alice",
-        "kind": "deposit",
-        "payload": {"amount": number},
-    }
-    return json.dumps(document | changes)
-
-
-def write(folder, lines):
-    file = folder / "lines.jsonl"
-    file.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
-    return file
-
-
-def recorded_ids(node):
-    """The ids in a node's chain, genesis left out."""
-    return [
-        UUID(bytes=decode_transaction(raw).id).int
-        for block in node.blocks[1:]
-        for raw in block.transactions
-    ]
 
 
 def test_every_line_is_recorded_once_through_all_nodes(tmp_path):

@@ -11,10 +11,7 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
-from tests.postgres_fixture import database, postgres
 from tests.storage.membership_chain import MembershipChain
-
-__all__ = ["database", "postgres"]
 
 
 @pytest.fixture

@@ -6,10 +6,7 @@ import pytest
 
 from bitnexus.node.process.errors import ExitCode
 from tests.node.books_stage import pay
-from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
-
-__all__ = ["command", "served"]
 
 
 @pytest.fixture

@@ -10,10 +10,7 @@ import bitnexus
 from tests.cluster.disasters.generator import Scenario, draw, run
 from tests.cluster.disasters.machines import ViolationError
 from tests.cluster.disasters.mistakes import MISTAKES
-from tests.postgres_fixture import postgres
 from tests.programs import require_program
-
-__all__ = ["postgres"]
 
 pytestmark = [pytest.mark.postgres, pytest.mark.timeout(600)]
 THOROUGH = pytest.mark.thorough

@@ -9,11 +9,8 @@ from bitnexus.node.system.files.recovery_marker import MARKER_FILE
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import Site, wait
 from tests.cluster.disasters.procedures import Operator
-from tests.postgres_fixture import postgres
 from tests.programs import require_program
 from tests.support.releases import unpack_old_release
-
-__all__ = ["postgres"]
 
 pytestmark = [pytest.mark.postgres, pytest.mark.thorough]
 

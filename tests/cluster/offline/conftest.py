@@ -1,3 +1,3 @@
-"""These tests run nodes in their own process, with the fixtures of `tests/node`."""
+"""These tests run nodes in their own process."""
 
-from tests.node.conftest import *  # noqa: F403 - pytest finds fixtures by their names
+from tests.node.autouse import *  # noqa: F403 - pytest finds fixtures by their names

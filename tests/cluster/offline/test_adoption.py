@@ -34,12 +34,13 @@ from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import IndexUnusableError
 from bitnexus.storage.index import store
 from bitnexus.storage.index.inherited import load_inheritance
-from tests.cluster.offline.test_bulk_restore import Bank, chain_with, false_decline, quiet
+from tests.cluster.offline.bank_chains import chain_with, false_decline, pay
 from tests.node.archive_stage import bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
+from tests.storage.bank import Bank
 
 
 class Stage:
@@ -145,7 +146,7 @@ def other_branch(stage):
     bank.trade()
     bank.seal()
     while len(bank.chain) < len(stage.blocks):
-        quiet.pay(bank)
+        pay(bank)
     return bank.chain
 
 

@@ -10,7 +10,6 @@ from functools import partial
 
 import pytest
 
-from bitnexus import Node
 from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.cluster.offline import audit, pipeline
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_blocks
@@ -18,8 +17,6 @@ from bitnexus.cluster.offline.range_check import PartialBooks, confirm_range
 from bitnexus.cluster.offline.replay import Replay
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import tip_after
-from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
-from bitnexus.node.config import load_config
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.stored import open_index
 from bitnexus.node.index.workers import Workers
@@ -27,14 +24,29 @@ from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.runtime import deferred_audit
 from bitnexus.node.system.files.pending_audit import PENDING_AUDIT_FILE, load_pending, save_pending
 from bitnexus.storage.index.store import IndexStore
-from tests.cluster.offline.test_payment_chains import ACCOUNTS, PAYMENTS, decide
+from tests.cluster.offline.bank_chains import (
+    ACCOUNTS,
+    PAYMENTS,
+    SAVE,
+    chain_with,
+    decide,
+    double_spend,
+    false_decline,
+    pay,
+    reused_id,
+    run_until,
+    source_of,
+    wrong_balance,
+    wrong_body,
+    wrong_client_signature,
+    wrong_history,
+    wrong_signature,
+)
 from tests.node.archive_stage import bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run
 from tests.node.crashing import crash
-from tests.node.real_nodes import free_ports
-from tests.node.recovery.repository import test_quiet_chain as quiet
 from tests.storage.bank import ANN, Bank, replaced_in, signed, stored_chain
-from tests.storage.builders import CREATED_US, make_key, make_transaction
+from tests.storage.builders import make_transaction
 
 SECRET = bytes(32)
 
@@ -42,7 +54,7 @@ SECRET = bytes(32)
 def second_refund(bank):
     bank.decide(payment := bank.transfer("bank", "ada", "1"))
     bank.decide(bank.follow_up("reverse", payment))
-    quiet.pay(bank, 3)
+    pay(bank, 3)
     bank.status_change = lambda _: None
     bank.decide(bank.follow_up("reverse", payment))
 
@@ -50,15 +62,9 @@ def second_refund(bank):
 def ignored_lock(bank):
     bank.seal(version=3)
     decide(bank, "lock 2020-03-31")
-    quiet.pay(bank, 3)
+    pay(bank, 3)
     bank.locked_through = lambda: None
     bank.decide(bank.transfer("bank", "ada", "1", date="2020-01-01"))
-
-
-def false_decline(bank):
-    bank.account = lambda _: None
-    bank.decide(bank.transfer("bank", "ada", "1"))
-    del bank.account
 
 
 def wrong_deadline(bank, factor=1):
@@ -70,29 +76,15 @@ def wrong_deadline(bank, factor=1):
 
 
 DECISIONS = [
-    quiet.wrong_balance,
-    quiet.double_spend,
-    quiet.wrong_client_signature,
+    wrong_balance,
+    double_spend,
+    wrong_client_signature,
     second_refund,
     ignored_lock,
     false_decline,
     wrong_deadline,
 ]
-DEFECTS = [*DECISIONS, quiet.wrong_signature, quiet.wrong_history, quiet.reused_id]
-
-
-def chain_with(*defects):
-    """Return a chain and the index of its last defect."""
-    peer, http = (f"127.0.0.1:{port}" for port in free_ports(2))
-    member = Member("node-1", bytes(make_key(7).verify_key), peer, http)
-    bank = Bank(genesis=genesis_block(Genesis("test", CREATED_US, (member,))))
-    bank.trade()
-    quiet.pay(bank)
-    for defect in defects:
-        defect(bank)
-    index = bank.tip.index
-    quiet.pay(bank)
-    return bank.chain, index
+DEFECTS = [*DECISIONS, wrong_signature, wrong_history, reused_id]
 
 
 @pytest.fixture(scope="module")
@@ -150,7 +142,7 @@ def test_the_parent_takes_over_from_a_worker_that_dies(monkeypatch):
     submit = Workers.submit
     monkeypatch.setattr(Workers, "submit", lambda self, _: submit(self, partial(os._exit, 1)))
     monkeypatch.setattr(pipeline, "RANGE_BYTES", 12_000)
-    chain, index = chain_with(quiet.wrong_balance)
+    chain, index = chain_with(wrong_balance)
     assert index == findings(chain)[-1].index
 
 
@@ -196,7 +188,7 @@ def recovery_of(path, chain):
     folder = make_folder(path / "n", chain[:2], committed=1, number=7)
     shutil.rmtree(folder / "chain")
     (folder / "node.toml").write_text('name = "node-1"\nhttp_port = 0\nscrub_mb_per_s = 0\n')
-    repository = quiet.source_of(chain, path).repository
+    repository = source_of(chain, path).repository
     manifest = (
         f'"format":"bitnexus-repository/1","cluster":"test","cluster_id":"{chain[0].hash.hex()}"'
     )
@@ -220,7 +212,7 @@ UNREADABLE = [
 ]
 
 
-@pytest.mark.parametrize("defect", [quiet.wrong_body, quiet.wrong_history, *UNREADABLE])
+@pytest.mark.parametrize("defect", [wrong_body, wrong_history, *UNREADABLE])
 def test_a_forged_or_unreadable_block_is_never_deferred(tmp_path, defect):
     chain, index = chain_with(defect)
     result = run(*recovery_of(tmp_path, chain), "--defer-audit")
@@ -228,26 +220,19 @@ def test_a_forged_or_unreadable_block_is_never_deferred(tmp_path, defect):
     assert not (tmp_path / "n" / "chain").exists()
 
 
-@pytest.mark.parametrize("defect", [quiet.wrong_signature, lambda bank: bank.seal(version=3)])
+@pytest.mark.parametrize("defect", [wrong_signature, lambda bank: bank.seal(version=3)])
 def test_the_signatures_of_the_head_and_of_a_switch_are_never_deferred(tmp_path, defect):
     chain, index = chain_with(defect)
     chain[index] = replace(chain[index], signature=bytes(64))
-    chain = chain[: index + 1] if defect is quiet.wrong_signature else chain
+    chain = chain[: index + 1] if defect is wrong_signature else chain
     assert f"block {index}: signature" in run(*recovery_of(tmp_path, chain), "--defer-audit").stderr
-
-
-async def run_until(folder, condition):
-    async with Node(load_config(folder)) as node, asyncio.timeout(120):
-        while not condition(node):  # noqa: ASYNC110 - a node has no event for its status
-            await asyncio.sleep(0.02)
-        return node.status()
 
 
 def test_a_node_reports_the_defects_that_its_restore_has_deferred(tmp_path, monkeypatch):
     """A signature that nothing can repair does not hide the wrong decision after it."""
     monkeypatch.setattr(deferred_audit, "RANGE_BLOCKS", 10)
     monkeypatch.setattr(deferred_audit, "RETRY_S", 0)
-    chain, index = chain_with(quiet.wrong_signature, quiet.pay, quiet.wrong_balance)
+    chain, index = chain_with(wrong_signature, pay, wrong_balance)
     arguments = recovery_of(tmp_path, chain)
     assert ExitCode.VERIFY_FAILED == run(*arguments).code
     assert 0 == run(*arguments, "--defer-audit").code
@@ -258,7 +243,7 @@ def test_a_node_reports_the_defects_that_its_restore_has_deferred(tmp_path, monk
 
 
 def test_a_reused_id_stops_the_node_of_a_deferred_restore(tmp_path):
-    assert 0 == run(*recovery_of(tmp_path, chain_with(quiet.reused_id)[0]), "--defer-audit").code
+    assert 0 == run(*recovery_of(tmp_path, chain_with(reused_id)[0]), "--defer-audit").code
     status = asyncio.run(run_until(tmp_path / "n", lambda node: node.obstacle))
     assert status.alarms[0].startswith("CORRUPT")
 
@@ -283,9 +268,6 @@ def test_an_audit_without_progress_raises_an_alarm(tmp_path, monkeypatch, cause)
     assert () == asyncio.run(run_until(tmp_path / "n", is_audited)).alarms
     assert seen[0].startswith("STALLED: the audit")
     assert f"(its worker process {cause}), so blocks 1 to " in seen[0]
-
-
-SAVE = "storage.chain.store.ChainStore.save"
 
 
 @pytest.mark.parametrize("options", [(), ("--defer-audit",)])
@@ -314,7 +296,7 @@ def test_a_restore_is_killed_at_every_stage(tmp_path, monkeypatch, options):
 
 
 def test_a_restore_with_all_checks_does_not_resume_a_deferred_restore(tmp_path):
-    chain, index = chain_with(quiet.wrong_balance)
+    chain, index = chain_with(wrong_balance)
     arguments = recovery_of(tmp_path, chain)
     crash(SAVE, 4, *arguments, "--defer-audit")
     assert f"block {index}: decision" in run(*arguments).stderr

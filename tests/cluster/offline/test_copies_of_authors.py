@@ -22,12 +22,9 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from bitnexus.storage.postgres.compare import compare
 from bitnexus.storage.postgres.read import stored_blocks
 from bitnexus.storage.postgres.schema import installed_version
-from tests.node.books_thread import command, served
-from tests.postgres_fixture import Chain, database, postgres
+from tests.postgres_fixture import Chain
 from tests.storage.bank import Bank
 from tests.storage.builders import ROOT
-
-__all__ = ["command", "database", "postgres", "served"]
 
 NAME = "desk-2"
 PAYEES = [f"payee-{number}" for number in range(20)]

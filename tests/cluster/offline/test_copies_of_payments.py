@@ -14,18 +14,13 @@ from psycopg.rows import namedtuple_row
 from bitnexus.cluster.offline.export import What
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.cluster.offline.export_proof import proof_path
-from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
-from bitnexus.storage.postgres.compare import compare
-from bitnexus.storage.postgres.read import stored_blocks
-from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
-from tests.cluster.offline.test_export_accounts import format_of, lines_in, write
+from bitnexus.storage.postgres.checkpoint import prepare
+from bitnexus.storage.postgres.schema import CheckpointSchemaError
+from tests.node.archive_stage import format_of, lines_in, write
 from tests.node.payment_books import blocks_of, payment_ledger
-from tests.postgres_fixture import database, postgres
+from tests.postgres_fixture import as_node, checked, copy
 from tests.storage.bank import Bank
 from tests.storage.builders import ROOT
-from tests.storage.postgres.test_checkpoint_schema import as_node
-
-__all__ = ["database", "postgres"]
 
 
 @pytest.fixture(scope="module")
@@ -80,26 +75,6 @@ def test_a_resumed_export_keeps_its_lines_and_raises_its_format(tmp_path):
     assert "bitnexus-export/3" == format_of(file)
     assert blocks[-1].hash == audit_export(file, cluster_id=blocks[0].hash).chain.last.hash
     assert not re.search("options|remainder|ceiling", file.read_text())
-
-
-async def copy(dsn, blocks, first=0):
-    async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
-        await store.ensure_schema()
-        await store.append(blocks[first:])
-        return await installed_version(store.connection)
-
-
-async def checked(dsn, blocks):
-    """Return the first difference from the chain, and the blocks that a restore reads."""
-
-    async def committed_blocks(first, _max_bytes):
-        return blocks[first:]
-
-    chain, last = SimpleNamespace(committed_blocks=committed_blocks), blocks[-1].index
-    async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
-        found = await compare(store, chain, through=last)
-        restored = stored_blocks(store, through=last, on_change=lambda _: None)
-        return found.difference, [one async for one in restored]
 
 
 def select(dsn, query):

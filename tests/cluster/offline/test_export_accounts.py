@@ -1,20 +1,14 @@
 """Exports of chains with accounts: their lines, their verification, and their import."""
 
-import json
-from types import SimpleNamespace
-
 import pytest
 
 from bitnexus.cluster.offline import export as export_module
-from bitnexus.cluster.offline.export import What, export
+from bitnexus.cluster.offline.export import What
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
-from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.node.process.errors import ExitCode
-from tests.node.cli_stage import node, submit
+from tests.node.archive_stage import format_of, lines_in, write
 from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank, replaced_in, signed
 from tests.storage.builders import make_transaction
-
-__all__ = ["node", "submit"]
 
 each_kind = pytest.mark.parametrize("what", list(What))
 
@@ -29,21 +23,6 @@ def bank():
 @pytest.fixture
 def file(tmp_path):
     return tmp_path / "export.jsonl"
-
-
-def write(blocks, file, what, **options):
-    source = SimpleNamespace(
-        through=blocks[-1].index, block=blocks.__getitem__, blocks_from=lambda at: blocks[at:]
-    )
-    return export(source, file, what=what, may_resume=True, on_block=lambda _: None, **options)
-
-
-def format_of(file):
-    return json.loads(proof_path(file).read_text().partition("\n")[0])["format"]
-
-
-def lines_in(file):
-    return [json.loads(line) for line in file.read_text().splitlines()]
 
 
 @each_kind

@@ -10,12 +10,11 @@ from bitnexus import DeclinedError, Node, NodeConfig
 from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.cluster.offline.audit import audit_index
 from bitnexus.cluster.offline.linked_chain import LinkedChain
-from bitnexus.consensus.accounts.groups import link
-from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.storage.chain.salvage import Salvage, known_membership
 from bitnexus.storage.index.store import IndexStore
 from bitnexus.storage.lmdb.environment import META
+from tests.cluster.offline.bank_chains import ACCOUNTS, PAYMENTS, decide
 from tests.consensus.accounts.payment_tables import build, id_of
 from tests.node.archive_stage import back_up, bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run
@@ -25,47 +24,7 @@ from tests.storage.bank import Bank, replaced_in, stored_chain
 from tests.storage.chain_folder import MIB, rows_of
 
 DEADLINE_S = 60
-ACCOUNTS = """
-    open bank floor=none
-    open ada
-    open bob
-    open shop
-    post bank=-110 ada=100 bob=10
-    old: post ada=-20 shop=20 hold_s=99999
-"""
-PAYMENTS = """
-    open loan floor=none ceiling=0
-    order: draw bob,ada shop amount=30 if=shop::0 until=99999999999
-    reverse order amount=5
-    increase old amount=5 hold_s=200000
-    capture old amount=10 final=no
-    void old amount=1
-    lapsing: draw ada shop up_to=8 hold_s=1
-    capture lapsing amount=3 final=no
-    open: post ada=-9 shop=9 hold_s=9000000
-    increase open hold_s=31000000
-    capture open amount=2 final=no
-    capture old
-    post loan=-4 bob=4 & draw bob loan
-    post ada=-1 shop=1 & post bob=-1 loan=1
-    draw bob shop at_least=0
-    update bob frozen=all
-    post ada=-1 bob=1
-    lock 2020-03-31
-    post ada=-1 shop=1 date=2020-03-31
-"""
 DECLINED = ["group_declined", "insufficient_funds", "account_frozen", "period_locked"]
-
-
-def decide(bank, table):
-    """Seal one block for each row, and return the reasons of the declined operations."""
-    reasons = []
-    for row in table.strip().splitlines():
-        texts = enumerate(map(str.strip, row.split("&")))
-        requests = [build(text, f"{bank.tip.index}.{place}")[0] for place, text in texts]
-        block = bank.decide(*(link(requests) if len(requests) > 1 else requests))
-        reasons += [decode_decision(raw).reason for raw in block.transactions]
-    return list(filter(None, reasons))
 
 
 @pytest.fixture(params=[(3,), (2, 3)], ids=["1-3", "1-2-3"])

@@ -16,10 +16,7 @@ from bitnexus.node.process.errors import CommandError
 from bitnexus.node.recovery.startup_repair.from_postgres import read_archive
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
-from tests.postgres_fixture import database, postgres
 from tests.storage.bank import Bank, stored_chain
-
-__all__ = ["database", "postgres"]
 
 pytestmark = pytest.mark.postgres
 

@@ -9,7 +9,7 @@ from bitnexus.cluster.simulation.world import simulate
 from bitnexus.consensus.accounts.results import DeclineReason
 from tests.cluster.simulation import account_defects
 from tests.cluster.simulation.defects import Defect
-from tests.cluster.simulation.test_simulation import not_reached
+from tests.cluster.simulation.reach import not_reached
 
 FRESH = secrets.randbits(32)
 PROFILES = ("chaos", "disk", "network", "membership")

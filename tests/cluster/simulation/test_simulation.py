@@ -8,7 +8,6 @@ import os
 import secrets
 import subprocess
 import sys
-from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -18,6 +17,7 @@ from bitnexus.cluster.simulation.faults import KIND_OF, PROFILES, Scenario, Simu
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import simulate
 from tests.cluster.simulation.defects import DEFECTS, pinned
+from tests.cluster.simulation.reach import not_reached
 from tests.house_rules import ROOT
 
 THOROUGH = pytest.mark.thorough
@@ -162,19 +162,6 @@ def test_calm_commits_without_faults():
     assert {} == result.faults
     assert 1 == result.coverage["leaders elected"]
     assert result.blocks > 20
-
-
-def not_reached(wanted, scenario, *, seeds):
-    """Runs seeds until all `wanted` faults and states occur, and returns the missing ones."""
-    reached = Counter()
-    for seed in seeds:
-        result = simulate(replace(scenario, seed=seed))
-        assert result.violation is None, f"seed {seed}: {result.violation}"
-        reached.update(result.faults)
-        reached.update(result.coverage)
-        if wanted <= reached.keys():
-            break
-    return wanted - reached.keys()
 
 
 def test_chaos_profile_covers_every_fault_and_hard_state():

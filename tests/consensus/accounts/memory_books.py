@@ -6,11 +6,13 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.accounts.blocks import check_decisions, decide_block
 from bitnexus.consensus.accounts.results import decode_decision
-from bitnexus.consensus.block import Sealer, Tip, check_content
+from bitnexus.consensus.block import Sealer, Tip, check_content, encode_transaction
 from bitnexus.consensus.merkle import CompactRange
+from bitnexus.node.protocol.input.operations import postings_of, simple_postings, transfer_operation
 
 PARENT = Tip(0, 0, bytes(32), 0, CompactRange.EMPTY.append(bytes(32)))
 SEALER = Sealer(SigningKey(bytes(32)), bytes(32), Random(1))
+RECORD = encode_transaction(transaction_id=bytes(16), user_id="ada", kind="transfer", payload=1)
 
 
 class MemoryBooks:
@@ -60,3 +62,11 @@ class MemoryBooks:
         self.last_records.update(changes.last_records)
         self.lock = changes.lock or self.lock
         return block
+
+
+def pay(source="bank", target="ada", amount="5", currency="EUR", **options):
+    return transfer_operation(simple_postings(source, target, amount, currency), **options)
+
+
+def post(*lines):
+    return transfer_operation(postings_of(lines))

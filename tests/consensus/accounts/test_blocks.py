@@ -26,22 +26,9 @@ from bitnexus.node.protocol.input.operations import (
     conditional_record,
     follow_up_operation,
     open_operation,
-    postings_of,
-    simple_postings,
-    transfer_operation,
     update_operation,
 )
-from tests.consensus.accounts.memory_books import MemoryBooks
-
-RECORD = encode_transaction(transaction_id=bytes(16), user_id="ada", kind="transfer", payload=1)
-
-
-def pay(source="bank", target="ada", amount="5", currency="EUR", **options):
-    return transfer_operation(simple_postings(source, target, amount, currency), **options)
-
-
-def post(*lines):
-    return transfer_operation(postings_of(lines))
+from tests.consensus.accounts.memory_books import RECORD, MemoryBooks, pay, post
 
 
 @pytest.fixture

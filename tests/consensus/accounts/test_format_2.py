@@ -4,7 +4,7 @@ import pytest
 
 from tests.consensus.accounts.format_2_history import digest_of
 from tests.consensus.accounts.memory_books import MemoryBooks
-from tests.consensus.accounts.test_fast_path import cache_of
+from tests.consensus.accounts.random_books import cache_of
 
 DIGESTS_OF_0_3 = [
     "feb5aaebb16398c2715748226ab43c9e6a08528d317618660488038203e84310",

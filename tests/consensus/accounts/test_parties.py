@@ -6,8 +6,7 @@ from bitnexus.consensus.accounts.operations import Draw, decode_operation
 from bitnexus.consensus.accounts.parties import owners_of, parties_of
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.protocol.input.operations import follow_up_operation, transfer_operation
-from tests.consensus.accounts.memory_books import MemoryBooks
-from tests.consensus.accounts.test_blocks import pay, post
+from tests.consensus.accounts.memory_books import MemoryBooks, pay, post
 
 NETTED = post(("ada", "-3", "EUR"), ("ada", "1", "EUR"), ("shop", "2", "EUR"))
 DRAWN = transfer_operation(Draw(("ada", "bank"), "shop", "EUR", "0", "5"))

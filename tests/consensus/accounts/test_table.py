@@ -8,7 +8,7 @@ from bitnexus.consensus.accounts import table as table_module
 from bitnexus.consensus.accounts.operations import Signers
 from bitnexus.consensus.accounts.results import AccountState, encode_result, states_in
 from bitnexus.consensus.accounts.table import AccountTable, PythonTable
-from tests.consensus.accounts.test_fast_path import (
+from tests.consensus.accounts.random_books import (
     KEYS,
     NAMES,
     SEEDS,

@@ -7,10 +7,8 @@ from random import Random
 from uuid import uuid4
 
 import pytest
-import pytest_asyncio
 
 from bitnexus import (
-    LedgerClient,
     NotFoundError,
     NotProvedError,
     OutcomeError,
@@ -24,23 +22,10 @@ from bitnexus.node.api import date_notice
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.protocol.input.times import time_text
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import pay
 from tests.node.proofs.bank import lines
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def ledger(books):
-    url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
-    async with LedgerClient([url], token=books.tokens["admin"]) as client:
-        yield client
 
 
 async def test_transfer_proof_shows_one_balance(books, ledger):

@@ -10,7 +10,6 @@ from uuid import UUID, uuid4
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.zmq_port.validation import look_up, transaction_problem
@@ -26,17 +25,10 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.shapes import Problem
 from bitnexus.node.runtime.calls import new_transaction
 from bitnexus.storage.errors import DamagedBlockError
-from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import declined, events, pay, served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 @pytest.fixture
@@ -50,12 +42,6 @@ def submissions(books, monkeypatch):
 
     monkeypatch.setattr(books.node, "begin_submit", spy)
     return seen
-
-
-def declined(response, reason):
-    assert (409, "urn:bitnexus:problem:declined") == (response.status_code, response.json()["type"])
-    assert reason == response.json()["reason"]
-    return response.json()
 
 
 def record(user_id, **more):
@@ -377,20 +363,6 @@ async def test_a_scoped_token_acts_only_on_its_accounts(books):
     keyed = await books.post("transfers", pay(ada, shop, "1", key="one"), token="ada")
     retry = await books.post("transfers", pay(ada, shop, "1", id=keyed.json()["id"]), token="ada")
     assert keyed.json() == retry.json()
-
-
-async def events(books, first, last, **query):
-    """Return the events up to the first that has block `last`."""
-    found, headers = [], bearer(books.tokens[query.pop("token")])
-    async with books.http.stream(
-        "GET", "events", params={"from": first, **query}, headers=headers
-    ) as stream:
-        async for line in stream.aiter_lines():
-            if line.startswith("data: "):
-                found.append(json.loads(line.removeprefix("data: ")))
-                if found[-1]["index"] >= last:
-                    return found
-    raise AssertionError("the stream ended")
 
 
 async def test_a_scoped_token_never_sees_another_balance(books):

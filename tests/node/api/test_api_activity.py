@@ -4,20 +4,13 @@ import random
 from decimal import Decimal
 
 import pytest
-import pytest_asyncio
 
 from bitnexus.node.books import account_reads, read_budget
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import pay
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 async def record(books, *transfers):

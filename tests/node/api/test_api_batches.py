@@ -6,9 +6,7 @@ import uuid
 import pytest
 
 from bitnexus.node.api.http.service import MAX_CHANGE_BYTES
-from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
-
-__all__ = ["stage"]
+from tests.node.api_fixture import TRANSACTIONS, problem_of
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,9 +10,7 @@ from nacl.signing import SigningKey
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.protocol.outcomes import NodeFailedError, NoLeaderError, UnknownChangeError
-from tests.node.api_fixture import problem_of, stage
-
-__all__ = ["stage"]
+from tests.node.api_fixture import problem_of
 
 MEMBERS = "/api/v1/cluster/members"
 TRANSFER = "/api/v1/cluster/transfer-leadership"

@@ -7,7 +7,6 @@ from uuid import uuid4
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from bitnexus.node.api.serializers import verifiable_block
 from bitnexus.node.books import decision_reads, read_budget
@@ -16,15 +15,8 @@ from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.errors import DamagedBlockError
 from tests.node.access_stage import bearer
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 async def streamed(books, first, count, *, token="admin", **query):  # noqa: S107 - a name

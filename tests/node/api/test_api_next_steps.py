@@ -4,24 +4,16 @@ from urllib.parse import quote
 
 import msgspec
 import pytest
-import pytest_asyncio
 
 from bitnexus import InvalidContentError, LedgerClient, NotFoundError
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.client.outcomes import refusal
 from bitnexus.node.protocol.shapes import Problem
-from tests.node.books_stage import served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 LEDGER = "/api/v1/ledger"
 RECORD = {"user_id": "ada", "kind": "login", "payload": {}}
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 async def send(books, method, path, body=None, **options):

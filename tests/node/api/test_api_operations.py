@@ -14,7 +14,7 @@ from bitnexus.node.protocol.input.operation_lists import member_id
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.runtime import dry_run
 from tests.node.access_stage import bearer
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import pay, send, served_books, statuses
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PAYMENT = {"transfer": pay("a", "b", "1")}
@@ -26,18 +26,6 @@ async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
         await served.node.require_format(3, may_switch=True, timeout_s=30)
         yield served
-
-
-async def send(books, *operations, token="admin", **options):  # noqa: S107 - a name
-    return await books.post("operations", {"operations": operations, **options}, token=token)
-
-
-def statuses(response):
-    assert response.status_code == 200, response.text
-    return [
-        one["problem"]["type"].rpartition(":")[2] if "problem" in one else one["status"]
-        for one in response.json()["results"]
-    ]
 
 
 def transfer(**more):

@@ -11,10 +11,8 @@ from bitnexus.node.proofs.signed_head import parse_head
 from bitnexus.node.proofs.verify import check_consistency, verify_proof
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedStoreError
-from tests.node.api_fixture import problem_of, stage
+from tests.node.api_fixture import problem_of
 from tests.node.real_nodes import cluster_folders
-
-__all__ = ["stage"]
 
 LEDGER = "/api/v1/ledger"
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"

@@ -4,7 +4,6 @@ The scheduler's clock counts decoded bytes instead of time, so no result depends
 """
 
 import asyncio
-from contextlib import contextmanager
 from uuid import UUID
 
 import pytest
@@ -14,39 +13,13 @@ from bitnexus.consensus.accounts import results
 from bitnexus.node.books import account_reads
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
+from tests.node.api.work_meter import STEP_BYTES, Meter
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 READERS = 24
-SECONDS_PER_BYTE = 1e-7
-STEP_BYTES = 200_000
-"""The limit for one iteration: a time slice, and one more step that decodes a few transfers."""
-
-
-class Meter:
-    """Counts the bytes of the decisions that are decoded."""
-
-    def __init__(self):
-        self.total = 0
-
-    def clock(self):
-        return self.total * SECONDS_PER_BYTE
-
-    @contextmanager
-    def iterations(self):
-        """Yield a list that receives the bytes of each event-loop iteration."""
-        loop, sizes = asyncio.get_running_loop(), []
-
-        def note(before):
-            nonlocal handle
-            sizes.append(self.total - before)
-            handle = loop.call_soon(note, self.total)
-
-        handle = loop.call_soon(note, self.total)
-        yield sizes
-        handle.cancel()
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

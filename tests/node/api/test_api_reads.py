@@ -36,11 +36,9 @@ from bitnexus.node.protocol.shapes import BatchAnswer
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.index.recent import Place
 from tests.node.api.route_cases import READS
-from tests.node.api_fixture import TRANSACTIONS, api_stage, problem_of, stage
+from tests.node.api_fixture import TRANSACTIONS, api_stage, problem_of
 from tests.node.loop_turns import turns_during
 from tests.node.real_nodes import cluster_folders
-
-__all__ = ["stage"]
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
 

@@ -9,7 +9,7 @@ from bitnexus import BatchError, ConflictError, DeclinedError, NewTransfer
 from bitnexus.node.books import read_budget
 from bitnexus.testing import MemoryLedger
 from tests.node.books_stage import pay, served_books
-from tests.node.testing.test_memory_ledger import fund
+from tests.node.payment_books import fund
 
 ORDER = {"source": "ada", "target": "shop", "amount": "5", "currency": "EUR", "id": "ada:order"}
 

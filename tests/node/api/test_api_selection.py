@@ -11,10 +11,8 @@ from bitnexus.node.keys.access import Users, access_entry
 from bitnexus.node.protocol.outcomes import UsersNotReadyError
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import bearer, guarded
-from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
+from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.fake_ledger import START_US
-
-__all__ = ["stage"]
 
 TOTALS = "/api/v1/ledger/totals"
 START = "2023-11-14T22:13:20Z"

@@ -13,12 +13,10 @@ from bitnexus.node.api import account_proofs
 from bitnexus.node.books import booking_dates
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs import make
-from tests.node.api.test_api_account_proofs import books, ledger
 from tests.node.api_fixture import problem_of
 from tests.node.cli_stage import run
 from tests.node.proofs.bank import lines
 
-__all__ = ["books", "ledger"]
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 SHORT = {"by": "date", "short": "true"}

@@ -9,7 +9,6 @@ from uuid import UUID, uuid4
 
 import msgspec
 import pytest
-import pytest_asyncio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from nacl.signing import SigningKey
 
@@ -19,10 +18,9 @@ from bitnexus.consensus.accounts.signatures import with_signatures
 from bitnexus.node.api.zmq_port.validation import transaction_problem
 from bitnexus.node.protocol.input.operations import id_of_key
 from bitnexus.node.runtime.calls import new_transaction
-from tests.node.api.test_api_accounts import declined, events
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import pay, served_books
-from tests.node.protocol.test_public_keys import exported
+from tests.node.books_stage import declined, events, pay, served_books
+from tests.node.protocol.key_files import exported
 from tests.node.real_nodes import cluster_folders
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -31,12 +29,6 @@ SECRETS = {
     bytes(key.verify_key).hex(): key for key in (SigningKey(bytes([n]) * 32) for n in b"abc")
 }
 ONE, TWO, THREE = sorted(SECRETS)
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 def signed(books, body, content, *keys):

@@ -7,21 +7,13 @@ from decimal import Decimal
 from zoneinfo import ZoneInfo
 
 import pytest
-import pytest_asyncio
 
 from bitnexus.node.books import booking_dates
 from bitnexus.node.protocol.input.account_requests import NewTransfer
 from bitnexus.node.protocol.input.times import parse_moment
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 async def deposit(books, bank, account, lines):

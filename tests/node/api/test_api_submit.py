@@ -9,9 +9,7 @@ from structlog.testing import capture_logs
 from bitnexus.node.api.http.service import EARLY_REJECT_BYTES
 from bitnexus.node.api.problems import full_problem
 from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
-from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
-
-__all__ = ["stage"]
+from tests.node.api_fixture import TRANSACTIONS, problem_of
 
 GOOD = b'{"user_id":"alice","kind":"deposit","payload":{"amount":5}}'
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"

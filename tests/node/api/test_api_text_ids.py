@@ -5,19 +5,12 @@ from urllib.parse import quote
 from uuid import UUID, uuid4
 
 import pytest
-import pytest_asyncio
 
 from bitnexus import id_to_uuid
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import pay
 
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
 ID = UUID("0192f0c1-7a3b-7c4d-8e5f-60718293a4b5")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 @pytest.mark.parametrize(

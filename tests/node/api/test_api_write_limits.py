@@ -12,7 +12,7 @@ from bitnexus.node.api.decode_limiter import READING
 from bitnexus.node.api.http import jobs
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
-from tests.node.api.test_api_read_limits import STEP_BYTES, Meter
+from tests.node.api.work_meter import STEP_BYTES, Meter
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
 

@@ -10,12 +10,10 @@ import uvloop
 
 from bitnexus.node.api.events import Event, EventEncoding, EventFeed
 from bitnexus.node.protocol.outcomes import BehindError
-from tests.node.api_fixture import api_stage, problem_of, stage
+from tests.node.api_fixture import api_stage, problem_of
 from tests.node.event_consumer import Consumer, seal
 from tests.node.fake_ledger import FakeNode
 from tests.node.http_line import Line, iterate_until
-
-__all__ = ["stage"]
 
 EVENTS = "/api/v1/ledger/events"
 MANY = 1_000

@@ -5,9 +5,7 @@ import re
 import pytest
 
 from bitnexus.node.api.explorer import WEB_DIRECTORY, load_explorer
-from tests.node.api_fixture import problem_of, stage
-
-__all__ = ["stage"]
+from tests.node.api_fixture import problem_of
 
 OWN_SCRIPTS = sorted(WEB_DIRECTORY.glob("*.js"))
 HTML_WAYS = re.compile(

@@ -23,7 +23,7 @@ from bitnexus.node.protocol.input.operations import (
 )
 from bitnexus.node.protocol.outcomes import Decided, NodeReceipt
 from tests.consensus.accounts.memory_books import MemoryBooks
-from tests.consensus.accounts.test_fast_path import (
+from tests.consensus.accounts.random_books import (
     SEEDS,
     decided,
     make_books,

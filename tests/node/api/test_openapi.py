@@ -21,10 +21,8 @@ from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, UnknownChangeError
 from tests.node.access_stage import bearer
 from tests.node.api.openapi_checks import check_response, validate
-from tests.node.api_fixture import TRANSACTIONS, stage
+from tests.node.api_fixture import TRANSACTIONS
 from tests.node.books_stage import pay, served_books
-
-__all__ = ["stage"]
 
 LEDGER = "/api/v1/ledger/"
 BATCHES = BATCH_ROUTE.path

@@ -5,9 +5,8 @@ import pytest_asyncio
 
 from bitnexus import InvalidTransactionError, NewTransfer
 from bitnexus.node.runtime import write_budget
-from tests.node.api.test_api_operations import send, statuses
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import pay, send, served_books, statuses
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

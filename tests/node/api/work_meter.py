@@ -29,6 +29,9 @@ _UNIT_S = 2e-7
 _TYPED_BYTES_PER_UNIT = 32
 _OBJECT_BYTES = 64
 _SAMPLE_UNITS = 20_000
+SECONDS_PER_BYTE = 1e-7
+STEP_BYTES = 200_000
+"""The limit for one iteration: a time slice, and one more step that decodes a few transfers."""
 
 
 class _MallocInfo(ctypes.Structure):
@@ -119,3 +122,27 @@ class WorkMeter:
         finally:
             sys.setprofile(None)
             self._cost = Cost()
+
+
+class Meter:
+    """Counts the bytes of the decisions that are decoded."""
+
+    def __init__(self):
+        self.total = 0
+
+    def clock(self):
+        return self.total * SECONDS_PER_BYTE
+
+    @contextmanager
+    def iterations(self):
+        """Yield a list that receives the bytes of each event-loop iteration."""
+        loop, sizes = asyncio.get_running_loop(), []
+
+        def note(before):
+            nonlocal handle
+            sizes.append(self.total - before)
+            handle = loop.call_soon(note, self.total)
+
+        handle = loop.call_soon(note, self.total)
+        yield sizes
+        handle.cancel()

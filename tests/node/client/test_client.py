@@ -9,18 +9,10 @@ import pytest
 
 from bitnexus import Ledger, UsageError
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
-from bitnexus.node.client.ledger import (
-    LedgerClient,
-    NewTransaction,
-    NotFoundError,
-    RejectedError,
-)
-from tests.node.api_fixture import stage
+from bitnexus.node.client.ledger import LedgerClient, NewTransaction, NotFoundError, RejectedError
 from tests.node.cli_stage import serving
-from tests.node.client.test_client_retries import record
 from tests.node.fake_ledger import FakeNode
-
-__all__ = ["stage"]
+from tests.node.scripted_node import record
 
 USERS = [
     "alice/bob",

@@ -30,56 +30,20 @@ from bitnexus import (
     UsageError,
 )
 from bitnexus.node.api.problems import make_problem
-from bitnexus.node.client.http import HttpClient, ReadError
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.runtime.account_methods import AccountMethods
 from tests.node.books_thread import real_or_memory as served
+from tests.node.client.lossy_writes import ledger, lose_odd_responses, pay, tamper
 from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY
 
-__all__ = ["served"]
+__all__ = ["ledger", "served", "tamper"]
 
 JOURNAL = Path(
     os.environ.get("BITNEXUS_TEST_JOURNAL")
     or Path(__file__).parents[3] / "../shared/data/open-collective.jsonl"
 )
 """The hledger project's public books in US cents (github.com/simonmichael/hledger_finance)."""
-
-
-@pytest.fixture
-def ledger(served):
-    with served.ledger() as ledger:
-        yield ledger
-
-
-@pytest.fixture
-def tamper(monkeypatch):
-    """Pass each write's number and response through a function. Returns the bodies sent."""
-
-    def install(change):
-        bodies, send = [], HttpClient.request
-
-        async def request(client, method, url, path, **options):
-            response = await send(client, method, url, path, **options)
-            if method == "GET":
-                return response
-            bodies.append(options["body"])
-            return change(len(bodies), response)
-
-        monkeypatch.setattr(HttpClient, "request", request)
-        return bodies
-
-    return install
-
-
-def lose_odd_responses(number, response):
-    if number % 2:
-        raise ReadError(response.url, "the response was lost")
-    return response
-
-
-def pay(source, target, amount, **more):
-    return NewTransfer(source=source, target=target, amount=amount, currency="EUR", **more)
 
 
 def test_the_clients_have_the_account_methods_of_the_node():

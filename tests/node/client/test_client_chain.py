@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing
 from uuid import UUID
 
 import pytest
@@ -22,35 +22,13 @@ from bitnexus.node.client.ledger import (
 from bitnexus.node.proofs.signed_head import origin_of, parse_head
 from bitnexus.node.proofs.verify import verify_proof
 from bitnexus.node.runtime.node import Node
-from tests.node.api_fixture import stage
+from tests.node.api_fixture import client_of, http_apis, twins
 from tests.node.event_consumer import seal
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import cluster_folders
 from tests.stream_server import stream_server
 
-__all__ = ["stage"]
-
 ID = UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
-
-
-def twins(count):
-    """Return nodes of one cluster with identical blocks."""
-    return [FakeNode() for _ in range(count)]
-
-
-@asynccontextmanager
-async def http_apis(*nodes):
-    """Serve the HTTP API of each node."""
-    async with AsyncExitStack() as stack:
-        servers = [HttpServer(node, "127.0.0.1", 0) for node in nodes]
-        for server in servers:
-            await server.start()
-            stack.push_async_callback(server.stop)
-        yield servers
-
-
-def client_of(servers, timeout_s=10.0):
-    return LedgerClient([server.url for server in servers], timeout_s=timeout_s)
 
 
 # The stream

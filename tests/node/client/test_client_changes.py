@@ -20,18 +20,13 @@ from bitnexus.node.client.ledger import (
     UsageError,
 )
 from bitnexus.node.client.retrying import Request
-from tests.node.api_fixture import stage
-from tests.node.client.test_client_retries import problem
 from tests.node.nowhere import NOWHERE
-from tests.node.protocol.test_public_keys import DER, PRIVATE, RAW
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
-
-__all__ = ["stage"]
+from tests.node.protocol.key_files import DER, PRIVATE, RAW
+from tests.node.scripted_node import REMOVED, Answer, HangUp, ScriptedNode, Silence, problem
 
 MEMBERS = "/api/v1/cluster/members"
 KEY = bytes(SigningKey(b"4" * 32).verify_key).hex()
 NODE2 = Member("node2", bytes(SigningKey(b"2" * 32).verify_key), "127.0.0.1:7002", "127.0.0.1:8002")
-REMOVED = Answer(200, {"index": 3, "block_hash": "ab" * 32, "members": []})
 NO_LEADER = problem(503, "no-leader")
 
 

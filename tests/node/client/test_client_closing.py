@@ -13,13 +13,9 @@ from bitnexus.node.client.ledger import (
     UsageError,
 )
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
-from tests.node.api_fixture import stage
-from tests.node.client.test_client_retries import problem, record
 from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY, port_stage
-from tests.node.scripted_node import ScriptedNode, Silence
-
-__all__ = ["stage"]
+from tests.node.scripted_node import ScriptedNode, Silence, problem, record
 
 pytestmark = pytest.mark.asyncio
 

@@ -29,12 +29,8 @@ from bitnexus.node.client.http import Response
 from bitnexus.node.client.retrying import HttpNodes
 from bitnexus.testing import AsyncMemoryLedger, MemoryLedger
 from tests.node.access_stage import bearer
-from tests.node.books_thread import served
-from tests.node.client.test_client_retries import problem, watch_pauses
 from tests.node.nowhere import NOWHERE
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
-
-__all__ = ["served"]
+from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence, problem, watch_pauses
 
 
 @pytest.fixture

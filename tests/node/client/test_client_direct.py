@@ -16,8 +16,8 @@ from bitnexus.cluster.bench.secure_loads import write_certificates
 from bitnexus.node.client import blocking, leader, retrying, socket_stream
 from tests.node.access_stage import CERTIFICATE
 from tests.node.cli_stage import serving
-from tests.node.client.test_client_incarnation import FIRST, node_after
-from tests.node.client.test_client_platforms import run
+from tests.node.fake_ledger import FIRST, node_after
+from tests.programs import run_python
 
 DEADLINE_S = 60
 
@@ -294,7 +294,7 @@ pay()
 
 @pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])  # uWSGI runs no hooks
 def test_a_forked_process_neither_uses_nor_closes_the_connection_of_its_parent(node, fork):
-    run(PRELUDE + FORK.format(fork=fork), node.url)
+    run_python(PRELUDE + FORK.format(fork=fork), node.url)
     parent, child, *later = node.ports
     assert parent != child
     assert [child, parent] == later
@@ -321,7 +321,7 @@ loop.close()
 
 @pytest.mark.parametrize("node", ["http"], indirect=True)
 def test_an_async_client_refuses_the_connections_of_its_parent_process(node):
-    run(ASYNC_FORK, node.url)
+    run_python(ASYNC_FORK, node.url)
     assert len(node.seen) == 1
 
 
@@ -342,10 +342,12 @@ def test_a_direct_call_blocks_only_its_greenlet_and_can_be_killed(node):
 
     node.script = [Handler.accept] * 2 + [freeze_on_first_connection] * 2
     program = "import gevent.monkey; gevent.monkey.patch_all()" + PRELUDE + GEVENT
-    assert "GreenletExit 1\n" == run(program, node.url)
+    assert "GreenletExit 1\n" == run_python(program, node.url)
     assert node.disconnected.wait(DEADLINE_S)
 
 
 def test_a_platform_without_poll_uses_select(node):
-    run(f"import select; del select.poll{PRELUDE}blocking._LoopThread.call = None; pay()", node.url)
+    run_python(
+        f"import select; del select.poll{PRELUDE}blocking._LoopThread.call = None; pay()", node.url
+    )
     assert 2 == len(node.seen)

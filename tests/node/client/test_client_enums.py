@@ -5,17 +5,10 @@ from enum import Enum
 
 import pytest
 
-from bitnexus import (
-    LedgerClient,
-    NewPosting,
-    NewTransaction,
-    NewTransfer,
-)
+from bitnexus import LedgerClient, NewPosting, NewTransaction, NewTransfer
 from tests.node.books_stage import served_books
-from tests.node.books_thread import Served, real_or_memory
+from tests.node.books_thread import Served
 from tests.node.port_stage import port_stage
-
-__all__ = ["real_or_memory"]
 
 DAY = "2026-03-02"
 UUID = "0195558e-0000-7000-8000-000000000001"

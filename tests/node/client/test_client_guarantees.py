@@ -15,8 +15,12 @@ from bitnexus.node.client.ledger import (
     UnknownOutcomeError,
     UsageError,
 )
-from tests.node.client.test_client_retries import (
+from tests.node.nowhere import NOWHERE
+from tests.node.port_stage import port_stage
+from tests.node.scripted_node import (
     ID,
+    Answer,
+    ScriptedNode,
     committed,
     of_each,
     problem,
@@ -25,9 +29,6 @@ from tests.node.client.test_client_retries import (
     refused,
     watch_pauses,
 )
-from tests.node.nowhere import NOWHERE
-from tests.node.port_stage import port_stage
-from tests.node.scripted_node import Answer, ScriptedNode
 from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio

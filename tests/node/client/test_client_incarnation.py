@@ -12,19 +12,11 @@ from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.client.http import HttpClient
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.cli_stage import run, serving
-from tests.node.fake_ledger import FakeNode
+from tests.node.fake_ledger import FIRST, RIVAL, SECOND, node_after
 from tests.node.port_stage import IDENTITY
 
 PAYMENT = {"user_id": "ada", "kind": "payment", "payload": 1}
-FIRST, SECOND, RIVAL = (bytes([number]) * 32 for number in (1, 2, 3))
 by_transport = pytest.mark.parametrize("by_ports", [False, True])
-
-
-def node_after(*recoveries):
-    node = FakeNode()
-    if recoveries:
-        *node.recoveries, node.incarnation = recoveries
-    return node
 
 
 async def serve(stack, node, by_ports=False, *, port=0):

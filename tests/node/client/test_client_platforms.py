@@ -14,8 +14,7 @@ import pytest
 from bitnexus import Ledger
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
-
-DEADLINE_S = 120
+from tests.programs import DEADLINE_S, run_python
 
 
 @pytest.fixture
@@ -82,18 +81,6 @@ def test_gevent_worker_serves_other_requests_while_a_call_blocks(url, tmp_path):
         assert 200 == waiting.result(DEADLINE_S).status_code
 
 
-def run(program, *arguments):
-    done = subprocess.run(
-        [sys.executable, "-c", program, *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=DEADLINE_S,
-    )
-    assert (0, "") == (done.returncode, done.stderr)
-    return done.stdout
-
-
 GEVENT = """
 from gevent import monkey
 monkey.patch_all()
@@ -110,7 +97,7 @@ print(len({call.get().id for call in calls}), asyncio.run(asyncio.sleep(0, "own 
 
 
 def test_gevent_timeout_cancels_a_call_and_the_program_can_run_its_own_loop(url):
-    assert "50 own loop\n" == run(GEVENT, url)
+    assert "50 own loop\n" == run_python(GEVENT, url)
 
 
 GEVENT_SIGNER = """
@@ -127,7 +114,7 @@ print([key.public_key] == ledger.prepare(ledger.transfer, "ada", "shop", 1, "EUR
 
 
 def test_a_signer_runs_under_gevent_and_the_program_exits(url, tmp_path):
-    assert "True\n" == run(GEVENT_SIGNER, url, tmp_path / "key.pem")
+    assert "True\n" == run_python(GEVENT_SIGNER, url, tmp_path / "key.pem")
 
 
 WITHOUT_UNIX = """
@@ -146,4 +133,4 @@ with Ledger(sys.argv[1:]) as ledger:
 def test_client_needs_no_unix_only_module():
     node = FakeNode()
     with serving(node) as (url,), serving(node, by_ports=True) as (port,):
-        assert "1 2 1\n" == run(WITHOUT_UNIX, url, port)
+        assert "1 2 1\n" == run_python(WITHOUT_UNIX, url, port)

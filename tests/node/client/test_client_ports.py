@@ -30,11 +30,10 @@ from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink, _Con
 from bitnexus.node.protocol.input.uuid7 import uuid7
 from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
 from bitnexus.node.protocol.port_messages import LookUp, NotFoundResult
-from tests.node.client.test_client_retries import ID, record
-from tests.node.port_stage import DEADLINE_S, IDENTITY, port_stage
+from tests.node.port_stage import DEADLINE_S, IDENTITY, KEY, port_stage
+from tests.node.scripted_node import ID, record
 
 pytestmark = pytest.mark.asyncio
-KEY = IDENTITY.public_key.hex()
 NAMED = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
 """The addresses of a host name. Only the last has a listener."""
 

@@ -14,18 +14,21 @@ from bitnexus import (
     UnknownChangeFateError,
     UnknownOutcomeError,
 )
-from tests.node.client.test_client_retries import (
+from tests.node.http_line import iterate_until
+from tests.node.port_stage import port_stage
+from tests.node.scripted_node import (
     ID,
     UNKNOWN,
+    Answer,
+    HangUp,
+    ScriptedNode,
+    Silence,
     committed,
     problem,
     receipt_for,
     record,
     watch_pauses,
 )
-from tests.node.http_line import iterate_until
-from tests.node.port_stage import port_stage
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
 from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio

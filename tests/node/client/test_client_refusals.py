@@ -19,8 +19,12 @@ from bitnexus.node.client.ledger import (
     UnknownOutcomeError,
 )
 from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
-from tests.node.client.test_client_retries import (
+from tests.node.port_stage import port_stage
+from tests.node.scripted_node import (
     ID,
+    Answer,
+    HangUp,
+    ScriptedNode,
     committed,
     of_each,
     problem,
@@ -28,8 +32,6 @@ from tests.node.client.test_client_retries import (
     record,
     refused,
 )
-from tests.node.port_stage import port_stage
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode
 
 pytestmark = pytest.mark.asyncio
 

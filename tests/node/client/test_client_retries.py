@@ -1,7 +1,6 @@
 """The Python client's retries, against scripted nodes."""
 
 import asyncio
-import uuid
 from types import SimpleNamespace
 
 import pytest
@@ -17,86 +16,27 @@ from bitnexus.node.client.ledger import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from bitnexus.node.client.retrying import (
-    Attempts,
-    Failure,
-    HttpNodes,
-    NodePicker,
-    OutOfTimeError,
-)
+from bitnexus.node.client.retrying import Attempts, Failure, HttpNodes, NodePicker, OutOfTimeError
 from bitnexus.node.client.waits import Waits
 from tests.node.nowhere import NOWHERE
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
+from tests.node.scripted_node import (
+    FULL,
+    ID,
+    UNKNOWN,
+    Answer,
+    HangUp,
+    ScriptedNode,
+    Silence,
+    committed,
+    of_each,
+    problem,
+    receipt_for,
+    record,
+    refused,
+    watch_pauses,
+)
 
-ID = uuid.UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
-
-
-def receipt_for(identifier):
-    """A receipt as a node sends it."""
-    return {
-        "id": identifier,
-        "index": 1,
-        "position": 0,
-        "block_hash": "ab" * 32,
-        "timestamp": "2023-11-14T22:13:21.000000Z",
-    }
-
-
-def committed(seen):
-    """Return the receipt response for a single submit."""
-    return Answer(201, receipt_for(seen.json["id"]))
-
-
-def problem(status, name, **members):
-    """Return a response with problem details."""
-    body = {
-        "type": f"urn:bitnexus:problem:{name}",
-        "title": name,
-        "status": status,
-        "detail": f"scripted {name}",
-        **members,
-    }
-    return Answer(status, body, {"content-type": "application/problem+json"})
-
-
-UNKNOWN = problem(503, "unknown")
 UNAVAILABLE = problem(503, "unavailable")
-FULL = problem(429, "queue-full", retry_after_s=60)
-
-
-def of_each(*make, status):
-    """Return a step that responds to a batch by applying one function to each id."""
-
-    def answer(seen):
-        ids = [transaction["id"] for transaction in seen.json["transactions"]]
-        return Answer(
-            status, {"receipts": [one(text) for one, text in zip(make, ids, strict=True)]}
-        )
-
-    return answer
-
-
-def refused(status, name):
-    """Make the problem of one transaction of a batch."""
-    return lambda identifier: {**problem(status, name).body, "id": identifier}
-
-
-def record(client, **changes):
-    return client.record_transaction(
-        **{"user_id": "alice", "kind": "deposit", "payload": {"amount": 5}, **changes}
-    )
-
-
-def watch_pauses(client):
-    """Skip the client's pauses, and return a list that records their durations."""
-    pauses = []
-
-    async def sleep(seconds):
-        pauses.append(seconds)
-        await asyncio.sleep(0)
-
-    client._nodes.sleep = sleep
-    return pauses
 
 
 @pytest.mark.parametrize(

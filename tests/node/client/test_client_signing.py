@@ -21,12 +21,11 @@ from bitnexus import (
     RejectedError,
     UsageError,
 )
-from tests.node.books_thread import served
-from tests.node.client.test_client_accounts import ledger, lose_odd_responses, pay, tamper
+from tests.node.client.lossy_writes import ledger, lose_odd_responses, pay, tamper
 from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY
 
-__all__ = ["ledger", "served", "tamper"]
+__all__ = ["ledger", "tamper"]
 
 
 @pytest.fixture

@@ -9,11 +9,19 @@ from bitnexus import Ledger, LedgerClient, NewTransaction, UnavailableError, Unk
 from bitnexus.node.client import retrying as client_nodes
 from tests.node.api_fixture import api_stage
 from tests.node.cli_stage import run, serving
-from tests.node.client.test_client_changes import REMOVED
-from tests.node.client.test_client_retries import FULL, committed, problem, record, watch_pauses
 from tests.node.fake_ledger import FakeNode
 from tests.node.port_stage import port_stage
-from tests.node.scripted_node import Answer, ScriptedNode, Silence
+from tests.node.scripted_node import (
+    FULL,
+    REMOVED,
+    Answer,
+    ScriptedNode,
+    Silence,
+    committed,
+    problem,
+    record,
+    watch_pauses,
+)
 from tests.stream_server import stream_server
 
 pytestmark = pytest.mark.asyncio

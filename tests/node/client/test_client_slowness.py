@@ -16,8 +16,8 @@ from bitnexus.node.client.traffic import MAX_IN_FLIGHT
 from bitnexus.node.client.zmq import Ports
 from bitnexus.node.protocol.port_messages import NotFoundResult
 from tests.node.client.failover_scenarios import FOREVER_S, LEADER, SCENARIOS
-from tests.node.client.test_client_ports import KEY
 from tests.node.client.virtual_cluster import virtual_cluster
+from tests.node.port_stage import KEY
 
 
 @pytest.fixture

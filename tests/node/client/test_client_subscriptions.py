@@ -15,12 +15,9 @@ from bitnexus.node.client.retrying import Attempts
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import guarded
-from tests.node.api_fixture import stage
-from tests.node.client.test_client_chain import client_of, http_apis, twins
+from tests.node.api_fixture import client_of, http_apis, twins
 from tests.node.event_consumer import seal
 from tests.node.real_nodes import cluster_folders, start_all
-
-__all__ = ["stage"]
 
 pytestmark = pytest.mark.asyncio
 MIXED = [("shop-1", "sale"), ("bank", "sale"), ("shop-2", "refund"), ("shop-2", "sale")]

@@ -20,9 +20,6 @@ from bitnexus import (
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input import identifiers
 from bitnexus.testing import MemoryLedger
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 
 def test_every_write_and_read_of_a_scoped_client_takes_a_text_id(served):

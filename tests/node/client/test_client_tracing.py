@@ -16,8 +16,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from bitnexus import AccessError, DeclinedError, Ledger, LedgerClient, UnknownOutcomeError
 from bitnexus.node.client import tracing
 from tests.node.books_stage import served_books
-from tests.node.client.test_client_retries import ID, receipt_for
-from tests.node.scripted_node import Answer, HangUp, ScriptedNode, Silence
+from tests.node.scripted_node import ID, Answer, HangUp, ScriptedNode, Silence, receipt_for
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -8,7 +8,7 @@ from bitnexus.node.index import batches
 from bitnexus.node.index.batches import BatchReader, apply_through
 from bitnexus.storage.chain.rows import NUMBER, StoredBody
 from bitnexus.storage.chain.store import ChainStore
-from tests.node.index.test_batches import Index
+from tests.node.index.stage import Index
 from tests.storage.bank import stored_chain
 from tests.storage.builders import Author
 from tests.storage.forger import put_forged

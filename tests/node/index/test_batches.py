@@ -7,19 +7,8 @@ import pytest
 from bitnexus.node.index import batches
 from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
+from tests.node.index.stage import Index
 from tests.storage.builders import Author, make_transaction
-
-
-class Index:
-    """Records which blocks are indexed together."""
-
-    applied_index = 0
-
-    def __init__(self):
-        self.commits = []
-
-    def apply(self, blocks):
-        self.commits.append([block.index for block in blocks])
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ from bitnexus.storage.index.row_offsets import row_offsets_of
 from bitnexus.storage.index.store import IndexSecretMissingError, IndexStore, remove_index
 from bitnexus.storage.sorted_runs.runs import chunk_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.recovery.startup_repair.test_block_corruption import quiet
+from tests.node.recovery.startup_repair.stage import quiet
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, drop, edit, key_of, open_store, rows_of
 

@@ -13,7 +13,8 @@ from bitnexus.node.index.process_handle import Indexer, IndexerFailedError
 from bitnexus.storage.chain.rows import NUMBER, count_of, header_record, sum_of
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore
-from tests.node.index.test_indexer import author, chain
+from tests.node.index.stage import chain
+from tests.storage.chain_folder import author
 
 __all__ = ["author", "chain"]
 

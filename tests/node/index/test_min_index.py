@@ -7,10 +7,8 @@ import pytest
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.protocol.outcomes import BehindError
 from bitnexus.node.runtime.node import Node
-from tests.node.api_fixture import TRANSACTIONS, problem_of, stage
+from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.real_nodes import cluster_folders
-
-__all__ = ["stage"]
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
 READS = [f"{TRANSACTIONS}/alice", f"/api/v1/ledger/receipts/{ID}"]

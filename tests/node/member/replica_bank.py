@@ -1,8 +1,10 @@
 """Whole replicas with real indexes and accounts, in virtual time."""
 
 from contextlib import closing
+from uuid import UUID
 
 from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.operations import (
     open_operation,
     simple_postings,
@@ -11,6 +13,9 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.outcomes import Decided
 from bitnexus.storage.index.store import IndexStore
 from tests.node.replica_network import ReplicaNetwork
+
+NAMES = [f"payee{number}" for number in range(499)]
+SECOND_US = 1_000_000
 
 
 class Bank(ReplicaNetwork):
@@ -66,3 +71,25 @@ def verdicts(outcomes):
         decode_decision(one.decision).reason or "ok" if isinstance(one, Decided) else one
         for one in outcomes
     ]
+
+
+def count_per_step(bank, monkeypatch, owner, name, weigh=lambda *_: 1):
+    """Returns a list of the weight of the calls to a function in each pump or received message."""
+    steps, function = [0], getattr(owner, name)
+
+    def counted(*arguments):
+        steps[-1] += weigh(*arguments)
+        return function(*arguments)
+
+    def starting_a_step(method):
+        return lambda *arguments: steps.append(0) or method(*arguments)
+
+    monkeypatch.setattr(owner, name, counted)
+    for replica in bank.running:
+        for method in ("pump", "receive"):
+            monkeypatch.setattr(replica, method, starting_a_step(getattr(replica, method)))
+    return steps
+
+
+def ids_of(raws):
+    return [UUID(bytes=transaction_id(raw)) for raw in raws]

@@ -14,7 +14,7 @@ from bitnexus.node.member import books
 from bitnexus.node.protocol.input.operations import open_operation, update_operation
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.store import IndexStore
-from tests.node.member.test_replica_accounts import Bank, pay
+from tests.node.member.replica_bank import Bank, pay
 
 
 @pytest.fixture

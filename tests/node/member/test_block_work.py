@@ -21,10 +21,17 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.outcomes import RefusalReason
 from bitnexus.storage.index import recent
 from tests.consensus.accounts.signers import signed
-from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts
+from tests.node.member.replica_bank import (
+    NAMES,
+    SECOND_US,
+    Bank,
+    count_per_step,
+    ids_of,
+    pay,
+    verdicts,
+)
 from tests.node.replica_network import TICK_US
 
-NAMES = [f"payee{number}" for number in range(499)]
 WIDE = postings_of([("bank", "-499", "EUR"), *((name, "1", "EUR") for name in NAMES)])
 MAX_POSTINGS_PER_STEP = 3_500
 """Seven operations of the largest size, which take about 20 ms."""
@@ -42,24 +49,6 @@ def wide_bank(bank):
     return bank
 
 
-def count_per_step(bank, monkeypatch, owner, name, weigh=lambda *_: 1):
-    """Returns a list of the weight of the calls to a function in each pump or received message."""
-    steps, function = [0], getattr(owner, name)
-
-    def counted(*arguments):
-        steps[-1] += weigh(*arguments)
-        return function(*arguments)
-
-    def starting_a_step(method):
-        return lambda *arguments: steps.append(0) or method(*arguments)
-
-    monkeypatch.setattr(owner, name, counted)
-    for replica in bank.running:
-        for method in ("pump", "receive"):
-            monkeypatch.setattr(replica, method, starting_a_step(getattr(replica, method)))
-    return steps
-
-
 def decided_postings(bank, monkeypatch):
     steps = count_per_step(bank, monkeypatch, checks, "net", lambda postings, _: len(postings))
     netted = follow_ups._netted
@@ -70,10 +59,6 @@ def decided_postings(bank, monkeypatch):
 
     monkeypatch.setattr(follow_ups, "_netted", counted)
     return steps
-
-
-def ids_of(raws):
-    return [UUID(bytes=transaction_id(raw)) for raw in raws]
 
 
 def blocks_since(bank, index):

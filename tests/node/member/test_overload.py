@@ -16,7 +16,7 @@ from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.effects import Effects, Load
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.protocol.outcomes import Wait
-from tests.node.runtime.test_loop_timers import fake_raft, member_loop
+from tests.node.runtime.fake_replica import fake_raft, member_loop
 
 WAIT_US = 500_000
 BATCH = 250

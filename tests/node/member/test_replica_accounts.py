@@ -24,10 +24,8 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.subjects import ACCOUNT
-from tests.node.member.replica_bank import Bank, pay, verdicts
+from tests.node.member.replica_bank import SECOND_US, Bank, pay, verdicts
 from tests.node.replica_network import ReplicaNetwork, transaction
-
-SECOND_US = 1_000_000
 
 
 @pytest.fixture

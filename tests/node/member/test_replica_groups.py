@@ -21,8 +21,15 @@ from bitnexus.node.protocol.input.operations import (
 )
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, Wait
 from tests.consensus.accounts.signers import signed
-from tests.node.member.test_block_work import NAMES, count_per_step, ids_of
-from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts
+from tests.node.member.replica_bank import (
+    NAMES,
+    SECOND_US,
+    Bank,
+    count_per_step,
+    ids_of,
+    pay,
+    verdicts,
+)
 from tests.node.replica_network import transaction
 
 CONFLICT = RefusalReason.CONFLICT

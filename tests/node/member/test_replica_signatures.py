@@ -10,7 +10,7 @@ from bitnexus.node.member import signature_checks
 from bitnexus.node.protocol.input.operations import update_operation
 from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason
 from tests.consensus.accounts.signers import key_of, signed
-from tests.node.member.test_replica_accounts import SECOND_US, Bank, pay, verdicts
+from tests.node.member.replica_bank import SECOND_US, Bank, pay, verdicts
 from tests.node.replica_network import transaction
 
 

@@ -7,7 +7,10 @@ from random import Random
 
 from bitnexus import DeclinedError
 from bitnexus.node.proofs.decisions import OUTCOMES
+from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.testing import MemoryLedger
+from tests.node.proofs.bank import Bank, pay
+from tests.node.proofs.payments_bank import follow
 from tests.node.proofs.tampering import edited
 
 SHAPES = [
@@ -75,3 +78,39 @@ def _proofs(ledger, name):
 
 def _scaled(postings, size):
     return [(name, amount * size, "EUR") for name, amount in postings]
+
+
+def story(held, *, void=None, amount=None, delay=0):
+    """Return Ada's proofs of a capture and its hold. All stories have the same ids and cluster."""
+    bank = Bank((3,))
+    for name in ("ada", "shop", *["other"] * delay):
+        bank.decide(opening=open_operation(name, currency="EUR", floor=None, key="k"))
+    bank.decide(hold=pay("hold", "ada", "shop", held, hold_s=600))
+    if void:
+        bank.decide(void=follow(bank, "void", "hold", amount=void))
+    bank.decide(capture=follow(bank, "capture", "hold", amount=amount))
+    return bank.decision("capture", "ada"), bank.decision("hold", "ada")
+
+
+(WHOLE, HOLD), PART, REST = story("50"), story("50", amount="40"), story("50", void="49")
+LATER = story("1", delay=1)[0]
+UNITEMIZED = edited(REST[0], "decision.results", REST[0]["decision"]["results"][:-1])
+CAPTURES = {
+    "whole": (WHOLE, HOLD, "shop 50 EUR", None),
+    "part": (*PART, "shop 40 EUR", None),
+    "part as the whole": (*PART, "shop 50 EUR", "changed by 40 EUR"),
+    "payer": (*PART, "ada 40 EUR", "changed by -40 EUR"),
+    "stranger": (*PART, "eve 40 EUR", "does not affect 'eve'"),
+    "other currency": (*PART, "shop 40 USD", "not by 40 USD"),
+    "rest": (*REST, "shop 1 EUR", None),
+    "rest as the whole": (*REST, "shop 50 EUR", "changed by 1 EUR"),
+    "rest without its amounts": (UNITEMIZED, HOLD, "shop 50 EUR", "withholds the amounts"),
+    "capture as its own hold": (WHOLE, WHOLE, "shop 50 EUR", "but the capture ends"),
+    "withheld hold": (WHOLE, edited(HOLD, "decision.operation", None), "shop 50 EUR", "withheld"),
+    "hold that a recovery rolled back": (LATER, HOLD, "shop 50 EUR", "same deadline"),
+    "the same without deadlines": (
+        *(edited(one, "decision.results", []) for one in (LATER, HOLD)),
+        "shop 50 EUR",
+        "same deadline",
+    ),
+}

@@ -1,13 +1,12 @@
 """Statement and balance proofs by booking date."""
 
 import json
-from datetime import date, timedelta
-from random import Random
 
 import pytest
 
 from bitnexus import PaymentError, ProofError, verify_decision, verify_payment, verify_statement
 from tests.node.cli_stage import run
+from tests.node.payment_books import misdated_days
 from tests.node.proofs.bank import lines
 from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.tampering import DATED, INFLATED, NOVEMBER, edited, tampered_dated_statements
@@ -96,20 +95,6 @@ def test_payment_that_is_dated_after_its_block_causes_a_warning():
     proofs = [json.dumps(INFLATED.decision(name)) for name in ("forth0", "rest", "back0")]
     assert [[], [], ["future_transfer"]] == [list(verify_decision(one).warnings) for one in proofs]
     assert ["future_transfer"] == list(verified(INFLATED.statement("ada")).warnings)
-
-
-def misdated_days(ledger):
-    """Record a week of randomly dated transfers to Ada, and return the days around that week."""
-    random = Random(1)
-    for name in ("bank", "ada"):
-        ledger.open_account(name, currency="EUR", floor=None)
-    today = date.fromisoformat(ledger.transfer("bank", "ada", "0.01", "EUR").date)
-    days = [str(today + timedelta(offset)) for offset in range(-1, 9)]
-    for _ in range(10):
-        ledger.advance(seconds=random.randrange(100_000))
-        parties = random.sample(["bank", "ada"], 2)
-        ledger.transfer(*parties, random.randrange(1, 500), "EUR", date=random.choice(days))
-    return days
 
 
 def test_recorded_closing_balance_equals_the_balance_by_recording_time(memory_ledger):

@@ -11,9 +11,6 @@ from bitnexus.consensus.accounts.results import decode_result
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.proofs.disclosure import owner_of
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 SALE = [("ada", -10), ("shop", 9), ("fees", 1)]
 

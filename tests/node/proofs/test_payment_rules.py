@@ -10,7 +10,7 @@ from bitnexus import OutcomeError, PaymentError, verify_decision, verify_payment
 from bitnexus.cluster.cli.audits.proof_report import report_decision
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.proof_cases import VECTORS
-from tests.browser.test_proof_agreement import in_node
+from tests.browser.verifiers import in_node
 from tests.node.proofs.bank import lines, time_of
 from tests.node.proofs.payments_bank import by_date, payments_bank, vectors
 from tests.node.proofs.tampering import PAYMENTS, edited, stripped

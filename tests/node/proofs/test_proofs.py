@@ -15,12 +15,13 @@ import pytest
 from nacl.signing import SigningKey, VerifyKey
 
 from bitnexus.consensus import block as block_module
-from bitnexus.consensus.block import MAX_TIMESTAMP_US, Sealer, encode_transaction, tip_after
+from bitnexus.consensus.block import MAX_TIMESTAMP_US, Sealer, tip_after
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.proofs.shapes import Consistency
 from bitnexus.node.proofs.signed_head import Head, HeadError, key_id, origin_of, parse_head
 from bitnexus.node.proofs.verify import ProofError, check_consistency, verify_proof
 from bitnexus.node.protocol.outcomes import NodeReceipt
+from tests.node.fake_chain import raw_of
 from tests.node.fake_ledger import FakeNode
 
 VECTORS = json.loads(
@@ -29,13 +30,6 @@ VECTORS = json.loads(
 NODE4 = Member("node4", bytes(SigningKey(b"4" * 32).verify_key), "h:7004", "h:8004")
 WANTED = 3
 """The number of the proved transaction, in a block of five."""
-
-
-def raw_of(number):
-    """The bytes of one of the test's transactions."""
-    return encode_transaction(
-        transaction_id=bytes([number]) * 16, user_id="alice", kind="note", payload={"n": number}
-    )
 
 
 async def make_node():

@@ -1,65 +1,21 @@
 """Only a valid later recovery, sealed with a key that is still trusted, supersedes a chain."""
 
-import copy
 from random import Random
 
 import pytest
 
-from bitnexus.consensus.block import InvalidBlockError, Sealer, is_format_switch, tip_after
-from bitnexus.consensus.membership.changes import (
-    ChangeKind,
-    RecoveryKeyChange,
-    change_transaction,
-    is_membership_change,
-)
+from bitnexus.consensus.block import InvalidBlockError
+from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence
-from tests.storage.builders import make_key
-from tests.storage.membership_chain import MembershipChain
-
-RECOVER, WITH_KEY = ChangeKind.RECOVER, ChangeKind.RECOVER_WITH_KEY
-KEY, NEW_KEY, STRANGER = 7, 8, 9
-
-
-class Branch(MembershipChain):
-    """A chain that can fork, with the methods of a store that `OwnHistory` reads."""
-
-    def __init__(self):
-        super().__init__(3)
-        sealer = Sealer(make_key(1), self.genesis.hash, self.random)
-        switch = sealer.seal(self.tip, term=1, transactions=(), wall_us=0, version=2)
-        self.blocks.append(switch)
-        self.tip = tip_after(self.tip, switch)
-        self.roster.append(switch)
-        self.register(KEY)
-
-    def register(self, number):
-        change = RecoveryKeyChange(self.members[number].public_key)
-        raw = change_transaction(change, self.roster.latest, change_id=self.random.randbytes(16))
-        self.roster.append(self.seal([raw]))
-
-    def fork(self):
-        other = copy.copy(self)
-        other.blocks, other.roster = list(self.blocks), copy.copy(self.roster)
-        other.roster._entries = list(self.roster._entries)
-        return other
-
-    def recovered(self, kind=RECOVER, number=1, *, by=None):
-        other = self.fork()
-        other.change(kind, number, by=by or number)
-        return other
-
-    def block(self, index):
-        return self.blocks[index]
-
-    def change_indexes(self):
-        return [b.index for b in self.blocks[1:] if is_membership_change(b) or is_format_switch(b)]
-
-    @property
-    def evidence(self):
-        return OwnHistory(self).evidence()
-
-    def is_superseded_by(self, other, *ignored):
-        return OwnHistory(self).superseded_by(other.evidence, ignored) is not None
+from tests.storage.membership_chain import (
+    KEY,
+    NEW_KEY,
+    RECOVER,
+    STRANGER,
+    WITH_KEY,
+    Branch,
+    MembershipChain,
+)
 
 
 @pytest.fixture

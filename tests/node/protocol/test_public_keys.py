@@ -4,13 +4,8 @@ from base64 import b64encode
 from types import SimpleNamespace
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, x25519
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    PublicFormat,
-)
+from cryptography.hazmat.primitives.asymmetric import ec, x25519
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from bitnexus.cluster.cli.key_options import key_or_file
 from bitnexus.node.config import ConfigError, NodeConfig
@@ -23,17 +18,10 @@ from bitnexus.node.protocol.input.signing import keyed_signers
 from bitnexus.node.protocol.public_keys import to_public_key
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
+from tests.node.protocol.key_files import DER, KEY, PEM, PRIVATE, RAW, exported
 from tests.storage.membership_chain import MembershipChain
 
-
-def exported(key, encoding=Encoding.PEM):
-    return key.public_key().public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo)
-
-
-KEY = ed25519.Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 CURVE = x25519.X25519PrivateKey.from_private_bytes(bytes(range(32)))
-RAW, PEM, DER = KEY.public_key().public_bytes_raw(), exported(KEY), exported(KEY, Encoding.DER)
-PRIVATE = KEY.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 FORMS = {
     "raw": RAW,
     "hex": RAW.hex().upper(),

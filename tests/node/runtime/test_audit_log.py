@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.node.runtime import audit_log
 from bitnexus.node.system.log import LogQueue
-from tests.node.api.http.test_write_batches import Writes
+from tests.node.api.http.batched_writes import Writes
 from tests.node.books_stage import pay, served_books
-from tests.node.system.test_log import fill
+from tests.node.system.pipes import fill
 from tests.programs import require_program
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

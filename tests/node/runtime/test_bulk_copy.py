@@ -21,11 +21,10 @@ from bitnexus.node.runtime import bulk_copy
 from bitnexus.node.runtime.bulk_copy import BulkCopy, ChainCopiedError
 from bitnexus.node.system.files.pending_audit import load_pending
 from bitnexus.storage.chain.store import ChainStore
-from tests.cluster.offline.test_bulk_restore import SAVE, run_until
+from tests.cluster.offline.bank_chains import SAVE, pay, run_until, wrong_balance
 from tests.node.archive_stage import bytes_of, chain_of, make_folder
 from tests.node.crashing import crash
 from tests.node.real_nodes import free_ports
-from tests.node.recovery.repository.test_quiet_chain import pay, wrong_balance
 from tests.storage.bank import Bank, stored_chain
 from tests.storage.builders import CREATED_US, make_key
 from tests.storage.membership_chain import MembershipChain

@@ -10,7 +10,7 @@ import pytest
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from bitnexus.storage.postgres.compare import compare
 from tests.node.crash_checkpoint import make_chain
-from tests.node.runtime.test_checkpointer import all_of, compared, copy_all, make_checkpointer
+from tests.node.runtime.checkpointers import all_of, compared, copy_all, make_checkpointer
 from tests.storage.builders import ROOT
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]

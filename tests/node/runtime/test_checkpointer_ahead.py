@@ -3,7 +3,7 @@
 import pytest
 
 from bitnexus.node.runtime.checkpointer import ALARM_RETRY_S
-from tests.node.runtime.test_checkpointer import (
+from tests.node.runtime.checkpointers import (
     FakeSleep,
     all_of,
     compared,

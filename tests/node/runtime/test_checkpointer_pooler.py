@@ -15,7 +15,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from bitnexus.node.runtime import checkpointer as module
-from tests.node.runtime.test_checkpointer import all_of, compared, make_checkpointer, running
+from tests.node.runtime.checkpointers import all_of, compared, make_checkpointer, running
 from tests.programs import require_program
 from tests.support.waiting import until
 

@@ -10,9 +10,10 @@ from bitnexus.node import VERSION
 from bitnexus.node.api.health import read_metrics
 from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError, RefusedError
 from bitnexus.node.runtime.monitors import members_watch
+from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES
 from bitnexus.node.runtime.node import Node
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.runtime.test_full_disks import AHEAD_BYTES, RESERVE_BYTES, limited, submit
+from tests.node.runtime.small_disks import RESERVE_BYTES, limited, submit
 from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio

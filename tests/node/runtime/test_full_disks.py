@@ -13,12 +13,10 @@ from contextlib import AsyncExitStack
 import msgspec
 import pytest
 
-from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.config import NODE_FILE, NodeConfig, dump_toml
 from bitnexus.node.index.process_handle import IndexDiskFailedError, Indexer
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.process.run import exit_code_of
-from bitnexus.node.protocol.input.uuid7 import new_transaction_id
 from bitnexus.node.protocol.outcomes import NodeFailedError, NodeReceipt, Refusal, RefusalReason
 from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES, RESUME_BYTES
@@ -26,31 +24,20 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import NoSpaceError
 from bitnexus.storage.index.store import INDEXED_BYTES, remove_index
 from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.runtime.small_disks import (
+    DEADLINE_S,
+    MIB,
+    RESERVE_BYTES,
+    limited,
+    submit,
+    transactions,
+)
 from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
-MIB = 1 << 20
-RESERVE_BYTES = MIB
 DISK_BYTES = RESUME_BYTES + 16 * MIB
 """The free space that is needed to resume, plus the data that the tests store."""
-PAYLOAD = "x" * 60_000
-DEADLINE_S = 20.0
-
-
-def transactions(count, *, payload=PAYLOAD):
-    """Return large transactions with distinct ids."""
-    return [
-        encode_transaction(
-            transaction_id=new_transaction_id(), user_id="ada", kind="note", payload=payload
-        )
-        for _ in range(count)
-    ]
-
-
-async def submit(node, count):
-    """Submit large transactions in one call."""
-    return await node.submit(transactions(count), timeout_s=DEADLINE_S)
 
 
 async def fill(node):
@@ -81,13 +68,6 @@ async def assert_recorded(node, receipts):
     await node.read_barrier(timeout_s=DEADLINE_S)
     for receipt in receipts:
         assert receipt == (await node.receipt_status(receipt.id)).receipt
-
-
-def limited(config, *, max_map_bytes):
-    """Return a node's configuration with a size limit."""
-    return msgspec.structs.replace(
-        config, reserve_bytes=RESERVE_BYTES, map_bytes=MIB, max_map_bytes=max_map_bytes
-    )
 
 
 async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_path):

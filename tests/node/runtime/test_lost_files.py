@@ -17,18 +17,10 @@ from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
 from bitnexus.node.runtime.monitors import halt_guard
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import IndexMismatchError
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, codes, record, start_all
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
-
-
-async def record(node):
-    return await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=120)
-
-
-def codes(node):
-    return [alarm.partition(":")[0] for alarm in node.alarms]
 
 
 def delete_file(store):

@@ -11,7 +11,7 @@ from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.submit_queue import SubmitQueue
 from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.system.aio.futures import Waiters
-from tests.node.runtime.test_loop_timers import TURNS, SealingReplica, running
+from tests.node.runtime.fake_replica import TURNS, SealingReplica, running
 
 SIZE_BYTES = 10
 

@@ -3,11 +3,11 @@
 import os
 import subprocess
 import sys
-from contextlib import suppress
 
 import pytest
 
 from bitnexus.node.system.log import LogQueue
+from tests.node.system.pipes import fill
 
 PROGRAM = """
 import structlog
@@ -22,14 +22,6 @@ def test_terminal_codes_and_line_breaks_in_others_text_stay_text():
     (line,) = (run.stdout + run.stderr).splitlines()
     assert b"\x1b" not in line
     assert rb"\x1b[31mshop" in line
-
-
-def fill(descriptor):
-    """Fills a pipe with line breaks, and leaves it in non-blocking mode."""
-    os.set_blocking(descriptor, False)
-    with suppress(BlockingIOError):
-        while True:
-            os.write(descriptor, b"\n" * 4096)
 
 
 @pytest.mark.parametrize("is_blocking", [True, False])

@@ -12,7 +12,7 @@ import time_machine
 
 from bitnexus import encode_exact
 from bitnexus.testing import AsyncMemoryLedger, MemoryLedger
-from tests.node.testing.test_memory_ledger import fund
+from tests.node.payment_books import fund
 
 PAST, FUTURE = (dt.datetime(year, 1, 31, 12, tzinfo=dt.UTC) for year in (2025, 2125))
 HOUR = dt.timedelta(hours=1)

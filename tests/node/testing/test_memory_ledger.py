@@ -31,14 +31,7 @@ from bitnexus.node.api.http.read_limiter import MAX_ACTIVE_READERS
 from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.expiries import EXPIRIES_PER_BLOCK
 from bitnexus.testing import AsyncMemoryLedger, MemoryLedger, NotInMemoryError
-
-
-def fund(ledger):
-    ledger.open_account("bank", currency="EUR", floor=None)
-    ledger.open_account("ada", currency="EUR")
-    ledger.open_account("shop", currency="EUR")
-    ledger.transfer("bank", "ada", "100", "EUR")
-    return ledger
+from tests.node.payment_books import fund
 
 
 def pay(amount, **more):

@@ -30,7 +30,7 @@ from bitnexus.storage.lmdb import progress
 from bitnexus.storage.lmdb.environment import Environment
 from bitnexus.storage.lmdb.pages import BRANCH, LEAF, META_PAGE, OVERFLOW, Item, PageFile
 from tests.storage.builders import RESERVE_BYTES, make_transaction
-from tests.storage.chain_folder import MIB, open_store
+from tests.storage.chain_folder import MIB, damage_page, open_store
 
 STATE = HardState(3, b"v" * 32, 150)
 SAMPLE = 4
@@ -57,15 +57,6 @@ def pages_of(path, kind):
     """Return the pages of one kind, including free pages."""
     pages = PageFile(path)
     return [number for number in range(pages.count) if pages.flags(number) == kind]
-
-
-def damage(path, page, offsets):
-    """Flip a bit in some bytes of a page."""
-    file = path / "data.mdb"
-    raw = bytearray(file.read_bytes())
-    for offset in offsets:
-        raw[page * 4096 + offset] ^= 0x10
-    file.write_bytes(raw)
 
 
 def repair(path, blocks):
@@ -110,7 +101,7 @@ def test_any_page_can_be_lost(path, blocks, kind, offsets):
     lost = repaired = harmless = 0
     pages = pages_of(path, kind)
     for page in pages[:: max(1, len(pages) // SAMPLE)] + pages[-1:]:
-        damage(path, page, offsets)
+        damage_page(path, page, offsets)
         try:
             check_pages(path, everything=True)
         except DamagedStoreError:
@@ -143,7 +134,7 @@ def test_the_rows_of_a_long_chain_are_not_all_in_memory(path, blocks, monkeypatc
         in_memory.append(sum(map(len, places._latest.values())))
 
     monkeypatch.setattr(_Places, "note", watch)
-    damage(path, pages_of(path, LEAF)[9], range(4096))
+    damage_page(path, pages_of(path, LEAF)[9], range(4096))
     store, _ = repair(path, blocks)
     expect_whole(store, blocks)
     assert len(in_memory) > 2 * len(blocks)

@@ -11,7 +11,7 @@ from bitnexus import DeclinedError
 from bitnexus.node.testing.node import MemoryNode
 from bitnexus.storage.dates import changes, records
 from bitnexus.storage.dates import index as date_index
-from tests.storage.dates.test_date_store import build, opened, stored
+from tests.storage.dates.stage import build, opened, stored
 
 NAMES = ["ada", "bob", "zoë", "long-" * 20]
 EDGES = [2**bits + step for bits in (5, 7, 8, 15, 16, 31, 32, 56) for step in (-1, 0, 1)]

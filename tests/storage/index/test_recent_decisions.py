@@ -8,7 +8,7 @@ import pytest
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.storage.index.recent import Place, RecentIndex, kind_tag, listings_of
 from tests.consensus.accounts.memory_books import PARENT, SEALER
-from tests.consensus.accounts.test_fast_path import NAMES, decided, make_books, make_requests
+from tests.consensus.accounts.random_books import NAMES, decided, make_books, make_requests
 
 
 def make_body(random):

@@ -12,9 +12,9 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from bitnexus.storage.postgres.read import stored_block, stored_blocks
 from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
+from tests.postgres_fixture import as_node, fetch
 from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank
 from tests.storage.builders import ROOT
-from tests.storage.postgres.test_checkpoint_schema import as_node, fetch
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 

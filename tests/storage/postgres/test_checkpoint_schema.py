@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-from contextlib import asynccontextmanager
 from decimal import Decimal
 from random import Random
 
@@ -29,6 +28,7 @@ from bitnexus.storage.postgres.schema import (
     installed_version,
 )
 from tests.node.money_cases import CASES, ONE_OF_EACH_CURRENCY
+from tests.postgres_fixture import as_node, fetch
 from tests.storage.builders import ROOT
 
 pytestmark = pytest.mark.postgres
@@ -38,11 +38,6 @@ START_US = 1_759_276_800_000_000
 NARROWEST, WIDEST = 4096, 2097152
 """The minimum and maximum blocks of a young ledger's partition, as in `make_partitions`."""
 RANGES = "SELECT first_index, end_index FROM bitnexus.partitions ORDER BY 1"
-
-
-async def fetch(store, query):
-    """Return the rows of a query."""
-    return await (await store.connection.execute(query)).fetchall()
 
 
 # Migrations
@@ -308,19 +303,6 @@ async def test_a_block_is_found_by_its_time(store):
 
 
 # Grants
-
-
-@asynccontextmanager
-async def as_node(database):
-    """Yield the DSN of a temporary role that may only copy blocks."""
-    with psycopg.connect(database, autocommit=True) as owner:
-        owner.execute('CREATE ROLE "a node\'s" LOGIN')
-        try:
-            await prepare(database, role="a node's")
-            yield f"{database} user='a node\\'s'"
-        finally:
-            owner.execute('DROP OWNED BY "a node\'s"')
-            owner.execute('DROP ROLE "a node\'s"')
 
 
 async def copy_all(dsn, chain):

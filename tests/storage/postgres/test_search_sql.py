@@ -15,9 +15,9 @@ from bitnexus import id_to_uuid
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.storage.postgres.checkpoint import prepare
 from bitnexus.storage.postgres.schema import CheckpointSchemaError
-from tests.cluster.offline.test_copies_of_payments import checked, copy
 from tests.node.cli_stage import run
 from tests.node.payment_books import blocks_of, opened_ledger
+from tests.postgres_fixture import checked, copy
 from tests.storage.builders import ROOT
 
 pytestmark = pytest.mark.postgres

@@ -9,7 +9,7 @@ import pytest
 
 from bitnexus.storage.sorted_runs import filters, merging, runs
 from bitnexus.storage.sorted_runs.runs import CorruptRunError
-from tests.storage.sorted_runs.test_runs import Table, chunks_of, new_records
+from tests.storage.sorted_runs.tables import Table, chunks_of, new_records
 
 PART_BYTES = 8_000
 RUN_RECORDS = 40_000

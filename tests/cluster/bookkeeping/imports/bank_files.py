@@ -1,7 +1,13 @@
 """Writes the same bank statement as CAMT.053, MT940, OFX 1 and OFX 2."""
 
+import io
 from decimal import Decimal
 from xml.sax.saxutils import escape
+
+from bitnexus.cluster.bookkeeping.imports.formats import open_table
+from bitnexus.cluster.bookkeeping.imports.options import FileOptions
+from bitnexus.cluster.bookkeeping.imports.staging import Staging
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
 
 ENTRIES = [
     ("2026-03-02", "2500.00", "A1", "Gehalt März"),
@@ -78,3 +84,21 @@ def ofx_xml(*arguments, **options):
 def _camt_amount(amount):
     side = "DBIT" if Decimal(amount) < 0 else "CRDT"
     return f'<Amt Ccy="KWD">{str(amount).lstrip("-")}</Amt><CdtDbtInd>{side}</CdtDbtInd>'
+
+
+def opened(content, **options):
+    data = content.encode() if isinstance(content, str) else content
+    return open_table(io.BytesIO(data), "file", FileOptions(user="=a", kind="=b", **options))
+
+
+def values(content, *keys, **options):
+    outcomes = list(opened(content, **options).read())
+    assert all(isinstance(one, Record | Skipped) for one in outcomes), outcomes
+    records = [one for one in outcomes if isinstance(one, Record)]
+    return [tuple(one.payload.get(key) for key in keys) for one in records]
+
+
+def ids(content):
+    staging = Staging(io.BytesIO(), None)
+    assert [] == list(staging.load(opened(content).read()))
+    return [row.key for row in staging]

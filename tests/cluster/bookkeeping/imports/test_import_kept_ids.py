@@ -7,9 +7,6 @@ import pytest
 
 from bitnexus import ConflictError
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 
 class Sales:

@@ -16,10 +16,8 @@ from bitnexus.node.keys.access import STRICT_IDS, access_entry
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from bitnexus.node.protocol.rights import Right
-from tests.node.cli_stage import node, run, serving
+from tests.node.cli_stage import run, serving
 from tests.node.workbook_file import write_workbook
-
-__all__ = ["node"]
 
 BANK = ("--user", "=ada", "--kind", "=bank")
 HEADER = "Date,Text,Amount,Fee\n"

@@ -8,11 +8,8 @@ from decimal import Decimal
 import pytest
 
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
-
-__all__ = ["command", "served"]
 
 OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
 CARD = "Date,Text,Amount,Type\n2026-03-02,Paper,140.25,\n2026-03-15,Thank you,900.00,CR\n"

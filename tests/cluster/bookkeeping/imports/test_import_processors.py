@@ -7,9 +7,6 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 HERE = Path(__file__).parent
 PAGE = (HERE.parents[3] / "docs/spec/imports.md").read_text(encoding="utf-8").replace("\\\n", "")

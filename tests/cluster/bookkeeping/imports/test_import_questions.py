@@ -8,12 +8,9 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
 from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook
-
-__all__ = ["command", "served"]
 
 OFFLINE = ("--dry-run", "--json", "--node", f"http://{NOWHERE}", "--timeout", "0.01")
 STATEMENT = "--account bank --counter-account other"

@@ -6,9 +6,6 @@ import pytest
 
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 HEADER = "Date,Text,Amount,Balance"
 JANUARY = ["2026-01-05,Capital,1000.00,1100.00", "2026-01-20,Rent,-300.00,800.00"]

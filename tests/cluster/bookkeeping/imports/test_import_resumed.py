@@ -13,9 +13,7 @@ import pytest
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
-from tests.node.cli_stage import DEADLINE_S, node, run, serving, submit
-
-__all__ = ["node", "submit"]
+from tests.node.cli_stage import DEADLINE_S, run, serving
 
 ROOT = Path(__file__).parents[4]
 TABLE = """who,what,when,where

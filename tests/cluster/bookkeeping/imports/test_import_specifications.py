@@ -3,8 +3,15 @@
 import pytest
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from tests.cluster.bookkeeping.imports.bank_files import ENTRIES, camt, camt_entry, ofx
-from tests.cluster.bookkeeping.imports.test_import_statements import ids, opened, values
+from tests.cluster.bookkeeping.imports.bank_files import (
+    ENTRIES,
+    camt,
+    camt_entry,
+    ids,
+    ofx,
+    opened,
+    values,
+)
 
 
 def read(content):

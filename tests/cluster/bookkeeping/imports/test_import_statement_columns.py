@@ -9,9 +9,6 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports import transfer_recording
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 _NUMBERS = itertools.count()
 OWN = "--account @bank --counter-account @other"

@@ -1,45 +1,25 @@
 """Reading CAMT.053, MT940 and OFX files."""
 
-import io
 from decimal import Decimal
 
 import pytest
 
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from bitnexus.cluster.bookkeeping.imports.formats import open_table
-from bitnexus.cluster.bookkeeping.imports.options import FileOptions
-from bitnexus.cluster.bookkeeping.imports.staging import Staging
 from bitnexus.cluster.bookkeeping.imports.statements import table as statement_table
-from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
 from bitnexus.node.system.files.text import TextFileError, decode_text
 from tests.cluster.bookkeeping.imports.bank_files import (
     ENTRIES,
     camt,
     camt_entry,
+    ids,
     mt940,
     ofx,
     ofx_xml,
+    opened,
+    values,
 )
 
 every_format = pytest.mark.parametrize("write", [camt, mt940, ofx, ofx_xml])
-
-
-def opened(content, **options):
-    data = content.encode() if isinstance(content, str) else content
-    return open_table(io.BytesIO(data), "file", FileOptions(user="=a", kind="=b", **options))
-
-
-def values(content, *keys, **options):
-    outcomes = list(opened(content, **options).read())
-    assert all(isinstance(one, Record | Skipped) for one in outcomes), outcomes
-    records = [one for one in outcomes if isinstance(one, Record)]
-    return [tuple(one.payload.get(key) for key in keys) for one in records]
-
-
-def ids(content):
-    staging = Staging(io.BytesIO(), None)
-    assert [] == list(staging.load(opened(content).read()))
-    return [row.key for row in staging]
 
 
 @every_format

@@ -9,11 +9,9 @@ import pytest
 
 from bitnexus.cluster.bookkeeping.imports.amounts import magnitude, split_amount
 from bitnexus.node.process.errors import ExitCode
-from tests.node.cli_stage import node, run, submit
+from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
 from tests.node.workbook_file import write_workbook
-
-__all__ = ["node", "submit"]
 
 BANK = ("--user", "=ada", "--kind", "=bank")
 

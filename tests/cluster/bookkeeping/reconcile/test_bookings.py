@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.bookkeeping.reconcile.test_open_items import (
+from tests.cluster.bookkeeping.reconcile.mirrored_account import (
     APRIL,
     DIFFERS,
     MARCH,
@@ -16,9 +16,8 @@ from tests.cluster.bookkeeping.reconcile.test_open_items import (
     read,
     statuses,
 )
-from tests.node.books_thread import command, served
 
-__all__ = ["bank", "command", "served"]
+__all__ = ["bank"]
 
 CLOSE = f"{MARCH} --confirm-amounts"
 

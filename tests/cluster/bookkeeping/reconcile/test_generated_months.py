@@ -7,9 +7,6 @@ from bitnexus.cluster.bookkeeping.reconcile.decisions import DecisionFile
 from bitnexus.cluster.bookkeeping.reconcile.references import References
 from bitnexus.cluster.cli.accounts import reconcile as command_module
 from tests.cluster.bookkeeping.reconcile.months import Controller
-from tests.node.books_thread import served
-
-__all__ = ["served"]
 
 
 @pytest.fixture

@@ -9,9 +9,6 @@ import pytest
 
 from bitnexus.node.process.errors import ExitCode
 from tests.cluster.bookkeeping.imports import bank_files
-from tests.node.books_thread import command, served
-
-__all__ = ["command", "served"]
 
 DIFFERS = ExitCode.NOT_RECONCILED
 PAYMENTS = [(3, 420, "IN-1"), (9, -150, "OUT-1"), (14, 80, "IN-2")]

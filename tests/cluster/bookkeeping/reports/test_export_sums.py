@@ -3,46 +3,16 @@
 import csv
 import subprocess
 from collections import Counter
-from contextlib import suppress
-from decimal import Decimal
 from pathlib import Path
-from random import Random
 
 import pytest
 from python_calamine import CalamineWorkbook
 
-from bitnexus import DeclinedError
 from bitnexus.node.process.errors import ExitCode
-from tests.node.books_thread import command, served
+from tests.cluster.bookkeeping.reports.seeded_books import ACCOUNTS, balances, sums
 from tests.programs import require_program
 
-__all__ = ["command", "served"]
-
-ACCOUNTS = {
-    "EUR": ("bank", "market", "market:shops:1", "market:shops:2"),
-    "JPY": ("yen", "market:shops:3"),
-}
-
-
-@pytest.fixture(scope="module")
-def balances(served):
-    """Record transfers, holds, follow-ups and declines, and return each account's balance."""
-    random = Random(1)
-    with served.ledger() as ledger:
-        for currency, names in ACCOUNTS.items():
-            for name in names:
-                ledger.open_account(name, currency=currency, floor=-10_000)
-            for end in (ledger.capture, ledger.void, None) * 2:
-                parties, amount = random.sample(names, 2), random.randrange(20, 900)
-                paid = ledger.transfer(*parties, amount, currency, date="2025-01-31")
-                ledger.reverse(paid.id, amount=random.choice((None, 7)))
-                held = ledger.transfer(*parties, amount, currency, hold_s=3600)
-                ledger.increase(held.id, amount=5)
-                if end:
-                    end(held.id, amount=random.choice((None, 11)))
-                with suppress(DeclinedError):
-                    ledger.transfer(*parties, 50_000 + amount, currency)
-        return {one.account: one.balance for one in ledger.trial_balance().accounts}
+__all__ = ["balances"]
 
 
 @pytest.fixture(params=["csv", "xlsx"])
@@ -56,13 +26,6 @@ def export(request, command, tmp_path):
         return [dict(zip(header, one, strict=True)) for one in cells]
 
     return rows
-
-
-def sums(rows, column, by="account"):
-    totals = Counter()
-    for row in rows:
-        totals[row[by]] += Decimal(row[column] or 0)
-    return totals
 
 
 def test_statements_and_the_trial_balance(balances, export):

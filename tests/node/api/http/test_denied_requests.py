@@ -4,21 +4,14 @@ import logging
 from types import SimpleNamespace
 
 import pytest
-import pytest_asyncio
 
 from bitnexus.cluster.cli.operations.status import take_snapshot
 from bitnexus.node.api.http import service
 from bitnexus.node.api.http.sources import SourceResolver
 from tests.node.access_stage import bearer
-from tests.node.books_stage import pay, served_books
+from tests.node.books_stage import pay
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def books(tmp_path_factory):
-    async with served_books(tmp_path_factory.mktemp("books")) as served:
-        yield served
 
 
 @pytest.fixture

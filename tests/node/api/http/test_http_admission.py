@@ -11,10 +11,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.node.api.http import admission, connection
 from tests.node.access_stage import CERTIFICATE, guarded
-from tests.node.api_fixture import stage
 from tests.node.http_line import HOST, LIVE, Line, iterate_until, submit
-
-__all__ = ["stage"]
 
 
 @pytest.fixture(autouse=True)

@@ -11,11 +11,9 @@ import pytest
 from bitnexus.node.api.http import jobs
 from bitnexus.node.api.submit import single_replies
 from bitnexus.node.protocol.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
-from tests.node.api.http.test_http_connections import FreedProbe
-from tests.node.api_fixture import TRANSACTIONS, stage
+from tests.node.api_fixture import TRANSACTIONS
 from tests.node.http_line import HOST, ID, STATUS, Line, iterate_until, reset, submit
-
-__all__ = ["stage"]
+from tests.node.leftovers import FreedProbe
 
 pytestmark = pytest.mark.asyncio
 

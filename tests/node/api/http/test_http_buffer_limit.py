@@ -8,10 +8,8 @@ import pytest
 from bitnexus.node.api.http.connection import ARRIVAL_TIMEOUT_S, SMALL_BODY_BYTES
 from bitnexus.node.api.http.service import BUDGET_SHARE_BYTES
 from bitnexus.node.system.limits.buffer_limits import RATE_GRACE_S
-from tests.node.api_fixture import TRANSACTIONS, stage
+from tests.node.api_fixture import TRANSACTIONS
 from tests.node.http_line import GOOD, LIVE, STATUS, iterate_until, let_pass, reset
-
-__all__ = ["stage"]
 
 pytestmark = pytest.mark.asyncio
 

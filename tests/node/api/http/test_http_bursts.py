@@ -11,10 +11,8 @@ import pytest
 
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.system.limits.fair_scheduling import TURN_S
-from tests.node.api_fixture import TRANSACTIONS, stage
+from tests.node.api_fixture import TRANSACTIONS
 from tests.node.http_line import iterate_until, submit
-
-__all__ = ["stage"]
 
 pytestmark = pytest.mark.asyncio
 

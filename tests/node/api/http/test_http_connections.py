@@ -6,7 +6,6 @@ import re
 import resource
 import socket
 import struct
-import weakref
 
 import pytest
 import uvloop
@@ -22,7 +21,7 @@ from bitnexus.node.api.http.connection import (
 )
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
 from bitnexus.node.protocol.outcomes import NodeReceipt, Refusal, RefusalReason
-from tests.node.api_fixture import api_stage, stage
+from tests.node.api_fixture import api_stage
 from tests.node.http_line import (
     GOOD,
     HISTORY,
@@ -39,9 +38,8 @@ from tests.node.http_line import (
     reset,
     submit,
 )
+from tests.node.leftovers import FreedProbe
 from tools.bench.guard import no_collection
-
-__all__ = ["stage"]
 
 CHUNKED = submit(b"", b"Transfer-Encoding: chunked\r\n").replace(b"Content-Length: 0\r\n", b"")
 
@@ -617,19 +615,6 @@ async def test_nagle_algorithm_is_disabled(stage):
     assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
     assert TRANSACTIONS in submit()
     await line.close()
-
-
-class FreedProbe:
-    """Detects whether a connection has been freed."""
-
-    def __init__(self, connection):
-        self._freed = asyncio.Event()
-        self._watched = weakref.ref(connection, lambda _: self._freed.set())
-
-    async def expect_freed(self):
-        """Fail unless the connection is freed soon."""
-        async with asyncio.timeout(4):
-            await self._freed.wait()
 
 
 @pytest.mark.asyncio

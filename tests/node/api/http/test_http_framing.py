@@ -7,7 +7,6 @@ import pytest
 
 from bitnexus.node.api.http.connection import MAX_KEPT_BYTES
 from bitnexus.node.api.http.parser import CHUNKS_PER_STEP, ChunkedBody
-from tests.node.api_fixture import stage
 from tests.node.http_line import (
     GOOD,
     HISTORY,
@@ -19,8 +18,6 @@ from tests.node.http_line import (
     iterate_until,
     submit,
 )
-
-__all__ = ["stage"]
 
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
 EVENTS = b"GET /api/v1/ledger/events HTTP/1.1\r\n" + HOST + b"\r\n"

@@ -2,82 +2,30 @@
 
 import asyncio
 import logging
-import ssl
 
 import pytest
 import uvloop
 
 from bitnexus.node.api.http import handshakes
 from tests.node.access_stage import CERTIFICATE, guarded
-from tests.node.http_line import iterate_until, reset
+from tests.node.http_line import LIVE, TlsClient, iterate_until, reset
 from tests.node.leftovers import leftovers, without_collector
 
-LIVE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 LAST = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 
 on_both_loops = pytest.mark.parametrize("run", [uvloop.run, asyncio.run], ids=["uvloop", "asyncio"])
 """Nodes run on uvloop, but an embedded API may run on either event loop."""
 
 
-class Client:
-    """A TLS client that controls which bytes are sent together."""
-
-    def __init__(self):
-        self._heard, self._said = ssl.MemoryBIO(), ssl.MemoryBIO()
-        context = ssl.create_default_context(cafile=CERTIFICATE)
-        self._tls = context.wrap_bio(self._heard, self._said, server_hostname="localhost")
-
-    async def open(self, server):
-        """Connect without sending anything."""
-        self.reader, self.writer = await asyncio.open_connection(server.host, server.port)
-        return self
-
-    def first_flight(self):
-        """Return the first flight of the handshake."""
-        with pytest.raises(ssl.SSLWantReadError):
-            self._tls.do_handshake()
-        return self._said.read()
-
-    async def last_flight(self):
-        """Return the last flight of the handshake, once the server has responded to the first."""
-        while True:
-            await self._listen()
-            try:
-                self._tls.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-            return self._said.read()
-
-    def encrypted(self, data):
-        """Return application data as TLS records."""
-        self._tls.write(data)
-        return self._said.read()
-
-    async def read(self):
-        """Read until the server sends close_notify."""
-        heard = []
-        while not heard or heard[-1]:
-            try:
-                heard.append(self._tls.read(65_536))
-            except ssl.SSLWantReadError:
-                await self._listen()
-        return b"".join(heard)
-
-    async def _listen(self):
-        heard = await self.reader.read(65_536)
-        assert heard
-        self._heard.write(heard)
-
-
 async def stalled_clients(server):
     """Return clients that have stalled at different points of the handshake."""
     clients = []
     for place in (0, 1, 100, None):
-        client = await Client().open(server)
+        client = await TlsClient().open(server)
         client.writer.write(client.first_flight()[:place])
         clients.append(client)
     for place in (0, 1, -1, None):
-        client = await Client().open(server)
+        client = await TlsClient().open(server)
         client.writer.write(client.first_flight())
         client.writer.write((await client.last_flight())[:place])
         clients.append(client)
@@ -91,7 +39,7 @@ def test_requests_may_arrive_with_the_last_handshake_flight(run, tmp_path):
 
     async def ask():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
-            client = await Client().open(server)
+            client = await TlsClient().open(server)
             client.writer.write(client.first_flight())
             said = await client.last_flight()
             client.writer.write(said + client.encrypted(large * count + LAST))
@@ -151,8 +99,8 @@ async def test_each_handshake_runs_in_its_own_iteration(tmp_path):
     counting = [asyncio.get_running_loop().call_soon(count)]
     async with guarded(tmp_path, CERTIFICATE) as (server, credentials):
         credentials.tls.sni_callback = lambda *_: seen.append(turn)
-        said = Client().first_flight()
-        clients = [await Client().open(server) for _ in range(20)]
+        said = TlsClient().first_flight()
+        clients = [await TlsClient().open(server) for _ in range(20)]
         for client in clients:
             client.writer.write(said[:1])
         connect = server._acceptor and server._acceptor._connect
@@ -173,7 +121,7 @@ def test_ended_connection_is_freed_without_the_collector(tmp_path, monkeypatch, 
     """The TLS layer of each connection has a buffer of 256 KiB."""
 
     async def connect(server):
-        client = await Client().open(server)
+        client = await TlsClient().open(server)
         if flights:
             client.writer.write(client.first_flight())
             last = await client.last_flight()

@@ -13,11 +13,8 @@ import uvloop
 from bitnexus.node.api.http import server as server_module
 from bitnexus.node.api.http.listener import ListenError
 from bitnexus.node.api.http.server import HttpServer
-from tests.node.api_fixture import stage
 from tests.node.fake_ledger import FakeNode
 from tests.node.http_line import GOOD, submit
-
-__all__ = ["stage"]
 
 
 @pytest.mark.asyncio

@@ -14,12 +14,8 @@ import uvloop
 from bitnexus.node.api.http import read_limiter
 from bitnexus.node.api.http.connection import HttpConnection
 from tests.node.access_stage import CERTIFICATE, guarded
-from tests.node.api.http.test_http_handshakes import LIVE as ASKED
-from tests.node.api.http.test_http_handshakes import Client
-from tests.node.api_fixture import stage
-from tests.node.http_line import LIVE, LONG, Line, iterate_until, reset, submit
-
-__all__ = ["stage"]
+from tests.node.http_line import LIVE, LONG, Line, TlsClient, iterate_until, reset, submit
+from tests.node.http_line import LIVE as ASKED
 
 AT_WILL, IN_TURN = 10, 5
 CLIENTS = 60
@@ -109,7 +105,7 @@ def test_tls_connections_are_throttled_on_uvloop(tmp_path):
 
     async def ask():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
-            clients = [await Client().open(server) for _ in range(count)]
+            clients = [await TlsClient().open(server) for _ in range(count)]
             for client in clients:
                 client.writer.write(client.first_flight())
                 client.writer.write(await client.last_flight())
@@ -130,7 +126,7 @@ def test_tls_connection_paused_while_watched_resumes_reading(tmp_path):
 
     async def ask():
         async with guarded(tmp_path, CERTIFICATE) as (server, _):
-            client = await Client().open(server)
+            client = await TlsClient().open(server)
             client.writer.write(client.first_flight())
             client.writer.write(await client.last_flight())
             await iterate_until(lambda: server.connections)

@@ -12,7 +12,6 @@ from structlog.testing import capture_logs
 
 from bitnexus.node.api import tracing
 from bitnexus.node.api.http.server import HttpServer
-from tests.node.api_fixture import stage
 from tests.node.http_line import (
     HISTORY,
     HOST,
@@ -26,8 +25,6 @@ from tests.node.http_line import (
     submit,
 )
 from tests.node.real_nodes import cluster_folders, start_all
-
-__all__ = ["stage"]
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,10 +4,7 @@ import pytest
 
 from bitnexus.node.recovery.repository import writer
 from tests.node.archive_stage import make_folder
-from tests.s3_fixture import s3, s3_port
 from tests.storage.membership_chain import MembershipChain
-
-__all__ = ["s3", "s3_port"]
 
 
 @pytest.fixture(autouse=True)

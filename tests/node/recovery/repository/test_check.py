@@ -13,10 +13,15 @@ from bitnexus.node.recovery.repository.writer import newest_block
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import bytes_of
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import back_up, contents, restored, try_backup
-from tests.node.recovery.repository.test_repository import other_branch
-from tests.node.recovery.repository.test_restore_and_verify import DAMAGE
-from tests.s3_fixture import forward, s3_error
+from tests.node.recovery.repository.stage import (
+    DAMAGE,
+    back_up,
+    contents,
+    other_branch,
+    restored,
+    try_backup,
+)
+from tests.s3_fixture import delete, s3_error
 
 HOUR_S = 3_600
 
@@ -156,11 +161,6 @@ def test_nodes_with_separate_progress_repair_random_losses(checked, member_chain
             checked.settle(after_s=DAY_S)
     assert None is checked.settle(after_s=DAY_S)[-1].damage
     assert bytes_of(member_chain.blocks) == checked.blocks()
-
-
-def delete(s3, name):
-    path = f"{s3.location.removeprefix('s3:/')}/{name}"
-    assert 204 == forward(s3.upstream, "DELETE", path)[0]
 
 
 @pytest.mark.parametrize("name", [segment_name(0), segment_name(11), "manifest.json"])

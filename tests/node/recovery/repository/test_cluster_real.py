@@ -6,11 +6,11 @@ from contextlib import ExitStack
 
 from bitnexus.node.config import load_config
 from bitnexus.node.recovery.repository.repository import segment_name
-from tests.cluster.test_new_cluster_real import NAMES, SUBMIT, Site, running
 from tests.node.archive_stage import chain_of
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
-from tests.node.recovery.repository.test_check import delete
+from tests.s3_fixture import delete
+from tests.support.secured_cluster import NAMES, SUBMIT, Site, running
 
 TIMEOUT_S = 60
 

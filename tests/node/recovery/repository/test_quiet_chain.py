@@ -2,22 +2,29 @@
 
 import threading
 from contextlib import closing
-from dataclasses import replace
 
 import pytest
-from msgspec import structs
 
 from bitnexus.cluster.cli.start.restore import restore_chain
 from bitnexus.cluster.offline import replay
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_blocks, audit_store
-from bitnexus.cluster.offline.chain_builder import ChainEnd, ChainRefusedError
-from bitnexus.cluster.offline.repository_source import RepositorySource
+from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.consensus.accounts import ranges
-from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.compiled import LIBRARY
-from bitnexus.node.recovery.repository.repository import open_repository, segment_name
+from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.storage.chain.store import ChainStore
-from tests.storage.bank import ANN, Bank, replaced_in, signed
+from tests.cluster.offline.bank_chains import (
+    double_spend,
+    pay,
+    reused_id,
+    source_of,
+    wrong_balance,
+    wrong_body,
+    wrong_client_signature,
+    wrong_history,
+    wrong_signature,
+)
+from tests.storage.bank import Bank
 
 
 @pytest.fixture
@@ -26,19 +33,6 @@ def bank():
     bank.trade()
     pay(bank)
     return bank
-
-
-def pay(bank, count=20):
-    for _ in range(count):
-        bank.decide(bank.transfer("bank", "ada", "1"))
-
-
-def source_of(blocks, path):
-    repository, starts = open_repository(str(path / "repository")), range(0, len(blocks), 7)
-    for first in starts:
-        repository.add(blocks[first : first + 7])
-    head = ChainEnd(blocks[0].hash, len(blocks) - 1, blocks[-1].hash)
-    return RepositorySource(repository, head, starts)
 
 
 def test_restores_transfers_between_other_operations(bank, tmp_path):
@@ -64,47 +58,6 @@ def test_simple_transfers_are_decided_without_the_rules_in_python(bank, monkeypa
     monkeypatch.setattr(replay, "check_decisions", None)
     assert not any(step.finding for step in audit_blocks(auditor, bank.chain[-20:]))
     assert bank.account("ada") == auditor.replay.account("ada")
-
-
-def wrong_signature(bank):
-    pay(bank, 1)
-    bank.chain[-1] = replace(bank.chain[-1], signature=bank.chain[-2].signature)
-
-
-def wrong_body(bank):
-    pay(bank, 1)
-    bank.chain[-1] = replace(bank.chain[-1], body=bank.chain[-2].body)
-
-
-def wrong_balance(bank):
-    (decision,) = bank.decided(bank.transfer("ada", "shop", "1"))
-    bank.seal([replaced_in(decision, "4299", "9299")])
-
-
-def double_spend(bank):
-    first, second = (bank.decided(bank.transfer("ada", "shop", "70")) for _ in range(2))
-    bank.seal(first)
-    bank.seal(second)
-
-
-def reused_id(bank):
-    old = transaction_id(bank.chain[-3].transactions[0])
-    request = bank.transfer("bank", "ada", "1")
-    bank.decide(request.replace(transaction_id(request), old))
-
-
-def wrong_client_signature(bank):
-    bank.decide(bank.open("vault", keys=[ANN], floor="-5"))
-    pay(bank)
-    bank.decide(signed(bytes(32), bank.transfer("vault", "bank", "5"), ANN))
-
-
-def wrong_history(bank):
-    history = bank.tip.history
-    bank.tip = structs.replace(
-        bank.tip, history=structs.replace(history, peaks=history.peaks[::-1])
-    )
-    pay(bank, 1)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,13 @@ from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import bytes_of, make_folder, stopped_half_way
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import back_up, contents, restored, try_backup
+from tests.node.recovery.repository.stage import (
+    back_up,
+    contents,
+    other_branch,
+    restored,
+    try_backup,
+)
 from tests.storage.builders import make_transaction
 from tests.storage.chain_folder import edit, flip, key_of
 from tests.storage.membership_chain import MembershipChain
@@ -27,14 +33,6 @@ def location(request, tmp_path):
     if request.param == "s3":
         return request.getfixturevalue("s3").location
     return str(tmp_path / "repository")
-
-
-def other_branch(length):
-    """Return a chain that equals the `member_chain` fixture up to block 20."""
-    branch = MembershipChain(3)
-    for index in range(1, length + 1):
-        branch.record(term=1 if index <= 20 else 2)
-    return branch
 
 
 def test_each_run_adds_only_the_new_committed_blocks(location, member_chain, node_at, tmp_path):

@@ -2,15 +2,13 @@
 
 import shutil
 
-import msgspec
 import pytest
 
-from bitnexus.consensus.block import assemble_block
 from bitnexus.node.api.serializers import time_text
-from bitnexus.node.recovery.repository.repository import open_repository, segment_name, zstd
+from bitnexus.node.recovery.repository.repository import open_repository, segment_name
 from tests.node.archive_stage import bytes_of, chain_of
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import back_up, restored, try_backup, try_restore
+from tests.node.recovery.repository.stage import DAMAGE, back_up, restored, try_backup, try_restore
 from tests.storage.membership_chain import MembershipChain
 
 
@@ -123,29 +121,6 @@ def test_a_manifest_cannot_claim_another_cluster(location, member_chain, tmp_pat
     manifest.write_text(manifest.read_text().replace(member_chain.genesis.hash.hex(), claimed))
     assert 19 == run("verify", "--repository", location, "--cluster-id", claimed).code
     assert 19 == try_restore(location, tmp_path / "new", "--cluster-id", claimed).code
-
-
-def packed(blocks):
-    return zstd.compress(msgspec.msgpack.encode(bytes_of(blocks)))
-
-
-def forged(blocks):
-    return [
-        assemble_block(blocks[0].header, blocks[0].signature, blocks[1].transactions),
-        *blocks[1:],
-    ]
-
-
-DAMAGE = {
-    "missing": lambda _content, _blocks: None,
-    "empty": lambda _content, _blocks: b"",
-    "truncated": lambda content, _blocks: content[:-1],
-    "flipped": lambda content, _blocks: content[:90] + bytes([content[90] ^ 1]) + content[91:],
-    "too large": lambda _content, _blocks: zstd.compress(bytes(64 << 20)),
-    "no blocks": lambda _content, _blocks: packed([]),
-    "misplaced": lambda _content, blocks: packed(blocks[1:]),
-    "forged": lambda _content, blocks: packed(forged(blocks)),
-}
 
 
 @pytest.mark.parametrize("damage", DAMAGE)

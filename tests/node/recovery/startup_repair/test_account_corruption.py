@@ -9,7 +9,7 @@ import pytest
 from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.consensus.decisions import decode_stored
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.recovery.startup_repair.test_block_corruption import DEADLINE_S, quiet
+from tests.node.recovery.startup_repair.stage import DEADLINE_S, quiet
 from tests.storage.chain_folder import edit, flip, key_of, open_store
 from tests.support.waiting import until
 

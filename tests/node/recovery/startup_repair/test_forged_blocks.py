@@ -14,12 +14,7 @@ from bitnexus.node.member.effects import ServeRequest
 from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from tests.node.real_nodes import start_all
-from tests.node.recovery.startup_repair.test_block_corruption import (
-    DEADLINE_S,
-    quick,
-    rows_of,
-    written,
-)
+from tests.node.recovery.startup_repair.stage import DEADLINE_S, quick, rows_of, written
 from tests.storage.builders import Author
 from tests.storage.chain_folder import MIB, open_store
 from tests.storage.forger import FORGED_AMOUNT, forge_last_write, forge_signature, put_forged

@@ -35,10 +35,9 @@ from bitnexus.storage.errors import (
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore, remove_index, user_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.recovery.startup_repair.test_block_corruption import quick, quiet, write
+from tests.node.recovery.startup_repair.stage import quick, quiet, write
 from tests.storage.builders import Author
-from tests.storage.chain.test_salvage import damage
-from tests.storage.chain_folder import append, edit, flip, key_of, open_store, rows_of
+from tests.storage.chain_folder import append, damage_page, edit, flip, key_of, open_store, rows_of
 from tests.storage.index_rows import move_row
 from tests.support.waiting import until
 
@@ -151,7 +150,7 @@ async def test_damaged_pages_of_an_index_are_found_before_they_are_mapped(tmp_pa
     with lmdb.open(str(config.index_dir), max_dbs=8, readonly=True) as environment:
         last = environment.info()["last_pgno"]
     for page in range(last + 1):
-        damage(config.index_dir, page, range(0, 4096, 5))
+        damage_page(config.index_dir, page, range(0, 4096, 5))
     await expect_committed(config, blocks)
 
 

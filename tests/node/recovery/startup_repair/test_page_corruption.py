@@ -14,7 +14,7 @@ from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.lmdb.pages import BRANCH, LEAF, META_PAGE, OVERFLOW, PageFile
 from tests.node.real_nodes import start_all
-from tests.node.recovery.startup_repair.test_block_corruption import (
+from tests.node.recovery.startup_repair.stage import (
     DEADLINE_S,
     PAYLOAD,
     quick,

@@ -34,12 +34,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.recovery.startup_repair.test_block_corruption import (
-    DEADLINE_S,
-    damage,
-    record,
-    written,
-)
+from tests.node.recovery.startup_repair.stage import DEADLINE_S, damage, record, written
 from tests.storage.builders import make_transaction, start_python
 from tests.storage.chain_folder import damage_headers
 

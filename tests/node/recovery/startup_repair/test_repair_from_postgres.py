@@ -13,7 +13,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres.read import stored_block
 from tests.node.real_nodes import cluster_folders
-from tests.node.recovery.startup_repair.test_block_corruption import damage, quiet, record, rows_of
+from tests.node.recovery.startup_repair.stage import damage, quiet, record, rows_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres

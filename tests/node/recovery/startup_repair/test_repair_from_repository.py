@@ -12,7 +12,7 @@ from bitnexus.storage.errors import DamagedBlockError
 from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders
 from tests.node.recovery.repository.stage import back_up
-from tests.node.recovery.startup_repair.test_block_corruption import damage, quiet, record
+from tests.node.recovery.startup_repair.stage import damage, quiet, record
 from tests.support.waiting import until
 
 

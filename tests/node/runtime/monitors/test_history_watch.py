@@ -8,8 +8,8 @@ from bitnexus.node.proofs.recoveries import OwnHistory
 from bitnexus.node.recovery.bootstrap import Bootstrap, Invitation
 from bitnexus.node.recovery.repository.recoveries import save_evidence
 from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
-from tests.node.proofs.test_recoveries import Branch
 from tests.storage.builders import make_key
+from tests.storage.membership_chain import Branch
 
 
 @pytest.mark.asyncio

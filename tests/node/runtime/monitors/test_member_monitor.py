@@ -1,60 +1,13 @@
 """A member's view of the cluster in virtual time: silent and lagging members, and the verdict."""
 
-from types import SimpleNamespace
-
 import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from bitnexus.consensus.membership.changes import Membership
-from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import InvalidMessageError, decode_message
-from bitnexus.node.peers.report import MAX_ALARMS, Report, decode_report, encode_report
+from bitnexus.node.peers.report import MAX_ALARMS, decode_report, encode_report
 from bitnexus.node.protocol.outcomes import MemberState
-from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
-
-REPORT = Report(0, 0, 5, 9, "", (), "0.3.0")
-IDS = (b"a" * 32, b"b" * 32, b"c" * 32)
-A, B, C = IDS
-
-
-class Stage:
-    """Member a with two peers, a fake core and fake connections."""
-
-    def __init__(self):
-        members = tuple(Member(f"node{n}", key, "h:1", "h:2") for n, key in enumerate(IDS, 1))
-        roster = SimpleNamespace(latest=Membership(members), latest_index=0, former=lambda _: {})
-        log = SimpleNamespace(commit_index=0, roster=roster)
-        self.raft = SimpleNamespace(member=A, leader=A, log=log)
-        self.replica = SimpleNamespace(
-            raft=self.raft, halt_reason=None, no_space_reason="", transactions_applied=0
-        )
-        self.replica.format_switch = SimpleNamespace(applied_format=1)
-        self.own = REPORT
-        self.connected = {B, C}
-        self.sent = []
-        self.now_s = 100.0
-        self.watch = MemberMonitor(
-            self.replica,
-            own_report=lambda: self.own,
-            connected=lambda: self.connected,
-            send=lambda member, _lane, raw: self.sent.append((member, raw)) is None,
-            clock_us=lambda: round(self.now_s * 1_000_000),
-        )
-        self.watch.check(self.now_s)
-
-    def pass_time(self, seconds, **reports):
-        """Run a check every second, each followed by reports from the given members."""
-        for _ in range(seconds):
-            self.now_s += 1
-            self.watch.check(self.now_s)
-            for name, report in reports.items():
-                self.watch.receive(name.encode() * 32, encode_report(report))
-
-    @property
-    def words(self):
-        verdict = self.watch.verdict()
-        return f"{verdict.state}: {verdict.text}"
+from tests.node.runtime.monitors.fake_peers import REPORT, B, C, Stage
 
 
 def test_members_that_report_are_in_sync():

@@ -32,15 +32,14 @@ from bitnexus.node.runtime.monitors import history_watch, rollback_monitor, take
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.recovery_marker import MARKER_FILE, Marker, save_marker
 from tests.node.cli_stage import run
-from tests.node.real_nodes import cluster_folders, free_ports
-from tests.node.runtime.monitors.test_rollback import (
+from tests.node.real_nodes import cluster_folders, codes, free_ports, record
+from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,
     dead_store,
     quick_polls_and_patient_reads,
     write_session,
 )
-from tests.node.runtime.test_lost_files import codes, record
 from tests.slow_database import slow_database
 from tests.storage.builders import make_key
 from tests.support.waiting import until

@@ -14,48 +14,24 @@ from msgspec.structs import replace
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.protocol.outcomes import RefusedError
-from bitnexus.node.recovery.repository.divergence import divergence_at
-from bitnexus.node.runtime import checkpointer, continuous_backup
-from bitnexus.node.runtime.monitors import postgres_divergence, rollback_monitor, takeover_monitor
+from bitnexus.node.runtime.monitors import rollback_monitor
 from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
-from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.runtime.test_lost_files import codes, record
+from tests.node.real_nodes import cluster_folders, codes, record, start_all
+from tests.node.runtime.monitors.copies import (
+    CopyEndingWith,
+    copy,
+    dead_store,
+    quick_polls_and_patient_reads,
+    write_session,
+)
 from tests.storage.builders import make_key
 from tests.storage.membership_chain import MembershipChain
 from tests.support.waiting import until
 
+__all__ = ["copy", "dead_store", "quick_polls_and_patient_reads"]
+
 pytestmark = pytest.mark.asyncio
-
-
-@pytest.fixture(autouse=True)
-def quick_polls_and_patient_reads(monkeypatch):
-    monkeypatch.setattr(rollback_monitor, "READ_S", dict.fromkeys(rollback_monitor.READ_S, 120))
-    monkeypatch.setattr(takeover_monitor, "START_S", 120)
-    monkeypatch.setattr(postgres_divergence, "RECHECK_S", 0.05)
-    monkeypatch.setattr(rollback_monitor, "POLL_S", 0.05)
-    monkeypatch.setattr(continuous_backup, "POLL_S", 0.05)
-    monkeypatch.setattr(checkpointer, "STAND_BY_S", 0.05)
-
-
-@pytest.fixture(params=["repository", pytest.param("postgres", marks=pytest.mark.postgres)])
-def copy(request, tmp_path):
-    """The settings of one kind of copy."""
-    if request.param == "postgres":
-        return {"postgres_dsn": request.getfixturevalue("database")}
-    return {"backup_repository": str(tmp_path / "repository"), "backup_interval_s": 1}
-
-
-async def write_session(configs, **copy):
-    """Run the nodes until each has one more transaction, and the copy has it too."""
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [replace(config, **copy) for config in configs])
-        receipt = await record(nodes[0])
-        await until(lambda: all(node.applied_index >= receipt.index for node in nodes))
-        if copy:
-            metric = "checkpointed_index" if "postgres_dsn" in copy else "backup_index"
-            await until(lambda: any(node.metrics[metric] >= receipt.index for node in nodes))
-    return receipt
 
 
 async def lose_a_write(configs, copy):
@@ -175,19 +151,6 @@ async def test_writes_do_not_wait_for_a_database_that_never_responds(tmp_path):
             assert node.ready
 
 
-@pytest.fixture
-def dead_store(monkeypatch):
-    """A socket that refuses connections until `listen`, and settings of both copies on it."""
-    with socket.socket() as store:
-        store.bind(("127.0.0.1", 0))
-        port = store.getsockname()[1]
-        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
-        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "dummy")
-        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "dummy")
-        dsn = f"host=127.0.0.1 port={port} connect_timeout=1000"
-        yield store, {"postgres_dsn": dsn, "backup_repository": "s3://bucket/ledger"}
-
-
 async def test_writes_do_not_wait_for_the_retries_of_refused_connections(tmp_path, dead_store):
     async with Node(replace(cluster_folders(tmp_path, 1)[0], **dead_store[1])) as node:
         await record(node)
@@ -220,17 +183,6 @@ async def test_failover_does_not_wait_for_hanging_copies(tmp_path, dead_store):
         await leader.stop()
         await record(survivor)
         assert not survivor._parts.replica.is_sealing_paused
-
-
-class CopyEndingWith:
-    setting, is_contained = "backup_repository", False
-
-    def __init__(self, *blocks):
-        """Each comparison reports the next of these blocks as missing."""
-        self.blocks, self.end = iter(blocks), blocks[-1]
-
-    async def find_divergence(self):
-        return divergence_at(next(self.blocks), end_index=self.end.index, end_hash=self.end.hash)
 
 
 async def test_deposed_leader_that_finds_its_successors_block_continues(tmp_path):

@@ -18,7 +18,7 @@ from bitnexus.node.runtime.monitors.stall_monitor import STALL_CHECKS, Dependenc
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.log import LogQueue
 from tests.node.real_nodes import cluster_folders, start_all
-from tests.node.system.test_log import fill
+from tests.node.system.pipes import fill
 from tests.support.waiting import spin_until
 
 

@@ -14,7 +14,7 @@ from bitnexus.node.client import leader
 from bitnexus.node.client.http import Response
 from bitnexus.node.client.retrying import NodePicker
 from bitnexus.node.runtime.monitors import members_watch, write_spread
-from tests.node.runtime.monitors.test_member_monitor import IDS, REPORT, Stage
+from tests.node.runtime.monitors.fake_peers import IDS, REPORT, Stage
 
 pytestmark = pytest.mark.asyncio
 

@@ -1,0 +1,43 @@
+"""Generated payloads, and transactions that contain them."""
+
+import pytest
+from hypothesis import settings
+from hypothesis import strategies as st
+
+from bitnexus.consensus.block import InvalidTransactionError, check_transaction, encode_transaction
+
+PROPERTY = settings(deadline=None, derandomize=True, database=None)
+IDENTIFIER = bytes(range(16))
+MINIMUM, MAXIMUM = -(2**63), 2**64 - 1
+texts = st.text(st.characters(exclude_characters="\x00", exclude_categories=["Cs"]), max_size=40)
+scalars = (
+    st.none()
+    | st.booleans()
+    | st.integers(MINIMUM, MAXIMUM)
+    | st.floats(allow_nan=False, allow_infinity=False)
+    | texts
+)
+payloads = st.recursive(
+    scalars,
+    lambda inner: st.lists(inner, max_size=20) | st.dictionaries(texts, inner, max_size=20),
+    max_leaves=30,
+)
+
+
+def encode(payload):
+    """Encode a transaction of which only the payload matters."""
+    return encode_transaction(
+        transaction_id=IDENTIFIER, user_id="alice", kind="deposit", payload=payload
+    )
+
+
+def around(payload):
+    """Wrap arbitrary payload bytes in a transaction."""
+    return b"\x94\xc4\x10" + IDENTIFIER + b"\xa5alice\xa7deposit" + payload
+
+
+def refusal_of(raw):
+    """Check bytes that must be refused, and return the refusal."""
+    with pytest.raises(InvalidTransactionError) as caught:
+        check_transaction(raw)
+    return caught.value

@@ -1,0 +1,24 @@
+"""Runs the manual's payment examples in virtual time, and interrupts them."""
+
+from itertools import count
+from pathlib import Path
+
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+
+
+class Intercepted:
+    """A ledger that runs an action before the call with a given number."""
+
+    def __init__(self, ledger):
+        self._ledger, self.plan = ledger, (count(), None, None, None)
+
+    def __getattr__(self, name):
+        numbers, position, action, calls = self.plan
+        if (calls is None or name in calls) and next(numbers) == position:
+            action()
+        return getattr(self._ledger, name)
+
+
+def read_page(name):
+    """Return a page whose code advances the ledger's clock instead of sleeping."""
+    return (DOCS / name).read_text("utf-8").replace("time.sleep(", "ledger.advance(seconds=")

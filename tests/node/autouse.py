@@ -1,0 +1,40 @@
+"""The fixtures of tests that run nodes in their own process. Only a `conftest.py` imports them.
+
+They patch the client, so they must not apply to the failover tests of real clusters.
+"""
+
+import pytest
+
+from bitnexus.node.client.http import Response
+from bitnexus.node.client.retrying import HttpNodes
+from tests.node.fork_server import forking_index_processes
+from tests.node.scripted_node import SCRIPTED_URLS
+
+
+@pytest.fixture(autouse=True, scope="session")
+def fork_server():
+    with forking_index_processes():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def long_timeout(monkeypatch):
+    """Prevent failover on a busy machine, because each fake node is a separate ledger."""
+    monkeypatch.setattr("bitnexus.node.client.retrying.SILENCE_S", 60.0)
+
+
+@pytest.fixture(autouse=True)
+def no_cluster_check_of_scripted_nodes(monkeypatch):
+    """Send no status request to a scripted node, because it would take a step of the script."""
+    check, read_status = HttpNodes._check_cluster, HttpNodes._read_status
+
+    async def check_other_nodes(nodes, url, *timing):
+        if url not in SCRIPTED_URLS:
+            await check(nodes, url, *timing)
+
+    async def status_of_other_nodes(nodes, node):
+        url = nodes.urls[node]
+        return Response(url, 404, {}) if url in SCRIPTED_URLS else await read_status(nodes, node)
+
+    monkeypatch.setattr(HttpNodes, "_check_cluster", check_other_nodes)
+    monkeypatch.setattr(HttpNodes, "_read_status", status_of_other_nodes)
