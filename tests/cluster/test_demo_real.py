@@ -9,8 +9,8 @@ from pathlib import Path
 import httpx
 
 from tests.cluster.up_stage import DEADLINE_S, running
-from tests.house_rules import ROOT
 from tests.node.cli_stage import run
+from tests.support.manual import examples
 
 
 def demo(data_dir):
@@ -21,8 +21,7 @@ def demo(data_dir):
 
 
 def reconcile_as_the_guide_does(data_dir, node):
-    page = (ROOT / "docs/examples/reconciliation-cases.md").read_text("utf-8")
-    (commands,) = re.findall(r"(?s)```bash\n(.*?)```", page)
+    (commands,) = examples("examples/reconciliation-cases.md", "bash")
     for line in commands.replace("data/", f"{data_dir}/").splitlines():
         result = run(*shlex.split(line, comments=True)[1:], env={"BITNEXUS_NODES": node})
         assert int(line.partition("# exit code")[2] or 0) == result.code, result.stdout

@@ -1,12 +1,11 @@
 """Every payment rule works on a fresh `bitnexus up`, without a token or an explicit switch."""
 
-import re
-
 import psycopg
 import pytest
 
 from bitnexus import Ledger
-from tests.cluster.up_stage import DEADLINE_S, ROOT, up
+from tests.cluster.up_stage import DEADLINE_S, up
+from tests.support.manual import examples
 
 pytestmark = pytest.mark.postgres
 
@@ -36,8 +35,7 @@ def test_first_use(tmp_path):
 
 def test_new_ledger_has_open_holds_and_sql_finds_a_write_at_once(tmp_path, monkeypatch, capsys):
     """No request here needs chain format 3."""
-    page = (ROOT / "docs/search-sql.md").read_text(encoding="utf-8")
-    (example,) = re.findall(r"(?s)```python\n(.*?)```", page)
+    (example,) = examples("search-sql.md", "python")
     with up(tmp_path / "data", "--http-port", "0", "--nodes", "1") as cluster:
         ready = cluster.next_line()
         with psycopg.connect(ready["postgres_dsn"]) as database:

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -16,10 +15,10 @@ from bitnexus.node.recovery.repository.repository import open_repository
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
+from tests.support.manual import examples
 from tests.support.secured_cluster import TIMEOUT_S, Site, running
 from tests.support.waiting import block_until
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs" / "forced-recovery.md"
 HISTORY = "/api/v1/cluster/history"
 
 
@@ -97,7 +96,7 @@ def new_place():
 
 def reconcile(bank, directory, *, abandoned, kept_url):
     """Run the commands of the guide, and return the lines that they list."""
-    script = re.search(r"(?s)## Reconcile.*?```sh\n(.*?)```", GUIDE.read_text())[1]
+    script = examples("forced-recovery.md", "sh", "Reconcile the abandoned history")[0]
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     env = os.environ | bank.env | {"PATH": path, "ABANDONED": str(abandoned), "NODE": kept_url}
     subprocess.run(["sh", "-c", script], cwd=directory, env=env, check=True)

@@ -1,9 +1,8 @@
 """Runs the manual's payment examples in virtual time, and interrupts them."""
 
 from itertools import count
-from pathlib import Path
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+from tests.support.manual import text_of
 
 
 class Intercepted:
@@ -21,4 +20,4 @@ class Intercepted:
 
 def read_page(name):
     """Return a page whose code advances the ledger's clock instead of sleeping."""
-    return (DOCS / name).read_text("utf-8").replace("time.sleep(", "ledger.advance(seconds=")
+    return text_of(name).replace("time.sleep(", "ledger.advance(seconds=")

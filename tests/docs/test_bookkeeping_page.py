@@ -5,9 +5,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-PAGES = "".join((DOCS / name).read_text("utf-8") for name in ("importing.md", "bookkeeping.md"))
-BLOCKS = re.findall(r"(?s)```(\w+)\n(.*?)```", PAGES)
+from tests.support.manual import code_blocks, text_of
+
+BLOCKS = code_blocks(text_of("importing.md") + text_of("bookkeeping.md"), r"\w+")
 
 
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):

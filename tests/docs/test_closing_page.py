@@ -9,12 +9,10 @@ from decimal import Decimal
 from pathlib import Path
 
 from bitnexus.node.process.errors import ExitCode
-from tests.house_rules import ROOT
 from tests.programs import require_program
+from tests.support.manual import code_blocks, text_of, write_files
 
-PAGE = "".join(
-    (ROOT / "docs" / name).read_text("utf-8") for name in ("closing.md", "examples/year-end.md")
-)
+PAGE = text_of("closing.md") + text_of("examples/year-end.md")
 
 
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
@@ -34,9 +32,8 @@ def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):
     command("cluster upgrade")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("LC_ALL", "C.UTF-8")
-    for name, text in re.findall(r"(?s)`(\w+\.\w+)`:\n\n```(?:csv|text)\n(.*?)```", PAGE):
-        Path(name).write_text(text)
-    for language, text in re.findall(r"(?s)```(sh|console)\n(.*?)```", PAGE):
+    write_files(PAGE)
+    for language, text in code_blocks(PAGE, "sh|console"):
         if language == "sh":
             for line in text.replace("\\\n", "").splitlines():
                 run(line)

@@ -11,12 +11,9 @@ from random import Random
 import pytest
 
 from bitnexus import DeclinedError
-from tests.house_rules import ROOT
+from tests.support.manual import examples
 
-EXAMPLES = re.findall(
-    r"(?s)```python\n(.*?)```",
-    (ROOT / "docs/examples/customer-screens.md").read_text(encoding="utf-8"),
-)
+EXAMPLES = examples("examples/customer-screens.md", "python")
 WALLET, BONUS = "customers:ada:wallet", "customers:ada:bonus"
 BEFORE = """
 from bitnexus.testing import MemoryLedger

@@ -16,6 +16,7 @@ import httpx
 import pytest
 
 from tests.house_rules import ROOT
+from tests.support.manual import examples
 
 EXAMPLE = ROOT / "docs/examples/django"
 KILLER = """
@@ -38,12 +39,6 @@ Ledger.transfer = transfer
 """Added to the settings. A process dies before or after its payment if a file requests it."""
 
 
-def blocks(language):
-    return re.findall(
-        rf"(?s)```{language}\n(.*?)```", (ROOT / "docs/examples/django.md").read_text()
-    )
-
-
 class Shop:
     """A copy of the example, after the guide's setup."""
 
@@ -55,7 +50,7 @@ class Shop:
             "HOME": str(directory),
             "BITNEXUS_TOKEN": served.tokens["admin"],
         }
-        self.export, *setup, self.server = blocks("sh")[0].splitlines()
+        self.export, *setup, self.server = examples("examples/django.md", "sh")[0].splitlines()
         self.export = self.export.replace("http://127.0.0.1:8001", served.url)
         with served.ledger() as ledger:  # the reader may have followed the README on this cluster
             for name in ("bank", "ada"):
@@ -109,7 +104,7 @@ def shop(tmp_path_factory, served):
 
 def test_the_guide_quotes_the_example():
     code = "".join(path.read_text() for path in EXAMPLE.rglob("*.py"))
-    for block in blocks("python"):
+    for block in examples("examples/django.md", "python"):
         assert any(textwrap.indent(block, " " * width) in code for width in (0, 4, 8)), block
 
 
@@ -126,7 +121,7 @@ def test_the_example_logs_a_slow_call(shop):
 
 
 def test_the_guide_s_orders_have_the_printed_outcomes(shop):
-    requests = blocks("sh")[1]
+    requests = examples("examples/django.md", "sh")[1]
     with shop.serving() as address:
         output = shop.shell(requests.replace("127.0.0.1:8080", address))
     assert re.findall(r"# (\w+)", requests) == output.split()

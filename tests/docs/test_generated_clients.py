@@ -11,16 +11,14 @@ import pytest
 
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.routes import ROUTES
-from tests.house_rules import ROOT
 from tests.programs import report_missing, require_program
+from tests.support.manual import examples
 
 DOCUMENT = json.loads(make_document(ROUTES, version="1"))
 COMMANDS = {
-    language: command
-    for command, language in re.findall(
-        r"(?s)```sh\n(openapi-generator-cli .*? -g (\w+).*?)```",
-        (ROOT / "docs/examples/generated-clients.md").read_text(),
-    )
+    re.search(r" -g (\w+)", command)[1]: command
+    for command in examples("examples/generated-clients.md", "sh")
+    if command.startswith("openapi-generator-cli ")
 }
 ANNOTATIONS = Path("/usr/share/java/geronimo-annotation-1.3-spec.jar")
 JAVA = """

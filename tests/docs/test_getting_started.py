@@ -18,6 +18,7 @@ import pytest
 from bitnexus.cluster.cli.start.up import _psql_command
 from bitnexus.cluster.local.postgres import find_programs
 from bitnexus.node.process.errors import ExitCode
+from tests.support.manual import code_blocks, examples, examples_in, text_of
 from tools.packages import cluster
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -88,20 +89,15 @@ def terminal():
         yield one
 
 
-def blocks(page, languages):
-    text = (ROOT / page).read_text(encoding="utf-8")
-    return re.findall(rf"(?s)```({languages})\n(.*?)```", text)
-
-
 @pytest.mark.postgres
 @pytest.mark.timeout(400)
 def test_the_readmes_and_the_accounts_page(terminal):
     ready = terminal.up()
     terminal.variables["PATH"] += f"{os.pathsep}{find_programs()}"
-    setup, *examples = (text for _, text in blocks("README.md", "sh"))
+    setup, *sessions = examples("../README.md", "sh")
     assert ["up", "test"] == re.findall(r"(?m)^\./tools/dev (\S+) +#", setup)
     payments = []
-    for line in "".join(examples).splitlines():
+    for line in "".join(sessions).splitlines():
         if line.startswith("leader="):
             terminal.variables["leader"] = terminal.run(f'{line} && printf %s "$leader"')
             continue
@@ -115,16 +111,18 @@ def test_the_readmes_and_the_accounts_page(terminal):
     assert (payment, True) == (f"{replay}\n", "remaining" in after_refund)
     assert "2\n" == terminal.run('grep -c event=node_started "data/$leader/log"')
 
-    for _, program in blocks("README.md", "python") + blocks("tools/client/README.md", "python"):
+    for program in examples_in(
+        text_of("../README.md") + text_of("../tools/client/README.md"), "python"
+    ):
         terminal.run_program(program)
 
-    for _, text in blocks("docs/accounts.md", "sh"):
+    for text in examples("accounts.md", "sh"):
         terminal.run("set -e\n" + text.replace("HEX", "$CLUSTER_ID"))
 
 
 @pytest.mark.timeout(400)
 def test_the_tutorial(terminal):
-    for language, text in blocks("docs/tutorial.md", "sh|console|python"):
+    for language, text in code_blocks(text_of("tutorial.md"), "sh|console|python"):
         if re.search(r"pip install|bitnexus simulate|ledger_cluster", text):
             continue
         if "data.mdb" in text:

@@ -3,7 +3,6 @@
 import json
 import re
 from contextlib import AsyncExitStack
-from pathlib import Path
 
 import httpx
 import pytest
@@ -16,16 +15,13 @@ from bitnexus.node.runtime.node import Node
 from tests.node.access_stage import bearer
 from tests.node.real_nodes import cluster_folders
 from tests.node.token_stage import token_cluster
-
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+from tests.support.manual import examples
 
 
 def examples_of(name):
     """Return the method, target, request body, status and response body of each example."""
-    page = (DOCS / name).read_text(encoding="utf-8")
-    examples = re.findall(r"(?s)```http\n(\w+) (\S+)\n(.*?)\n(\d{3}) [\w -]+\n(.*?)```", page)
-    assert page.count("```http") == len(examples) > 0
-    return examples
+    pattern = re.compile(r"(?s)(\w+) (\S+)\n(.*?)\n(\d{3}) [\w -]+\n(.*)")
+    return [pattern.match(one).groups() for one in examples(name, "http")]
 
 
 EXAMPLES = examples_of("examples/requests.md")

@@ -14,20 +14,14 @@ from pathlib import Path
 import pytest
 
 from tests.programs import run_pytest
+from tests.support.manual import DOCS, examples
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples" / "marketplace"
-
-
-def blocks(language):
-    return re.findall(
-        rf"(?s)```{language}\n(.*?)```", (DOCS / "examples/marketplace.md").read_text()
-    )
 
 
 def test_the_guide_quotes_the_example():
     code = "".join(path.read_text() for path in EXAMPLE.glob("*.py"))
-    for block in blocks("python"):
+    for block in examples("examples/marketplace.md", "python"):
         assert any(textwrap.indent(block, " " * width) in code for width in (0, 8)), block
 
 
@@ -59,7 +53,7 @@ def rows(directory, query):
 def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
     """The requests have the printed outcomes twice, and the relay delivers an expiry."""
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)
-    setup, requests, tokens, reconcile = blocks("sh")
+    setup, requests, tokens, reconcile = examples("examples/marketplace.md", "sh")
     _, secret, accounts, service, relay = setup.splitlines()
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",

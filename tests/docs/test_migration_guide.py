@@ -19,12 +19,12 @@ from bitnexus import BatchError, DeclinedError, Ledger
 from bitnexus.testing import MemoryLedger
 from tests.cluster.up_stage import up
 from tests.docs.payment_pages import Intercepted
+from tests.support.manual import DOCS, examples_in, text_of
 
 pytestmark = pytest.mark.postgres
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples/migration"
-PAGE = (DOCS / "examples/migrating.md").read_text(encoding="utf-8")
+PAGE = text_of("examples/migrating.md")
 run = runpy.run_path(str(EXAMPLE / "migrate.py"))["run"]
 
 
@@ -56,8 +56,8 @@ def pay(db, name, source="cards", target="wallet:1"):
 
 
 def test_the_commands_and_examples_print_their_comments(db, postgres, tmp_path, capsys):
-    _, *forward, back = re.search(r"(?s)```sh\n(.*?)```", PAGE)[1].splitlines()
-    program = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))
+    _, *forward, back = examples_in(PAGE, "sh")[0].splitlines()
+    program = "".join(examples_in(PAGE, "python"))
     with up(tmp_path / "data", "--nodes", "1", "--http-port", "0", "--postgres", "none") as cluster:
         url = cluster.next_line()["nodes"][0]["http"]
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -180,7 +180,7 @@ def test_a_rerun_removes_the_floor_of_an_account_that_was_only_opened(db, migrat
 
 def test_a_difference_fails_the_cutover_and_back_reopens_the_tables(db, migrate):
     db.execute("UPDATE accounts SET balance = 41 WHERE name = 'wallet:1'")
-    with pytest.raises(SystemExit, match=re.search(r"```text\n(.*)", PAGE)[1]):
+    with pytest.raises(SystemExit, match=examples_in(PAGE, "text")[0].splitlines()[0]):
         migrate("cutover")
     with MemoryLedger() as other, pytest.raises(SystemExit, match="is moving to cluster"):
         migrate("back", ledger=other)

@@ -15,10 +15,15 @@ from bitnexus import ClusterMismatchError, ConflictError, DeclinedError, Ledger,
 from bitnexus.testing import MemoryLedger
 from tests.cluster.up_stage import DEADLINE_S, descendants_of, up, wait_for_ends
 from tests.docs.payment_pages import Intercepted, read_page
+from tests.support.manual import code_blocks, examples_in
 
 PAGE = read_page("examples/payment-recipes.md")
-SETUP = re.search(r"(?s)```python\n(.*?)```", PAGE)[1]
-RECIPES = dict(re.findall(r"## ([\w ]+)\n.*?```python\n(.*?)```", PAGE, re.DOTALL))
+SETUP = examples_in(PAGE, "python")[0]
+RECIPES = {
+    section.partition("\n")[0]: found[0][1]
+    for section in PAGE.split("\n## ")[1:]
+    if (found := code_blocks(section, "python"))
+}
 FREEZES = {
     "Payout": ("hotel", "debits"),
     "Percentage split": ("shop", "debits"),
@@ -350,7 +355,7 @@ def test_only_another_currency_keeps_test_money_out_of_live_accounts(memory_ledg
 
 
 def test_a_new_staging_ledger_rejects_old_clients_and_resumes(tmp_path, memory_ledger):
-    *options, _, directory = re.search(r"```sh\nbitnexus up (.*)", PAGE)[1].split()
+    *options, _, directory = re.search(r"(?m)^bitnexus up (.*)", PAGE)[1].split()
     start = partial(up, tmp_path / directory, *options, "--http-port", "0", "--postgres", "none")
     for _ in range(2):  # the second run follows a crash
         with start() as cluster:

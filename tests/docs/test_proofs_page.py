@@ -15,10 +15,10 @@ from bitnexus.consensus.accounts.signatures import content_of, signed_bytes
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
+from tests.support.manual import code_blocks, examples, examples_in, text_of
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/proofs.md").read_text(encoding="utf-8")
-SIGNATURES = (ROOT / "docs/signatures.md").read_text(encoding="utf-8")
+PAGE = text_of("proofs.md")
 VECTORS = json.loads((ROOT / "tests/vectors/signatures.json").read_text(encoding="utf-8"))
 CODES = {"# declined": ExitCode.DECLINED, "# refused": ExitCode.REFUSED}
 
@@ -53,10 +53,6 @@ def run_line(line):
     return result.stdout
 
 
-def examples(language, section):
-    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
-
-
 @pytest.fixture
 def ledger(served, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -69,11 +65,11 @@ def ledger(served, tmp_path, monkeypatch):
 
 def test_the_signing_examples(ledger, tmp_path):
     shutil.copy(ROOT / "docs/examples/sign.mjs", tmp_path)
-    *guide, javascript = examples("sh", SIGNATURES)
+    *guide, javascript = examples("signatures.md", "sh")
     for line in "".join(guide).replace("\\\n", "").splitlines():
         run_line(line)
     ada, bob = (run_line(f"bitnexus key show {name}.pem").strip() for name in ("ada", "bob"))
-    (python,) = examples("python", SIGNATURES)
+    (python,) = examples("signatures.md", "python")
     assert run_program(sys.executable, "-c", python).endswith(f"{sorted([ada, bob])}\n")
     assert 35 == ledger.account("ada").balance
     require_program("node")
@@ -100,10 +96,10 @@ def test_the_verification_examples(served, ledger, heading):
     ledger.transfer("cleo", "shop", "50.00", "EUR", hold_s=600, id="card-5")
     ledger.capture("card-5", amount="40.00", id="card-5:capture")
     section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    example = "".join(examples("sh", section))
+    example = "".join(examples_in(section, "sh"))
     assert example
     example = example.replace("HEX", ledger.cluster().cluster_id)
     for line in example.replace("http://127.0.0.1:8001", served.url).splitlines():
         assert "".join(re.findall(r"# (This proof.*)", line)) in run_line(line)
-    for python in examples("python", section):
+    for _, python in code_blocks(section, "python"):
         assert run_program(sys.executable, "-c", python).endswith("59.99 59.99 {}\n")

@@ -16,23 +16,13 @@ import pytest
 import bitnexus
 from bitnexus.cluster.local.directory import free_ports
 from tests.programs import run_pytest
+from tests.support.manual import examples, text_of
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-
-
-def page(name):
-    return (DOCS / name).read_text(encoding="utf-8")
-
-
-def examples(name):
-    return re.findall(r"(?s)```python\n(.*?)```", page(name))
-
-
-SCRIPT, BATCH, PROOF = examples("python.md")
-(PAYMENT,) = examples("retries.md")
-(EVENTS,) = examples("events.md")
-_UNIT_TESTS, FAULT_TEST = examples("testing.md")
-(EMBEDDED,) = examples("examples/embedding.md")
+SCRIPT, BATCH, PROOF = examples("python.md", "python")
+(PAYMENT,) = examples("retries.md", "python")
+(EVENTS,) = examples("events.md", "python")
+_UNIT_TESTS, FAULT_TEST = examples("testing.md", "python")
+(EMBEDDED,) = examples("examples/embedding.md", "python")
 DEADLINE_S = 60.0
 
 
@@ -103,7 +93,7 @@ def test_the_fault_test(tmp_path):
 
 
 def test_the_embedded_node(tmp_path):
-    commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", page("examples/embedding.md")))
+    commands = "\n".join(re.findall(r"(?m)^bitnexus node .*", text_of("examples/embedding.md")))
     for port, free in zip(("7101", "8101"), free_ports("127.0.0.1", 2), strict=True):
         commands = commands.replace(port, str(free))
     options = {"cwd": tmp_path, "text": True, "timeout": DEADLINE_S}
@@ -116,4 +106,4 @@ def test_the_embedded_node(tmp_path):
 
 def test_every_error_of_the_client_is_in_the_table():
     for name in bitnexus._NAMES["node.client.errors"].split():
-        assert f"`{name}`" in page("python.md")
+        assert f"`{name}`" in text_of("python.md")

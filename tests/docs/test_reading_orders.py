@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.house_rules import ROOT
 from tests.node.books_thread import _serve
+from tests.support.manual import code_blocks, text_of, write_files
 
 SECTIONS = {
     "tutorial.md": r"## Move money.*?## Use HTTP",
@@ -30,7 +30,7 @@ def served(tmp_path_factory):
 
 
 def read(name):
-    text = (ROOT / "docs" / name).read_text("utf-8")
+    text = text_of(name)
     return re.search(SECTIONS.get(name, ".*"), text, re.DOTALL)[0]
 
 
@@ -60,9 +60,8 @@ def test_the_examples_work_in_order(role, served, command, tmp_path, monkeypatch
             "print": lambda *all_: printed.append(" ".join(map(str, all_))),
         }
         for page in pages_of(role):
-            for name, text in re.findall(r"(?s)`(\w+\.csv)`:\n\n```csv\n(.*?)```", page):
-                Path(name).write_text(text)
-            for language, text in re.findall(r"(?s)```(sh|console|python)\n(.*?)```", page):
+            write_files(page)
+            for language, text in code_blocks(page, "sh|console|python"):
                 if language == "python":
                     exec(re.sub(r'Ledger\("http.*?"\)', "shared", text), variables)  # noqa: S102 - our own page
                     expected += re.findall(r"print\(.*  # (.*)", text)

@@ -7,11 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-PAGE = "".join(
-    (DOCS / name).read_text("utf-8")
-    for name in ("reconciliation.md", "examples/reconciliation-cases.md")
-)
+from tests.support.manual import code_blocks, text_of, write_files
+
+PAGE = text_of("reconciliation.md") + text_of("examples/reconciliation-cases.md")
 
 
 def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monkeypatch):
@@ -25,9 +23,8 @@ def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monke
         "BITNEXUS_NODES": served.url,
         "BITNEXUS_TOKEN": served.tokens["admin"],
     }
-    for name, text in re.findall(r"(?s)`(\w+\.csv)`:\n\n```csv\n(.*?)```", PAGE):
-        Path(name).write_text(text)
-    for language, text in re.findall(r"(?s)```(sh|console)\n(.*?)```", PAGE):
+    write_files(PAGE)
+    for language, text in code_blocks(PAGE, "sh|console"):
         if " > " in text:
             subprocess.run(["sh", "-c", text], env=environment, check=True, timeout=120)
             if "march.xlsx" in text:  # A second run fails, and must keep the report for April.

@@ -2,12 +2,13 @@
 
 import json
 import re
-from pathlib import Path
 
 import httpx
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/records.md").read_text(encoding="utf-8")
-PROGRAM = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))
+from tests.support.manual import examples_in, text_of
+
+PAGE = text_of("records.md")
+PROGRAM = "".join(examples_in(PAGE, "python"))
 
 
 def test_the_program_prints_its_comments_and_a_second_run_records_nothing(served, capsys):

@@ -13,16 +13,11 @@ import pytest
 import pytest_asyncio
 
 from bitnexus.node.api.http.server import HttpServer
-from tests.house_rules import ROOT
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.programs import require_program
+from tests.support.manual import examples
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-def examples(page, language):
-    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
-    return re.findall(rf"(?s)```{language}\n(.*?)```", text)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -9,18 +9,17 @@ import sys
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import product
-from pathlib import Path
 from random import Random
 
 from bitnexus import DeclinedError, UnknownOutcomeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.testing import MemoryLedger
 from tests.cluster.up_stage import up
+from tests.support.manual import DOCS, examples_in, text_of
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
 EXAMPLE = DOCS / "examples/sharding"
-PAGE = (DOCS / "examples/sharding.md").read_text(encoding="utf-8")
-SETUP, PAYMENTS, RESULTS = re.findall(r"(?s)```python\n(.*?)```", PAGE)
+PAGE = text_of("examples/sharding.md")
+SETUP, PAYMENTS, RESULTS = examples_in(PAGE, "python")
 settle = runpy.run_path(str(EXAMPLE / "clearing.py"))["settle"]
 ADA, BOB, EVE = (f"customers:{name}" for name in ("ada", "bob", "eve"))
 

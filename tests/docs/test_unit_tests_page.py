@@ -1,9 +1,7 @@
 """Runs the unit tests of docs/testing.md in a project of its own."""
 
-import re
-
-from tests.house_rules import ROOT
 from tests.programs import run_pytest
+from tests.support.manual import examples
 
 NOT_REWRITTEN = """
 def test_the_modules_of_a_node_are_not_rewritten(memory_ledger):
@@ -14,8 +12,7 @@ def test_the_modules_of_a_node_are_not_rewritten(memory_ledger):
 
 
 def test_the_example_passes(tmp_path):
-    page = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
-    blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    blocks = examples("testing.md", "python")
     (example,) = (block for block in blocks if "memory_ledger" in block)
     code, output = run_pytest(tmp_path, "-W", "error", code=example + NOT_REWRITTEN)
     assert 0 == code, output

@@ -5,7 +5,6 @@ from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
 from functools import partial
-from pathlib import Path
 from random import Random
 from types import ModuleType
 
@@ -14,9 +13,9 @@ import pytest
 
 from bitnexus import DeclinedError, Transfer, UnknownOutcomeError, encode_exact
 from bitnexus.cluster.relay.events import RawBlock
+from tests.support.manual import examples
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/examples/wallets.md").read_text("utf-8")
-PROGRAM = "".join(re.findall(r"(?s)```python\n(.*?)```", PAGE))
+PROGRAM = "".join(examples("examples/wallets.md", "python"))
 CODE = (
     PROGRAM.replace('Ledger("http://127.0.0.1:8001")', "ledger")
     .replace("datetime.now(UTC)", "clock()")

@@ -21,6 +21,7 @@ from tests.cluster.client_faults.proxy import FAULTS, Proxy
 from tests.house_rules import ROOT
 from tests.programs import require_program
 from tests.stream_server import stream_server
+from tests.support.manual import examples
 
 PACKAGE = "tools/client/elixir"
 ERL_OPTIONS = "+fnu +sbwt none +sbwtdcpu none +sbwtdio none"
@@ -166,8 +167,7 @@ async def test_exunit_with_three_nodes(repository, nodes, tmp_path):
 
 
 def test_the_guide_works_in_a_project_that_installs_from_git(repository, nodes, tmp_path):
-    guide = (ROOT / "docs/elixir.md").read_text(encoding="utf-8")
-    dependency, config, *examples = re.findall(r"(?s)```elixir\n(.*?)```", guide)
+    dependency, config, *programs = examples("elixir.md", "elixir")
     run("mix", "new", ".", "--app", "shop", cwd=tmp_path)
     project, dependency = tmp_path / "mix.exs", dependency.replace("URL", repository.as_uri())
     project.write_text(re.sub(r"# \{:dep_from_git.*", dependency, project.read_text()))
@@ -177,6 +177,6 @@ def test_the_guide_works_in_a_project_that_installs_from_git(repository, nodes, 
     (tmp_path / "config").mkdir()
     (tmp_path / "config/runtime.exs").write_text(config)
     (tmp_path / "lib/phoenix.ex").write_text(PHOENIX)
-    (tmp_path / "guide.exs").write_text("\n".join([*examples, AFTER_THE_GUIDE]))
+    (tmp_path / "guide.exs").write_text("\n".join([*programs, AFTER_THE_GUIDE]))
     run("mix", "deps.get", cwd=tmp_path)
     run("mix", "run", "guide.exs", cwd=tmp_path, BITNEXUS_TOKEN=nodes.operator_token)

@@ -29,14 +29,15 @@ from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
 from tests.node.client.failover_scenarios import SCENARIOS
 from tests.programs import require_commit, require_npm_packages, require_program
+from tests.support.manual import examples, examples_in, text_of
 from tests.support.releases import COMMITS
 from tests.tools.typescript_package import PACKAGE, built, copy_package, run, thorough
 from tools.packages import cluster
 
 __all__ = ["built"]
 
-GUIDE = (ROOT / "docs/typescript.md").read_text(encoding="utf-8")
-APPS_GUIDE = (ROOT / "docs/examples/typescript-apps.md").read_text(encoding="utf-8")
+GUIDE = text_of("typescript.md")
+APPS_GUIDE = text_of("examples/typescript-apps.md")
 NPM = {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
 COMPARE_COPIES = """
 const { equal } = require("node:assert/strict");
@@ -253,16 +254,12 @@ async def test_text_ids_have_the_same_uuids_as_in_python(built):
     assert [] == [one for one, uuid in zip(ids, uuids, strict=True) if uuid != uuid_or_error(one)]
 
 
-def blocks(language, text):
-    return re.findall(rf"(?s)```{language}\n(.*?)```", text)
-
-
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
     """An empty project in which the guide's commands have installed the tarball and TypeScript."""
     require_npm_packages("typescript", "@types/node", "standardwebhooks")  # npm has cached them
     require_program("npm")
-    pack, install, start = blocks("sh", GUIDE)
+    pack, install, start = examples_in(GUIDE, "sh")
     clone, project = tmp_path_factory.mktemp("clone"), tmp_path_factory.mktemp("project")
     package = copy_package(clone / PACKAGE)
     asyncio.run(run("bash", "-ec", pack, cwd=clone, **NPM))
@@ -286,16 +283,19 @@ def test_the_guide_shares_only_identical_payments_with_the_readme():
 
 @pytest.mark.asyncio
 async def test_the_guide_tests_against_a_real_node(project):
-    (project / "shop.test.mts").write_text(blocks("ts", APPS_GUIDE)[0])
+    (project / "shop.test.mts").write_text(examples_in(APPS_GUIDE, "ts")[0])
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    output = await run("bash", "-ec", blocks("sh", APPS_GUIDE)[0], cwd=project, PATH=path)
+    output = await run("bash", "-ec", examples_in(APPS_GUIDE, "sh")[0], cwd=project, PATH=path)
     assert " pass 1\n" in output
 
 
 @pytest.mark.timeout(600)  # two installations and a compilation
 @pytest.mark.asyncio
 async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
-    (_, setup, program), (_, trace, bundle) = blocks("ts", APPS_GUIDE), blocks("sh", APPS_GUIDE)
+    (_, setup, program), (_, trace, bundle) = (
+        examples_in(APPS_GUIDE, "ts"),
+        examples_in(APPS_GUIDE, "sh"),
+    )
     with cluster(Path(sys.executable).parent, tmp_path, "--nodes=1", "--postgres=none") as ready:
         url = ready["nodes"][0]["http"]
         (project / "tracing.cts").write_text(setup)
@@ -319,7 +319,10 @@ async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_
     if release:
         require_commit(release)
         guide = await run("git", "show", f"{release}:docs/typescript.md", cwd=ROOT)
-    program, start = "".join(blocks("ts", guide)), blocks("sh", GUIDE)[2].partition("\n")[2]
+    program, start = (
+        "".join(examples_in(guide, "ts")),
+        examples_in(GUIDE, "sh")[2].partition("\n")[2],
+    )
     async with served_books(tmp_path) as books:
         url = str(books.http.base_url.join("/"))
         (project / "shop.mts").write_text(re.sub(r"http://127.0.0.1:800\d", url, program))
@@ -331,7 +334,7 @@ async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_
 
 @pytest.mark.asyncio
 async def test_the_example_of_the_readme(built, tmp_path):
-    (program,) = re.findall(r"(?s)```ts\n(.*?)```", (ROOT / "README.md").read_text("utf-8"))
+    (program,) = examples("../README.md", "ts")
     with cluster(Path(sys.executable).parent, tmp_path, "--nodes=1", "--postgres=none") as ready:
         url = ready["nodes"][0]["http"]
         with Ledger(url) as ledger:

@@ -7,7 +7,6 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import Policy, ProofError, verify_payment
-from tests.house_rules import ROOT
 from tests.node.books_stage import served_books
 from tests.node.payment_books import misdated_days
 from tests.node.proofs.capture_cases import CAPTURES, generated_claims
@@ -16,6 +15,7 @@ from tests.node.proofs.tampering import PAYMENTS, SHOP, SIGNED
 from tests.node.proofs.witness_cases import witness_cases
 from tests.programs import require_npm_packages
 from tests.storage.bank import ANN, EVE
+from tests.support.manual import examples
 from tests.tools.typescript_package import built, run, thorough
 
 __all__ = ["built"]
@@ -110,8 +110,7 @@ async def test_proofs_from_a_real_cluster(built, cluster):
 
 
 async def test_the_guide_prints_its_comments_and_python_accepts_its_file(built, cluster):
-    guide = (ROOT / "docs/examples/typescript-proofs.md").read_text(encoding="utf-8")
-    program = "".join(re.findall(r"(?s)```ts\n(.*?)```", guide))
+    program = "".join(examples("examples/typescript-proofs.md", "ts"))
     (built / "proofs.mts").write_text(program.replace("http://127.0.0.1:8001", cluster["url"]))
     options = "--strict", "--skipLibCheck", "--module", "nodenext"
     await run(built / "node_modules/.bin/tsc", *options, "proofs.mts", cwd=built)

@@ -27,6 +27,7 @@ from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient,
 from bitnexus.node.protocol.input.uuid7 import uuid7
 from tests.house_rules import ROOT
 from tests.programs import PLUGIN, run_pytest
+from tests.support.manual import examples_in, text_of
 
 EXAMPLE = "tests/cluster/chaos/example_orders.py"
 HEAVY = (
@@ -85,8 +86,8 @@ def test_a_fault_without_an_effect_fails_the_test(tmp_path):
 
 def test_the_shop_of_the_manual_fails_if_it_retries_with_a_new_id(tmp_path):
     """`tests/docs/test_python_page.py` checks that the unchanged example passes."""
-    page = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
-    example = re.findall(r"(?s)```python\n(.*?)```", page)[-1]
+    page = text_of("testing.md")
+    example = examples_in(page, "python")[-1]
     right, wrong = re.search(r"Now replace `(.*?)` with `(.*?)`", page).groups()
     code, output = run_pytest(tmp_path, "--ledger-nodes", "1", code=example.replace(right, wrong))
     assert 1 == code, output

@@ -25,8 +25,8 @@ from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.bench.stage import parse_metrics
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.node.config import dump_toml
+from tests.support.manual import examples
 
-DOCS = Path(__file__).resolve().parents[3] / "docs"
 DEADLINE_S = 120
 _ADDRESS = r"10\.0\.[01]\.\d"
 _SETTINGS = {
@@ -59,8 +59,7 @@ def wait(condition, what):
 
 def script(page, heading):
     """Return the shell blocks between a heading of the manual and the next heading."""
-    section = re.search(rf"(?ms)^#+ {heading}\n(.*?)(?=^#+ |\Z)", (DOCS / page).read_text())[1]
-    return re.findall(r"(?s)```sh\n(.*?)```", section.replace("\\\n", ""))
+    return [one.replace("\\\n", "") for one in examples(page, "sh", heading)]
 
 
 class Machine:

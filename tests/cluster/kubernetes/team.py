@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import secrets
 import shutil
 import signal
@@ -12,7 +11,7 @@ from decimal import Decimal
 from pathlib import Path
 
 from tests.cluster.kubernetes.control_plane import until
-from tests.cluster.kubernetes.stage import DOCS
+from tests.support.manual import examples
 
 L0, L1, L2, L3, L4 = (f"ledger-{number}" for number in range(5))
 THREE = (L0, L1, L2)
@@ -20,9 +19,7 @@ THREE = (L0, L1, L2)
 
 def page_blocks(heading, language="sh", page="kubernetes.md"):
     """Return the code blocks under a heading of a page."""
-    text = (DOCS / page).read_text(encoding="utf-8")
-    section = re.search(rf"^##+ {heading}\n(.*?)(?=^##|\Z)", text, re.DOTALL | re.MULTILINE)[1]
-    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
+    return examples(page, language, heading)
 
 
 class Team:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 from random import Random
 
 import psycopg
@@ -24,7 +23,7 @@ from bitnexus.storage.postgres.read import stored_blocks
 from bitnexus.storage.postgres.schema import installed_version
 from tests.postgres_fixture import Chain
 from tests.storage.bank import Bank
-from tests.storage.builders import ROOT
+from tests.support.manual import examples
 
 NAME = "desk-2"
 PAYEES = [f"payee-{number}" for number in range(20)]
@@ -125,8 +124,7 @@ def test_postgres_returns_each_author(bank, copied):
     query = "SELECT bitnexus.author(raw) FROM bitnexus.{} ORDER BY block_index, position"
     assert bank.authors == sql(copied, query.format("decisions"))
     assert {None} == set(sql(copied, query.format("transactions")))
-    section = (ROOT / "docs/postgresql.md").read_text().partition("\n## Authors\n")[2]
-    (documented, *_) = re.findall(r"(?s)```sql\n(.*?)```", section)
+    documented, *_ = examples("postgresql.md", "sql", "Authors")
     assert bank.authors.count(NAME) == len(sql(copied, documented))
 
 

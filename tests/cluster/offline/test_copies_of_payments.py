@@ -20,7 +20,7 @@ from tests.node.archive_stage import format_of, lines_in, write
 from tests.node.payment_books import blocks_of, payment_ledger
 from tests.postgres_fixture import as_node, checked, copy
 from tests.storage.bank import Bank
-from tests.storage.builders import ROOT
+from tests.support.manual import examples
 
 
 @pytest.fixture(scope="module")
@@ -111,9 +111,7 @@ def test_the_views_agree_with_the_node(books, database):
         ("postgresql.md", "Payment rules"),
         ("examples/queries.md", "Atomic groups"),
     ):
-        section = (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")[2]
-        queries = re.findall(r"```sql\n(.*?)```", section.partition("\n## ")[0], re.DOTALL)
-        assert queries
+        queries = examples(page, "sql", heading)
         assert [] == [query for query in queries if not select(database, query)]
 
 

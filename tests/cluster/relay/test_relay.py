@@ -2,10 +2,8 @@
 
 import asyncio
 import json
-import re
 import shutil
 from contextlib import asynccontextmanager, suppress
-from pathlib import Path
 
 import pytest
 
@@ -17,6 +15,7 @@ from bitnexus.node.runtime.node import Node
 from tests.node.books_stage import served_books
 from tests.node.real_nodes import cluster_folders
 from tests.stream_server import stream_server
+from tests.support.manual import examples
 
 pytestmark = pytest.mark.asyncio
 
@@ -78,8 +77,8 @@ async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
 
 
 async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tmp_path):
-    page, manual = (Path(__file__).parents[3] / "docs/webhooks.md").read_text(), {}
-    exec(re.search(r"(?s)def event_key.*?(?=```)", page)[0], manual)  # noqa: S102 - our own page
+    (code,) = (one for one in examples("webhooks.md", "python") if "def event_key" in one)
+    exec(code[code.index("def event_key") :], manual := {})  # noqa: S102 - our own page
     (config,), keys, ids = cluster_folders(tmp_path, 1), set(), set()
     backup = shutil.copytree(config.data_dir, tmp_path / "backup")
     for history in "lost", "recovered":

@@ -6,7 +6,6 @@ import logging
 import os
 import re
 import subprocess
-from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -19,9 +18,10 @@ from tests.node.api.http.batched_writes import Writes
 from tests.node.books_stage import pay, served_books
 from tests.node.system.pipes import fill
 from tests.programs import require_program
+from tests.support.manual import examples_in, text_of
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-PAGE = (Path(__file__).parents[3] / "docs/audit-log.md").read_text(encoding="utf-8")
+PAGE = text_of("audit-log.md")
 FIELD = re.compile(r'(\w+)=("(?:\\.|[^"\\])*"|\S+)')
 
 
@@ -70,7 +70,7 @@ async def test_the_manual_finds_who_refunded_and_who_froze(books, logged, tmp_pa
         await asyncio.to_thread(
             subprocess.check_output, ["sh", "-c", script], cwd=tmp_path, env=env, text=True
         )
-        for script in re.findall(r"(?s)```sh\n(.*?)```", PAGE)
+        for script in examples_in(PAGE, "sh")
     ]
     assert f"```json\n{refunds.replace('shop', 'desk-2')}```" in PAGE
     assert [("asked", "manage"), ("made", "manage")] == re.findall(

@@ -1,6 +1,5 @@
 """Accounts in a real PostgreSQL: the migration at the switch, the views, and the archive."""
 
-import re
 from datetime import date
 from decimal import Decimal
 
@@ -14,7 +13,7 @@ from bitnexus.storage.postgres.read import stored_block, stored_blocks
 from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
 from tests.postgres_fixture import as_node, fetch
 from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank
-from tests.storage.builders import ROOT
+from tests.support.manual import examples_in, text_of
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 
@@ -115,9 +114,9 @@ async def test_signers_and_keys_can_be_queried(copied):
 
 
 async def test_the_queries_in_the_manual_return_rows(copied):
-    text = (ROOT / "docs/postgresql.md").read_text().partition("\n## Payment rules\n")[0]
-    text += (ROOT / "docs/examples/queries.md").read_text().partition("\n## Atomic groups\n")[0]
-    queries = re.findall(r"```sql\n(.*?)```", text, re.DOTALL)
+    text = text_of("postgresql.md").partition("\n## Payment rules\n")[0]
+    text += text_of("examples/queries.md").partition("\n## Atomic groups\n")[0]
+    queries = examples_in(text, "sql")
     assert queries
     for query in queries:
         assert await fetch(copied, query), query

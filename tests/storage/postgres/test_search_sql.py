@@ -18,15 +18,18 @@ from bitnexus.storage.postgres.schema import CheckpointSchemaError
 from tests.node.cli_stage import run
 from tests.node.payment_books import blocks_of, opened_ledger
 from tests.postgres_fixture import checked, copy
-from tests.storage.builders import ROOT
+from tests.support.manual import examples, examples_in, text_of
 
 pytestmark = pytest.mark.postgres
 
 MANUAL, SEARCH, EXAMPLES = (
-    (ROOT / "docs" / name).read_text()
-    for name in ("postgresql.md", "search-sql.md", "examples/queries.md")
+    text_of(name) for name in ("postgresql.md", "search-sql.md", "examples/queries.md")
 )
-QUERIES = dict(re.findall(r"(?s)```sql\n-- (.*?)\n(.*?)```", MANUAL + SEARCH + EXAMPLES))
+QUERIES = dict(
+    one.removeprefix("-- ").split("\n", 1)
+    for one in examples_in(MANUAL + SEARCH + EXAMPLES, "sql")
+    if one.startswith("-- ")
+)
 INDEXES = "SELECT indisvalid FROM pg_index WHERE indexrelid::regclass::text ~ '[a-z]_search_'"
 OLD_LEDGER = """
     SELECT bitnexus.add_partition(4096 * n, 4096 * (n + 1)) FROM generate_series(1, 14) AS n;
@@ -236,9 +239,7 @@ async def test_wait_ends_when_the_copy_has_the_block(dsn, blocks):
 
 
 def test_logical_replica_of_the_manual_receives_new_partitions(dsn, server, blocks):
-    publish, add_partition = re.findall(
-        r"(?s)```sql\n(.*?)```", (ROOT / "docs/spec/postgresql.md").read_text()
-    )
+    publish, add_partition = examples("spec/postgresql.md", "sql")
     primary, replica = (make_conninfo(server, dbname=name) for name in ("ledger", "replica"))
     asyncio.run(copy(dsn, blocks))
     sql(dsn, publish)

@@ -2,10 +2,8 @@
 
 import asyncio
 import json
-import re
 import ssl
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import httpx
 import pytest
@@ -16,10 +14,10 @@ from tests.node.event_consumer import seal
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
+from tests.support.manual import examples
 
 pytestmark = pytest.mark.asyncio
 
-PAGE = Path(__file__).parents[4] / "docs/examples/proxies.md"
 NAME = "ledger.example"
 TRANSACTIONS = "/api/v1/ledger/transactions"
 NGINX = """
@@ -54,7 +52,7 @@ OTHERS = {
 
 def snippet(language, nodes, port):
     """Return the documented configuration with this test's addresses and certificate."""
-    (found,) = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
+    (found,) = examples("examples/proxies.md", language)
     for number, node in enumerate(nodes):
         assert f"127.0.0.1:{8001 + number}" in found
         found = found.replace(f"127.0.0.1:{8001 + number}", node)
