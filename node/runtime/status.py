@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.node.protocol.outcomes import (
     CheckpointStatus,
     ClusterStatus,
-    MemberState,
     MemberStatus,
 )
 from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
@@ -22,13 +20,10 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.index.process_handle import Indexer
-    from bitnexus.node.index.scrubber import ScrubPass
     from bitnexus.node.member.replica import Replica
-    from bitnexus.node.peers.transport import TransportCounters
-    from bitnexus.node.protocol.outcomes import BackupStatus, MemberHealth
+    from bitnexus.node.protocol.outcomes import MemberHealth
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.node.runtime.damage import DamageHandler
-    from bitnexus.node.runtime.loop import MemberLoop
     from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
     from bitnexus.storage.chain.contract import Chain
 
@@ -36,26 +31,15 @@ CHECKPOINT_POLL_S: Final = 3.0
 """How often an idle checkpointer checks PostgreSQL."""
 
 
-def cluster_status(
-    name: str,
-    node: str,
-    raft: Raft,
-    *,
-    cluster_id: bytes,
-    incarnation: bytes,
-    alarms: tuple[str, ...],
-    checkpointer: Checkpointer | None,
-    watch: MemberMonitor,
-    backup: BackupStatus | None,
-) -> ClusterStatus:
-    """Return the status of the cluster `name` from the viewpoint of the member `node`."""
+def cluster_status(name: str, node: str, raft: Raft, watch: MemberMonitor) -> ClusterStatus:
+    """Return the members of the cluster `name` as the member `node` sees them, without alarms."""
     health = watch.health()
     membership = raft.log.roster.latest
     leader = next((m.name for m in membership.members if m.public_key == raft.leader), None)
     commit_index = raft.log.commit_index
     return ClusterStatus(
-        cluster_id=cluster_id,
-        incarnation=incarnation,
+        cluster_id=raft.appends.cluster_id,
+        incarnation=raft.log.roster.incarnation,
         name=name,
         node=node,
         role=raft.role.value,
@@ -69,18 +53,20 @@ def cluster_status(
             _member_status(member, raft, health.get(member.public_key))
             for member in membership.members
         ),
-        alarms=alarms,
-        checkpoint=None if checkpointer is None else _checkpoint_status(checkpointer),
+        alarms=(),
+        checkpoint=None,
         verdict=watch.verdict(),
         chain_format=raft.log.roster.format_at(raft.log.applied_index),
         recovery_key=raft.log.roster.recovery_key,
         transactions_per_second=watch.transactions_per_second,
-        backup=backup,
         write_nodes=watch.write_nodes,
     )
 
 
-def _checkpoint_status(checkpointer: Checkpointer) -> CheckpointStatus:
+def checkpoint_status(checkpointer: Checkpointer | None) -> CheckpointStatus | None:
+    """Return the progress of the PostgreSQL copy, or None if the node has no such copy."""
+    if checkpointer is None:
+        return None
     return CheckpointStatus(
         index=checkpointer.checkpointed_index,
         lag_blocks=checkpointer.lag,
@@ -111,10 +97,10 @@ def alarms_of(
     waits = indexer.wait_reason if damage is None else None
     clocks = clock_alarm(replica.raft)
     found = (replica.halt_reason, replica.no_space_reason, clocks, damage, checkpoint, waits)
-    return (*filter(None, found), *_rejection_alarms(replica.raft))
+    return (*filter(None, found), *rejection_alarms(replica.raft))
 
 
-def _rejection_alarms(raft: Raft) -> list[str]:
+def rejection_alarms(raft: Raft) -> list[str]:
     """Return the alarms about blocks on whose validity the members disagree.
 
     If the majority has committed a block of this node, only the member that rejected it is at odds
@@ -138,65 +124,6 @@ def _rejection_alarms(raft: Raft) -> list[str]:
     if (own := raft.rejections.unresolved) is not None:
         alarms.append(f"REJECTED: this node rejected block {own.block_index}: {own.detail}")
     return alarms
-
-
-def members_metrics(watch: MemberMonitor) -> dict[str, int]:
-    """Return the gauges of member health by metric name."""
-    states = Counter(health.state for health in watch.health().values())
-    return {
-        "members_silent": states[MemberState.SILENT],
-        "members_behind": states[MemberState.BEHIND],
-        "leaderless_s": watch.leaderless_s,
-    }
-
-
-def node_metrics(
-    replica: Replica, loop: MemberLoop, transport: TransportCounters
-) -> dict[str, int]:
-    """Return the counters and gauges of a running member by metric name.
-
-    Each call resets `loop_stall_worst_us`, so that metric supports only one scraper.
-    """
-    raft = replica.raft
-    return {
-        "term": raft.term,
-        "is_leader": int(raft.leadership is not None),
-        "quorum_losses_total": raft.quorum_losses,
-        "chain_format": replica.format_switch.applied_format,
-        "blocks_rejected": len(_rejection_alarms(raft)),
-        "last_index": raft.log.last_index,
-        "commit_index": raft.log.commit_index,
-        "applied_index": replica.applied_index,
-        "transactions_applied_total": replica.transactions_applied,
-        "operations_accepted_total": replica.books.applied_operations["accepted"],
-        "operations_declined_total": replica.books.applied_operations["declined"],
-        "blocks_sealed_total": replica.blocks_sealed,
-        "transactions_queued": replica.load.queued,
-        "transactions_waiting": replica.load.waiting,
-        "expected_wait_us": loop.wait_us,
-        "peer_messages_dropped_total": (raft.dropped + replica.dropped + loop.dropped).total(),
-        "disk_free_bytes": loop.free_bytes,
-        "disk_full": int(raft.is_disk_full),
-        "clocks_wrong": len(raft.wrong_clocks),
-        "saves_refused_total": replica.saves_refused,
-        "blocks_damaged": len(replica.block_repair.damaged),
-        "blocks_damaged_total": replica.block_repair.found,
-        "blocks_repaired_total": replica.block_repair.repaired,
-        "loop_stall_worst_us": loop.take_worst_stall_us(),
-        "peer_messages_sent_total": transport.sent,
-        "peer_bytes_sent_total": transport.sent_bytes,
-        "peers_unusable_total": transport.unusable,
-    }
-
-
-def scrub_metrics(scrubbed: ScrubPass, rows_repaired: int) -> dict[str, int]:
-    """Return the scrubber's counters and gauges by metric name."""
-    return {
-        "scrub_next_index": scrubbed.next_index,
-        "scrub_blocks_total": scrubbed.checked,
-        "scrub_passes_total": scrubbed.passes,
-        "derived_rows_repaired_total": rows_repaired,
-    }
 
 
 def checkpoint_metrics(checkpointer: Checkpointer | None) -> dict[str, int]:

@@ -45,6 +45,9 @@ class MemoryLoop:
         self._replica.submit(submission)
         self.run()
 
+    def damaged(self, error: Exception) -> None:
+        """Do nothing, because a chain in memory has no copy to repair it from."""
+
     async def wait_applied(self, beyond: int) -> int:
         """Wait until the applied index exceeds `beyond`, and return it."""
         while self.applied_index <= beyond:

@@ -24,6 +24,11 @@ class CachedChain(MemoryChain):
         """Return the block at `index`. Raises BlockNotFoundError."""
         return self.block(index)
 
+    def stored_row(self, _place: object, _table: bytes) -> None:
+        """Return None, so that a query reads the whole block."""
+
+    stored_transactions = stored_row
+
     def find_parent(self, block_hash: bytes, *, first: int, last: int) -> int | None:
         """Return the index of the block with this hash, if its child is in `first` to `last`."""
         parents = range(first - 1, last)

@@ -135,22 +135,22 @@ class InProcessCluster:
         async with asyncio.timeout(TIMEOUT_S):
             while True:
                 for name, node in self.nodes.items():
-                    if node._parts.raft.leadership is not None:
+                    if node._parts.core.raft.leadership is not None:
                         return name
                 await first_of(
-                    node._parts.loop.wait_leader_change() for node in self.nodes.values()
+                    node._parts.core.loop.wait_leader_change() for node in self.nodes.values()
                 )
 
     async def stays_quiet(self):
         """Return whether the leader and all terms stay unchanged for QUIET_S."""
-        terms = {name: node._parts.raft.term for name, node in self.nodes.items()}
+        terms = {name: node._parts.core.raft.term for name, node in self.nodes.items()}
         try:
             async with asyncio.timeout(QUIET_S):
                 await first_of(
-                    node._parts.loop.wait_leader_change() for node in self.nodes.values()
+                    node._parts.core.loop.wait_leader_change() for node in self.nodes.values()
                 )
         except TimeoutError:
-            return terms == {name: node._parts.raft.term for name, node in self.nodes.items()}
+            return terms == {name: node._parts.core.raft.term for name, node in self.nodes.items()}
         return False
 
     async def same_height(self):
@@ -193,7 +193,7 @@ async def apply_until(node, holds):
     """Wait until `holds(node)` is true, checking after each applied block."""
     async with asyncio.timeout(TIMEOUT_S):
         while not holds(node):
-            await node._parts.loop.wait_applied(node.applied_index)
+            await node._parts.core.loop.wait_applied(node.applied_index)
 
 
 def has_removed_alarm(node):
@@ -207,7 +207,7 @@ def voters(node):
 
 
 def key_of(node):
-    return node._parts.raft.member
+    return node._parts.core.raft.member
 
 
 async def first_of(events):

@@ -23,7 +23,9 @@ async def test_a_lagging_member_fetches_from_followers(tmp_path, monkeypatch):
     def asked(self, now_us):
         """Wait until all peers are connected, or the leader alone could serve everything."""
         nodes = (behind, *cluster.nodes.values())
-        if all(len(node._parts.transport.connected) == len(cluster.configs) - 1 for node in nodes):
+        if all(
+            len(node._parts.peers.transport.connected) == len(cluster.configs) - 1 for node in nodes
+        ):
             ask(self, now_us)
 
     def noted(self, source, reply, now_us):
@@ -42,7 +44,7 @@ async def test_a_lagging_member_fetches_from_followers(tmp_path, monkeypatch):
         await cluster.stop(*list(cluster.nodes))
         await cluster.start(*(name for name in cluster.configs if name != away))
         lead = cluster.nodes[await cluster.leader()]
-        height, term = await lead.read_barrier(timeout_s=5), lead._parts.raft.term
+        height, term = await lead.read_barrier(timeout_s=5), lead._parts.core.raft.term
         monkeypatch.setattr(BlockFetcher, "_ask", asked)
         monkeypatch.setattr(BlockFetcher, "on_reply", noted)
         behind = Node(cluster.configs[away])
@@ -56,5 +58,8 @@ async def test_a_lagging_member_fetches_from_followers(tmp_path, monkeypatch):
         await load.record()
         await cluster.same_height()
         assert behind.status().catching_up_to is None
-        assert (term, True) == (lead._parts.raft.term, lead._parts.raft.leadership is not None)
+        assert (term, True) == (
+            lead._parts.core.raft.term,
+            lead._parts.core.raft.leadership is not None,
+        )
         await cluster.check(load.receipts)

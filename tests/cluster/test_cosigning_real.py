@@ -97,14 +97,16 @@ async def test_a_member_signs_only_its_own_history(tmp_path):
         await liar.open_account("ada", currency="EUR")
         await liar.transfer("bank", "ada", "5.00", "EUR")
         size = await cluster.same_height() + 1
-        identity = liar._parts.bootstrap.identity
+        identity = liar._parts.core.bootstrap.identity
         for message in (
             *(SignRequest(Subject(size, name)) for name in ("", "\0", "é" * 256)),
             SignRequest(Subject(2**64 - 1)),
             SignedChanges({-1: {b"": b""}}, wants_reply=True),
         ):
-            for peer in liar._parts.replica.fetching.peers:
-                liar._parts.transport.send(peer, Channel.CONTROL, msgspec.msgpack.encode(message))
+            for peer in liar._parts.core.replica.fetching.peers:
+                liar._parts.peers.transport.send(
+                    peer, Channel.CONTROL, msgspec.msgpack.encode(message)
+                )
 
         for subject, note in (
             (Subject(size), Head(origin_of(liar.cluster_id), size, bytes(32))),
@@ -179,8 +181,8 @@ async def test_the_policy_holds_after_all_members_are_replaced(tmp_path):
 
         for node in cluster.nodes.values():
             async with asyncio.timeout(TIMEOUT_S):
-                while node._parts.approvals._recent or not node._parts.approvals._changes:
-                    await node._parts.approvals._progress.wait()
+                while node._parts.core.approvals._recent or not node._parts.core.approvals._changes:
+                    await node._parts.core.approvals._progress.wait()
             async with served(node) as (ledger, _):
                 proved = await ledger.proof(record.id, policy=policy)
                 assert cosigners(proved) <= {"node4", "node5", "node6"}

@@ -44,7 +44,8 @@ async def test_members_join_die_are_replaced_and_leave(tmp_path):
             assert await cluster.stays_quiet()
             with pytest.raises(ChangeError) as refused:
                 await cluster.nodes[await cluster.leader()].administration.add(
-                    removed._parts.bootstrap.member(removed._parts.raft.log), timeout_s=CHANGE_S
+                    removed._parts.core.bootstrap.member(removed._parts.core.raft.log),
+                    timeout_s=CHANGE_S,
                 )
             assert ChangeRefusal.FORMER_MEMBER is refused.value.reason
         finally:

@@ -63,7 +63,7 @@ async def test_one_of_three_recovers_and_the_others_cannot_interfere(tmp_path):
         others = Load(old)
         await others.record()
         assert await cluster.stays_quiet()
-        assert alone._parts.transport.counters.wrong_cluster > 0
+        assert alone._parts.peers.transport.counters.wrong_cluster > 0
         # The recovered cluster ignores them, and a new node joins it.
         await cluster.join("node4")
         await load.record()
@@ -115,7 +115,7 @@ async def test_a_joiner_may_restart_before_it_has_the_recovery_block(tmp_path, m
             await apply_until(half, lambda node: node.applied_index >= 10)
             await half.stop()
         # Its chain has a membership change, but not the recovery block.
-        roster = half._parts.raft.log.roster
+        roster = half._parts.core.raft.log.roster
         assert (True, half.cluster_id) == (roster.latest_index > 0, roster.incarnation)
         await cluster.start("node5")
         await apply_until(cluster.nodes["node5"], lambda node: member.public_key in voters(node))

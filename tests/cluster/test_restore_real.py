@@ -66,7 +66,7 @@ async def test_a_backup_under_load_makes_a_member_that_fetches_only_the_rest(tmp
 async def back_up_running_node(cluster, name, output):
     """Back up a running node, and assert that the backup has its committed blocks."""
     node = cluster.nodes[name]
-    before = node._parts.chain.hard_state.commit_index
+    before = node._parts.stores.chain.hard_state.commit_index
     # An embedded node has no HTTP server that could confirm that it is current.
     await bitnexus("backup", "--data-dir", node.config.data_dir, "--output", output, warns=True)
     assert len(chain_of(output)) > before > 0

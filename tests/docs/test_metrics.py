@@ -88,7 +88,7 @@ async def test_metrics_name_each_alarm_and_the_next_expiry_of_a_token(tmp_path, 
     (config,) = cluster_folders(tmp_path, 1)
     config = msgspec.structs.replace(config, access_file=tmp_path / "access.toml")
     async with Node(config) as node:
-        node._parts.loop.halt("CORRUPT: for a test")
+        node._parts.core.loop.halt("CORRUPT: for a test")
         node._parts.halts.saved.append("FATAL: a message from another program")
         server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
         await server.start()

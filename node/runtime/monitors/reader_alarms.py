@@ -6,16 +6,12 @@ The alarm and the log line identify the process. The node keeps running.
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.lmdb.readers import ReaderWatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
     from bitnexus.storage.lmdb.readers import Read
 
 _log = get_logger("readers")
@@ -30,19 +26,6 @@ class ReaderAlarms:
         self._watch = ReaderWatch(*watched)
         self._logged: set[int] = set()
 
-    def start(
-        self, *, on_failure: Callable[[BaseException], None]
-    ) -> Callable[[], Coroutine[None, None, None]]:
-        """Start checking, and return a function that stops it. `on_failure` receives any error."""
-        task = asyncio.get_running_loop().create_task(self._run())
-
-        def on_end(ended: asyncio.Task[None]) -> None:
-            if not ended.cancelled() and (error := ended.exception()) is not None:
-                on_failure(error)
-
-        task.add_done_callback(on_end)
-        return partial(cancelled, task)
-
     def look(self, now_s: float) -> None:
         """Update `alarms`, and log each long reader once. Raises StorageFailedError."""
         readers = self._watch.look(now_s)
@@ -52,7 +35,8 @@ class ReaderAlarms:
         self._logged = {reader.process_id for reader in readers}
         self.alarms = tuple(str(reader) for reader in readers)
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
+        """Check at regular intervals until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             self.look(loop.time())

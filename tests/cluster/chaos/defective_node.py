@@ -109,7 +109,7 @@ def stale_leader():
 
     async def read_barrier(self, *, timeout_s):
         nonlocal has_led
-        raft = self._parts.replica.raft
+        raft = self._parts.core.replica.raft
         if raft.leader is not None:
             has_led = raft.role is Role.LEADER
         return self.applied_index if has_led else await confirm(self, timeout_s=timeout_s)

@@ -456,7 +456,7 @@ async def test_a_damaged_result_is_an_error_and_not_a_missing_account(books, mon
     async def damaged(places, *_):
         raise DamagedBlockError(places[0].index, "planted")
 
-    monkeypatch.setattr(books.node._parts.queries, "rows_at", damaged)
+    monkeypatch.setattr(books.node._parts.core.queries, "rows_at", damaged)
     for path in (f"accounts/{ada}/entries", f"transfers/{paid.id}"):
         problem_of(await books.get(path), 503, "unavailable")
     problem_of(await books.get(f"accounts/{ada}", at_index=paid.index - 1), 503, "unavailable")

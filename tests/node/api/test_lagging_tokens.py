@@ -87,17 +87,17 @@ async def check_responses(cluster, at, expected):
 
 
 def cut_off(node, patch):
-    patch.setattr(node._parts.watch, "receive", lambda *_: True)
+    patch.setattr(node._parts.peers.watch, "receive", lambda *_: True)
 
 
 def withhold_blocks(node, patch):
-    receive = node._parts.loop.receive
+    receive = node._parts.core.loop.receive
 
     def receive_others(peer, raw):
         if not isinstance(decode_message(raw), Append | BlocksReply):
             receive(peer, raw)
 
-    patch.setattr(node._parts.loop, "receive", receive_others)
+    patch.setattr(node._parts.core.loop, "receive", receive_others)
 
 
 async def join(cluster, leader, patch):
@@ -134,10 +134,10 @@ async def enter(state, cluster, patch):
         case "lagging":
             withhold_blocks(node, patch)
         case "full":
-            patch.setattr(node._parts.chain._environment, "reserve_bytes", 10**18)
+            patch.setattr(node._parts.stores.chain._environment, "reserve_bytes", 10**18)
             await until(lambda: node.no_space_reason)
         case "halted":
-            node._parts.loop.halt("CORRUPT: a test")
+            node._parts.core.loop.halt("CORRUPT: a test")
         case "starting":
             await cluster.stop(at)
             await cluster.start(at)
@@ -149,7 +149,7 @@ async def enter(state, cluster, patch):
             patch.setattr(QueryService, "rows_at", read_damaged)
             await cluster.start(at)
             patch.undo()
-            patch.setattr(cluster.nodes[at]._parts.queries, "rows_at", read_damaged)
+            patch.setattr(cluster.nodes[at]._parts.core.queries, "rows_at", read_damaged)
     return at, leader
 
 

@@ -170,5 +170,5 @@ async def wait_saved(node):
     """Wait until the date index has saved every applied block."""
     await node.read_barrier(timeout_s=60)
     async with asyncio.timeout(120):
-        while node._parts.dates._state.saved_index < node.applied_index:
-            await node._parts.dates._progress.wait()
+        while node._parts.core.dates._state.saved_index < node.applied_index:
+            await node._parts.core.dates._progress.wait()

@@ -67,7 +67,10 @@ async def check_indexed(node, chance, rebuilds=0):
     with patch.object(node.books.dates, "_scan", None):
         await check_reads(node, chance, 1)
     assert rebuilds == node.metrics["date_index_rebuilds_total"]
-    assert (node.applied_index, None) == (node.status().date_indexed_index, node._parts.dates.alarm)
+    assert (node.applied_index, None) == (
+        node.status().date_indexed_index,
+        node._parts.core.dates.alarm,
+    )
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.thorough)])
@@ -88,9 +91,9 @@ async def test_a_read_does_not_wait_for_the_next_poll(config, monkeypatch):
     async with Node(config) as node:
         await node.books.account("ada", day=DAYS[0])
         await node.books.account("bob", day=DAYS[0])
-        polled_at, node.books.dates._scan = node._parts.dates.last_index, None
+        polled_at, node.books.dates._scan = node._parts.core.dates.last_index, None
         await extend(node, Random(2), 30)
-        assert polled_at == node._parts.dates.last_index
+        assert polled_at == node._parts.core.dates.last_index
         await check_reads(node, Random(2), 1)
 
 
@@ -102,7 +105,7 @@ async def test_a_statement_searches_only_for_the_follow_ups_of_holds_and_reverse
     async with Node(config) as node:
         await node.books.account("ada", day=DAYS[0])
         await extend(node, Random(2), 90)
-        queries, (_, bookings) = node._parts.queries, await replay(node)
+        queries, (_, bookings) = node._parts.core.queries, await replay(node)
         with patch.object(queries, "listed", wraps=queries.listed) as find:
             found = await check_statuses(node.books, "ada", node.applied_index, bookings[-1])
     assert {"posted", "reversed", "held", "captured", "voided"} == set(found.values())
@@ -161,7 +164,7 @@ async def test_the_listed_declines_equal_those_of_the_scan(config):
             with pytest.raises(DeclinedError):
                 await node.transfer(postings=postings, timeout_s=60)
         for accounts, limit in ([], 100), (["ada"], 7), (["bob"], 100), (["x1", "x9"], 1):
-            with patch.object(node._parts.queries, "bodies_backwards", None):
+            with patch.object(node._parts.core.queries, "bodies_backwards", None):
                 listed = await declines(node, accounts, limit)
             with patch.object(node.books.dates, "_indexer", None):
                 assert await declines(node, accounts, 100) == listed != []
@@ -211,17 +214,17 @@ async def test_a_running_node_survives_the_loss_of_the_process_or_its_file(confi
     async with Node(config) as node:
         await wait_saved(node)
         for fault, rebuilds in [
-            (lambda: node._parts.dates._child.process.kill(), 0),  # noqa: PLW0108 - the current process
+            (lambda: node._parts.core.dates._child.process.kill(), 0),  # noqa: PLW0108 - the current process
             (lambda: shutil.copy(older, file.with_name("old")).replace(file), 0),
             (lambda: shutil.rmtree(file.parent), 0),
             (lambda: file.write_bytes(b""), 1),
         ]:
-            process = node._parts.dates._child
+            process = node._parts.core.dates._child
             fault()
             await extend(node, chance, 30)
             await check_reads(node, chance, 1)
             await check_indexed(node, chance, rebuilds)
-            assert process is not node._parts.dates._child
+            assert process is not node._parts.core.dates._child
 
 
 async def test_reads_scan_while_the_process_hangs(config, monkeypatch):
@@ -229,7 +232,7 @@ async def test_reads_scan_while_the_process_hangs(config, monkeypatch):
         await wait_saved(node)
         monkeypatch.setattr(date_handle, "WAIT_S", 0.01)
         monkeypatch.setattr(date_handle, "MAX_RETRY_S", 0)
-        node._parts.dates._child.process.send_signal(signal.SIGSTOP)
+        node._parts.core.dates._child.process.send_signal(signal.SIGSTOP)
         await check_reads(node, Random(8), 1)
         assert any("does not respond" in alarm for alarm in node.alarms)
 
@@ -242,7 +245,7 @@ async def test_a_full_disk_raises_an_alarm_and_reads_succeed(config, monkeypatch
     async with Node(config) as node, asyncio.timeout(120):
         await extend(node, Random(9), 30)
         while not any(alarm.startswith("DATEINDEX") and "free" in alarm for alarm in node.alarms):
-            await node._parts.dates._progress.wait()
+            await node._parts.core.dates._progress.wait()
         await check_reads(node, Random(9), 1)
         assert has_index == (node.metrics["date_index_records_read_total"] > 0)
         assert node.ready

@@ -74,7 +74,7 @@ async def serve(stack, config, token):
         base_url=server.url, headers=bearer(token), timeout=600, trust_env=False
     )
     await wait_saved(node)
-    while node._parts.replica.books.applied.is_scanning:  # noqa: ASYNC110 - it has no event
+    while node._parts.core.replica.books.applied.is_scanning:  # noqa: ASYNC110 - it has no event
         await asyncio.sleep(0)
     return node, server.service.api, await stack.enter_async_context(http)
 
@@ -131,11 +131,11 @@ async def measure(path, payments, counts):
                 node.books.dates._orders = DateOrders()
                 vars(api.tree).update(vars(AccountTree()))
                 counts.clear()
-                counts["dates"] -= node._parts.dates._records_read
+                counts["dates"] -= node._parts.core.dates._records_read
                 request = build_request(http, route, case._replace(query=case.query | limit))
                 status, _, start = await send(http, request)
                 assert status in case.statuses, start
-                counts["dates"] += node._parts.dates._records_read
+                counts["dates"] += node._parts.core.dates._records_read
                 costs.setdefault(route.operation_id, []).append(counts.copy())
     return costs
 

@@ -324,7 +324,7 @@ async def test_leader_finds_an_id_that_a_forged_index_hides(tmp_path):
         receipt = await node.record_transaction(user_id="ada", kind="note", payload=1)
         block = await node.block(receipt.index)
         blocks = [await node.block(index) for index in range(receipt.index)]
-        process = Path("/proc") / str(node._parts.indexer.process_id)
+        process = Path("/proc") / str(node._parts.stores.indexer.process_id)
         secret = load_identity(config.identity_file).index_secret
         for file in ("cmdline", "environ"):
             told = (process / file).read_bytes()

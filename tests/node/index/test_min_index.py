@@ -66,7 +66,7 @@ async def test_a_node_waits_until_the_block_is_applied(tmp_path):
         following = node.applied_index + 1
         with pytest.raises(BehindError, match=f"did not apply block {following} within"):
             await node.wait_applied(following, timeout_s=0.05)
-        assert 0 == len(node._parts.loop._applied_waiters)
+        assert 0 == len(node._parts.core.loop._applied_waiters)
 
         waiting = asyncio.create_task(node.wait_applied(following, timeout_s=5))
         receipt = await node.record_transaction(user_id="ada", kind="note", payload=1)

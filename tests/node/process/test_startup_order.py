@@ -15,7 +15,7 @@ from tests.node.real_nodes import cluster_folders
 async def test_the_http_documents_are_built_before_the_node_joins(tmp_path, monkeypatch):
     (config,) = cluster_folders(tmp_path, 1)
     caches, sizes = (service._explorer, service._openapi_document), []
-    stop, join = asyncio.Event(), Components._join
+    stop, join = asyncio.Event(), Components.join
 
     async def join_and_stop(parts, opened):
         sizes.extend(one.cache_info().currsize for one in caches)
@@ -24,6 +24,6 @@ async def test_the_http_documents_are_built_before_the_node_joins(tmp_path, monk
 
     for one in caches:
         one.cache_clear()
-    monkeypatch.setattr(Components, "_join", join_and_stop)
+    monkeypatch.setattr(Components, "join", join_and_stop)
     assert await _serve_once(config, Credentials(config), stop) is None
     assert [1, 1] == sizes

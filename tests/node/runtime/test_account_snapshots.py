@@ -144,7 +144,7 @@ def ledger(template, tmp_path):
 async def test_a_stopped_node_starts_with_all_accounts_and_reads_none(ledger):
     assert await ledger.restart() is None
     async with Node(ledger.config) as node:
-        assert node._parts.replica.books.applied._has_all_accounts
+        assert node._parts.core.replica.books.applied._has_all_accounts
 
 
 @pytest.mark.asyncio
@@ -209,11 +209,13 @@ async def test_a_periodic_snapshot_during_writes_survives_a_crash(ledger, monkey
             await saved.wait()
         periodic = ledger.file.read_bytes()
         keys = {
-            "secret": node._parts.bootstrap.identity.index_secret,
+            "secret": node._parts.core.bootstrap.identity.index_secret,
             "cluster_id": node.cluster_id,
         }
         _, coverage = read_snapshot(ledger.file, **keys)
-        assert coverage.first_index < coverage.last_index <= node._parts.indexer.applied_index
+        assert (
+            coverage.first_index < coverage.last_index <= node._parts.stores.indexer.applied_index
+        )
     ledger.file.write_bytes(periodic)
     assert await ledger.restart() is None
 
@@ -221,14 +223,14 @@ async def test_a_periodic_snapshot_during_writes_survives_a_crash(ledger, monkey
 @pytest.mark.asyncio
 async def test_both_generations_are_restored_and_evicted_accounts_are_read(ledger):
     async with Node(ledger.config) as node:
-        books = node._parts.replica.books.applied
+        books = node._parts.core.replica.books.applied
         books.max_cached = 3
         for source in (0, 2, 4, 6):
             await ledger.pay(node, source, source + 1, 5)
         sizes = list(map(len, books.cache))
     assert 0 < min(sizes) < sum(sizes) < len(NAMES)
     async with Node(ledger.config) as node:
-        assert sizes == list(map(len, node._parts.replica.books.applied.cache))
+        assert sizes == list(map(len, node._parts.core.replica.books.applied.cache))
         await ledger.pay(node, 10, 0, 5)
         for name in NAMES:
             assert ledger.balances[name] == (await node.account(name)).balance
@@ -258,18 +260,18 @@ async def test_a_full_disk_keeps_the_previous_snapshot(ledger, monkeypatch, is_f
 async def test_a_killed_index_process_leaves_a_usable_snapshot(ledger):
     """Without a snapshot, the node would scan its whole chain for the accounts."""
     async with Node(ledger.config) as node:
-        os.kill(node._parts.indexer.process_id, signal.SIGSTOP)
+        os.kill(node._parts.stores.indexer.process_id, signal.SIGSTOP)
         await ledger.pay(node, 4, 5, 7)
-        os.kill(node._parts.indexer.process_id, signal.SIGKILL)
+        os.kill(node._parts.stores.indexer.process_id, signal.SIGKILL)
         with pytest.raises(NodeFailedError):
             await node.wait_ended()
-    assert not any(node._parts.replica.books.applied.cache), "a restart needs the memory"
-    assert not any(one.prefix for one in node._parts.index._ids._loaded.values())
+    assert not any(node._parts.core.replica.books.applied.cache), "a restart needs the memory"
+    assert not any(one.prefix for one in node._parts.stores.index._ids._loaded.values())
     assert await ledger.restart() is None
 
 
 @pytest.mark.asyncio
 async def test_a_node_that_found_corruption_deletes_its_snapshot(ledger):
     async with Node(ledger.config) as node:
-        node._parts.loop.halt("CORRUPT: a test")
+        node._parts.core.loop.halt("CORRUPT: a test")
     assert not ledger.file.exists()

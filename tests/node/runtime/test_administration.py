@@ -193,10 +193,10 @@ async def test_a_stopping_follower_applies_the_blocks_that_it_has_acknowledged(t
         nodes = await start_all(stack, cluster_folders(tmp_path, 2))
         await nodes[0].record_transaction(user_id="ada", kind="note", payload=0)
         leader, follower = sorted(nodes, key=lambda node: node.status().role != "leader")
-        leadership = leader._parts.raft.leadership
+        leadership = leader._parts.core.raft.leadership
         (progress,) = leadership.followers.values()
         await follower.read_barrier(timeout_s=10)
         progress.has_clients_until_us = 0
         receipt = await leader.record_transaction(user_id="ada", kind="note", payload=1)
         await follower.stop()
-        assert receipt.index == follower._parts.indexer.applied_index
+        assert receipt.index == follower._parts.stores.indexer.applied_index

@@ -22,7 +22,7 @@ from bitnexus.node.runtime.checkpointer import (
     STAND_BY_S,
     Checkpointer,
 )
-from bitnexus.node.runtime.status import _checkpoint_status, checkpoint_metrics
+from bitnexus.node.runtime.status import checkpoint_metrics, checkpoint_status
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
@@ -457,7 +457,7 @@ async def test_no_password_is_in_the_status_or_the_log(chain, dsn):
         checkpointer = make_checkpointer(dsn, chain)
         async with running(checkpointer):
             await until(lambda: checkpointer.alarm is not None)
-    status = _checkpoint_status(checkpointer)
+    status = checkpoint_status(checkpointer)
     assert "the PostgreSQL connection string cannot be read: " in status.last_error
     assert ["checkpoint_alarm"] == [entry["event"] for entry in logged]
     assert "Q7Z" not in f"{status} {checkpointer.alarm} {logged}"

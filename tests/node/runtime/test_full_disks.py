@@ -281,7 +281,7 @@ async def test_a_write_of_the_index_that_fails_ends_the_node(tmp_path):
     """As for the chain, the error names the path and cause, and the exit code is DISK_FAILED."""
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         index_dir = node.config.index_dir
-        process_id = node._parts.indexer.process_id
+        process_id = node._parts.stores.indexer.process_id
         assert process_id is not None
         size_bytes = (index_dir / "data.mdb").stat().st_size
         resource.prlimit(process_id, resource.RLIMIT_FSIZE, (size_bytes, -1))

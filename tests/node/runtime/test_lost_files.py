@@ -16,6 +16,7 @@ from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
 from bitnexus.node.recovery.startup_repair.at_start import prepare_restart
 from bitnexus.node.runtime.monitors import halt_guard
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.parts import core
 from bitnexus.storage.errors import IndexMismatchError
 from tests.node.real_nodes import cluster_folders, codes, record, start_all
 from tests.support.waiting import until
@@ -38,7 +39,7 @@ async def test_no_write_into_a_lost_chain_file_is_acknowledged_and_the_file_is_r
     (config,) = cluster_folders(tmp_path, 1)
     async with Node(config) as node:
         receipt = await record(node)
-        await node._parts.loop._disk_space.close()  # only the save can notice the loss
+        await node._parts.core.loop._disk_space.close()  # only the save can notice the loss
         lose(config.chain_dir)
         write = asyncio.create_task(record(node))
         await until(lambda: node.obstacle or write.done())
@@ -59,7 +60,7 @@ async def test_no_write_into_a_chain_file_that_was_overwritten_in_place_is_ackno
     old = file.read_bytes()
     receipt = await record(node)
     await until(lambda: node.metrics["indexed_index"] >= receipt.index)
-    await node._parts.indexer.close()  # its scrubber could notice the loss first
+    await node._parts.stores.indexer.close()  # its scrubber could notice the loss first
     with file.open("r+b") as stream:
         stream.write(old)
     write = asyncio.create_task(record(node))
@@ -101,7 +102,7 @@ async def test_node_keeps_a_deleted_chain_open_if_its_index_fails_first(tmp_path
     (config,) = cluster_folders(tmp_path, 1)
     async with Node(config) as node:
         await record(node)
-        await node._parts.loop._disk_space.close()
+        await node._parts.core.loop._disk_space.close()
         shutil.rmtree(config.data_dir)
         node.fail(IndexerFailedError("the index is gone"))
         assert (None, ["CORRUPT", "DISKFAULT"]) == (node.failed, codes(node))
@@ -137,7 +138,7 @@ async def test_alarm_is_saved_when_the_disk_allows_it(tmp_path, monkeypatch, ret
     async with Node(config) as node:
         await record(node)
         (config.data_dir / "alarms").touch()
-        node._parts.loop.halt("CORRUPT: two blocks differ")
+        node._parts.core.loop.halt("CORRUPT: two blocks differ")
         await until(lambda: "DISKFAULT" in codes(node))
         node.fail(IndexerFailedError("a restart would forget the alarm"))
         assert None is node.failed
@@ -163,26 +164,28 @@ async def test_index_ahead_of_its_chain_raises_an_alarm_that_outlasts_the_index(
             assert ["INDEXAHEAD"] == codes(node)
 
 
-async def test_follower_is_not_ready_while_it_lacks_a_block_from_before_its_start(tmp_path):
+async def test_follower_is_not_ready_while_it_lacks_a_block_from_before_its_start(
+    tmp_path, monkeypatch
+):
     *configs, late = cluster_folders(tmp_path, 3)
     async with AsyncExitStack() as stack:
         first, _ = await start_all(stack, configs)
         receipt = await record(first)
         node, gate = Node(late), asyncio.Event()
-        make_raft = node._parts._make_raft
+        make_raft = core._make_raft
 
-        def make_raft_without_commits():
-            raft = make_raft()
+        def make_raft_without_commits(*arguments):
+            raft = make_raft(*arguments)
             commit = raft._commit
             raft._commit = lambda index: gate.is_set() and commit(index)
             return raft
 
-        node._parts._make_raft = make_raft_without_commits
+        monkeypatch.setattr(core, "_make_raft", make_raft_without_commits)
         await stack.enter_async_context(node)
         await until(lambda: node.status().leader)
         assert "the node has not caught up since its start" == node.unready_reason
         gate.set()
         await until(lambda: node.ready)
         assert node.applied_index >= receipt.index
-        node._parts.raft.fetch_through = node.applied_index + 100  # as after a long partition
+        node._parts.core.raft.fetch_through = node.applied_index + 100  # as after a long partition
         assert "100 blocks are not applied yet" == node.unready_reason

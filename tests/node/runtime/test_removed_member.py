@@ -32,5 +32,5 @@ async def test_an_unresolvable_name_raises_an_alarm_only_until_the_removal(tmp_p
         await node.administration.remove("spare", timeout_s=120)
         assert [] == [alarm for alarm in node.alarms if GONE in alarm]
     async with Node(config) as node:
-        await until(lambda: node.ready and node._parts.transport.unusable)
+        await until(lambda: node.ready and node._parts.peers.transport.unusable)
         assert [] == [alarm for alarm in node.alarms if GONE in alarm]

@@ -104,8 +104,8 @@ async def test_member_without_a_majority_reports_an_unknown_outcome(tmp_path):
 @pytest.mark.asyncio
 async def test_the_replica_knows_how_much_is_being_decoded(node):
     async with BodyDecodeLimiter().to_read(node, 600 * FIRST_GUESS_BYTES):
-        assert 600 == node._parts.replica._decoding()
-    assert 0 == node._parts.replica._decoding()
+        assert 600 == node._parts.core.replica._decoding()
+    assert 0 == node._parts.core.replica._decoding()
 
 
 @pytest.mark.asyncio
@@ -148,11 +148,11 @@ async def test_halted_node_logs_the_reason_once_and_is_not_ready(tmp_path):
         await node.read_barrier(timeout_s=5)
         assert (None, True) == (node.obstacle, node.ready)
         with capture_logs() as logs:
-            node._parts.raft.alarm = "CORRUPT: planted"
+            node._parts.core.raft.alarm = "CORRUPT: planted"
             assert ("CORRUPT: planted", False) == (node.obstacle, node.ready)
             await spin_until(lambda: bool(logs))
             for _ in range(3):
-                node._parts.loop._driver._pump_once()
+                node._parts.core.loop._driver._pump_once()
     said = {"event": "takes_no_part", "log_level": "error", "reason": "CORRUPT: planted"}
     assert [said] == [one for one in logs if one["event"] == "takes_no_part"]
 
@@ -180,12 +180,14 @@ async def test_failed_save_stops_the_node_and_acknowledges_nothing(tmp_path, mon
     def fail(**_):
         raise StorageFailedError(tmp_path, OSError(5, "Input/output error"))
 
-    monkeypatch.setattr(node._parts.chain, "save", fail)
+    monkeypatch.setattr(node._parts.stores.chain, "save", fail)
     with pytest.raises(RefusedError, match="unknown"):
         await node.record_transaction(user_id="ada", kind="n", payload=2)
     with pytest.raises(NodeFailedError, match="Input/output error"):
         await node.wait_ended()
-    assert not node._parts.loop._driver.is_running, "a leader whose disk failed must fall silent"
+    assert not node._parts.core.loop._driver.is_running, (
+        "a leader whose disk failed must fall silent"
+    )
     await node.stop()
 
 
@@ -198,7 +200,7 @@ async def test_broken_invariant_stops_the_node(tmp_path, monkeypatch):
     def broken():
         raise AssertionError("planted")
 
-    monkeypatch.setattr(node._parts.replica, "pump", broken)
+    monkeypatch.setattr(node._parts.core.replica, "pump", broken)
     with pytest.raises(NodeFailedError, match="planted"):
         await node.wait_ended()
     await node.stop()
@@ -209,7 +211,7 @@ async def test_death_of_the_index_process_stops_the_node(tmp_path):
     """A node must not serve requests without its index."""
     node = Node(cluster_folders(tmp_path, 1)[0])
     await node.start()
-    process = node._parts.indexer._child.process
+    process = node._parts.stores.indexer._child.process
     process.kill()
     with pytest.raises(NodeFailedError):
         await node.wait_ended()
@@ -261,7 +263,7 @@ async def test_accepted_commits_later_without_a_waiter(node):
     raw = encode_transaction(transaction_id=bytes(15) + b"\x01", user_id="ada", kind="n", payload=1)
     before = node.applied_index
     await node.submit([raw], wait=Wait.ACCEPTED, timeout_s=5)
-    await node._parts.loop.wait_applied(before)
+    await node._parts.core.loop.wait_applied(before)
     (outcome,) = await node.submit([raw], timeout_s=math.inf)
     assert before + 1 == outcome.index
     assert [] == await node.submit([], timeout_s=5)
@@ -327,18 +329,11 @@ async def test_stop_during_start_ends_the_start(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_failure_during_start_ends_the_start(tmp_path, monkeypatch):
-    node = Node(cluster_folders(tmp_path, 1)[0])
-    join = node._parts._join
-
-    async def fail_first(opened):
-        node.fail(OSError("planted"))
-        await join(opened)
-
-    monkeypatch.setattr(node._parts, "_join", fail_first)
+async def test_failure_during_start_ends_the_start(tmp_path):
+    node = Node(cluster_folders(tmp_path, 1)[0], beside=lambda: node.fail(OSError("planted")))
     with pytest.raises(NodeFailedError):
         await node.start()
-    assert not node._parts.is_running
+    assert not node.is_running
 
 
 @pytest.mark.asyncio
@@ -346,7 +341,7 @@ async def test_retries_of_old_transactions_are_answered_from_disk(node):
     """The receipt of an evicted block is read in a thread, and has the original content."""
     one = uuid.uuid4()
     first = await node.record_transaction(user_id="ada", kind="note", payload=1, transaction_id=one)
-    node._parts.raft.log._recent.clear()
+    node._parts.core.raft.log._recent.clear()
     again = await node.record_transaction(user_id="ada", kind="note", payload=1, transaction_id=one)
     assert first == again
     assert first == (await node.receipt_status(one.bytes)).receipt
@@ -357,14 +352,14 @@ async def test_blocks_are_not_read_for_callers_who_gave_up(node, monkeypatch):
     """Timed-out retries of old transactions must not keep the reader busy."""
     receipt = await node.record_transaction(user_id="ada", kind="note", payload=1)
     raw = (await node.block(receipt.index)).transactions[receipt.position]
-    node._parts.raft.log._recent.clear()
+    node._parts.core.raft.log._recent.clear()
     read = []
-    monkeypatch.setattr(node._parts.chain, "block", read.append)
+    monkeypatch.setattr(node._parts.stores.chain, "block", read.append)
     gave_up = Submission([raw], wait=Wait.COMMITTED, on_done=lambda _outcomes: None)
-    node._parts.replica.submit(gave_up)
-    (asked,) = node._parts.replica.pump().recorded
-    node._parts.replica.expire(gave_up)
-    loop = node._parts.loop
+    node._parts.core.replica.submit(gave_up)
+    (asked,) = node._parts.core.replica.pump().recorded
+    node._parts.core.replica.expire(gave_up)
+    loop = node._parts.core.loop
     assert (None, {}) == loop._reads._read_block(loop._loop, receipt.index, [asked])
     assert [] == read
 
@@ -376,15 +371,15 @@ async def test_timed_out_reads_leave_nothing_behind(tmp_path):
         for _ in range(20):
             with pytest.raises(NoLeaderError):
                 await node.read_barrier(timeout_s=0.001)
-        assert 1 == len(node._parts.replica._barriers)  # the read that decides readiness
+        assert 1 == len(node._parts.core.replica._barriers)  # the read that decides readiness
 
 
 @pytest.mark.asyncio
 async def test_loop_stall_is_reported_once(node):
     """A timer that is half a second late remains the longest stall until it has been read."""
     await node.read_barrier(timeout_s=10.0)
-    node._parts.loop._driver.timer._due_us -= 500_000 + IDLE_US  # it was not due yet
-    node._parts.loop._driver.timer._call()
+    node._parts.core.loop._driver.timer._due_us -= 500_000 + IDLE_US  # it was not due yet
+    node._parts.core.loop._driver.timer._call()
 
     assert node.metrics["loop_stall_worst_us"] >= 400_000
     assert node.metrics["loop_stall_worst_us"] < 400_000

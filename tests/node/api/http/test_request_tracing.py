@@ -247,7 +247,7 @@ async def test_a_payment_during_a_failover_has_waited_for_a_leader(tmp_path, log
         stack.push_async_callback(server.stop)
         server.service.slow_requests.threshold_s = 0
         http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, timeout=60))
-        leader._parts.loop._send = lambda *_: False
+        leader._parts.core.loop._send = lambda *_: False
         for _ in range(2):
             url = f"{server.url}/api/v1/ledger/transactions?timeout_ms=60000"
             response = await http.post(url, json={"user_id": "a", "kind": "b", "payload": 1})

@@ -77,7 +77,7 @@ async def test_block_that_is_readable_again_is_no_longer_missing(tmp_path, monke
     async with AsyncExitStack() as stack:
         (node,) = await start_all(stack, [config])
         monkeypatch.setattr(ChainStore, "stored_block", fail)
-        node._parts.repairs.fault(DamagedBlockError(bad, "the disk does badly"))
+        node._parts.stores.repairs.fault(DamagedBlockError(bad, "the disk does badly"))
         await asyncio.wait_for(tried.wait(), DEADLINE_S)
         with pytest.raises(DamagedBlockError):
             await node.block(bad)

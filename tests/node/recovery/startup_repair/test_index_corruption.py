@@ -333,7 +333,7 @@ def test_filter_budget_without_its_unit_is_rejected(tmp_path):
 async def test_node_loads_its_filters_before_it_serves(tmp_path):
     config, _ = recorded(tmp_path)
     async with Node(msgspec.structs.replace(config, index_filter_bytes=3 << 20)) as node:
-        ids = node._parts.index._ids
+        ids = node._parts.stores.index._ids
         assert (3 << 20, [1]) == (ids._filter_bytes, [one.parts for one in ids._loaded.values()])
 
 

@@ -29,8 +29,8 @@ from bitnexus.node.recovery.bootstrap import (
     open_chain,
 )
 from bitnexus.node.recovery.startup_repair import at_start
-from bitnexus.node.runtime import components
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.parts import peers
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.real_nodes import cluster_folders, start_all
@@ -194,7 +194,7 @@ async def test_forced_recovery_outdates_the_join_file(tmp_path, monkeypatch, *, 
         chain.save(hard_state=state, truncate_from=None, blocks=[])
     if is_damaged:
         damage(config, "bodies", [begun.index])
-    monkeypatch.setattr(at_start if is_damaged else components, "Transport", FakeTransport)
+    monkeypatch.setattr(at_start if is_damaged else peers, "Transport", FakeTransport)
     with pytest.raises(AskedError) as asked:
         await Node(config).start()
     assert own.peer == asked.value.args[0]

@@ -96,7 +96,7 @@ class Sites:
         """Return the evidence that the old site receives when it polls a node."""
         identity = load_identity(self.old.identity_file)
         signed = identity.signing_key.sign(request_text(node.cluster_id).encode())
-        return node._parts.history.history(identity.public_key, signed.signature).changes
+        return node._parts.histories.history.history(identity.public_key, signed.signature).changes
 
     @property
     def published(self):
@@ -152,7 +152,9 @@ async def test_the_advice_ends_the_halt_and_keeps_the_old_sites_write(sites, tmp
     (sites.new.data_dir / MARKER_FILE).write_bytes(b"\xff")  # damage accepts no loss
     async with Node(replace(sites.new, **sites.repository)) as node:
         setting = tomllib.loads(node.obstacle.partition(" add ")[2].partition(" to ")[0])
-        assert {"ignored_recoveries": [node._parts.history.incarnations[-1].hex()]} == setting
+        assert {
+            "ignored_recoveries": [node._parts.histories.history.incarnations[-1].hex()]
+        } == setting
     with (sites.new.data_dir / "node.toml").open("a") as file:
         file.write('backup_repository = "../repository"\n')
     assert "recover with --from-backup" in sites.recover("--json").document["refusal"]
@@ -211,17 +213,17 @@ async def test_a_running_node_ignores_forged_blocks_and_continues_after_its_firs
     await sites.restore()
     async with Node(sites.new) as node:
         parts, key = node._parts, load_identity(sites.old.identity_file).signing_key
-        tip = parts.chain.tip(parts.raft.log.roster.latest_index - 1)
+        tip = parts.stores.chain.tip(parts.core.raft.log.roster.latest_index - 1)
 
         async def find(key, parent):
             sealer = Sealer(key, node.cluster_id, Random(1))
             block = sealer.seal(parent, term=tip.term, transactions=(), wall_us=0)
-            await parts.rollbacks._compare(CopyEndingWith(block))
+            await parts.histories.rollbacks._compare(CopyEndingWith(block))
             return codes(node)
 
         assert [] == await find(make_key(9), tip)
         assert [] == await find(key, replace(tip, hash=bytes(32)))
-        await parts.rollbacks._compare(CopyEndingWith(await node.block(tip.index)))
+        await parts.histories.rollbacks._compare(CopyEndingWith(await node.block(tip.index)))
         await record(node)
         assert ["SPLITBRAIN"] == await find(key, tip)
 
@@ -292,7 +294,7 @@ async def test_an_old_site_that_returns_after_the_start_halts_a_pending_node(sit
 async def test_an_unready_or_accepted_old_member_delays_nothing(sites, case):
     await sites.restore_without_other_member(*[case] * case.startswith("--"))
     async with sites.at_other_address(sites.old) as old:
-        old._parts.has_caught_up = case != "not ready"
+        old._parts.core.has_caught_up = case != "not ready"
         async with Node(sites.new) as node:
             assert sites.evidence_from(node)
             await record(node)
@@ -403,7 +405,7 @@ async def test_the_initial_recovery_key_is_registered_only_by_an_active_node(sit
         assert "ROLLEDBACK" in codes(node)
     (config.data_dir / "alarms/ROLLEDBACK").unlink()
     async with Node(config) as node:
-        await until(lambda: node._parts.raft.log.roster.recovery_key)
+        await until(lambda: node._parts.core.raft.log.roster.recovery_key)
 
 
 async def test_a_node_stays_pending_through_a_restart_until_a_member_is_added(sites):
@@ -420,7 +422,9 @@ async def test_a_node_stays_pending_through_a_restart_until_a_member_is_added(si
 async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
         async with Node(sites.old) as node:
-            patch.setattr(type(node._parts.replica.books.expiries), "due_us", lambda _: 1 << 62)
+            patch.setattr(
+                type(node._parts.core.replica.books.expiries), "due_us", lambda _: 1 << 62
+            )
             for name in ("bank", "shop"):
                 await node.open_account(name, currency="EUR", floor=None)
             hold = await node.transfer("bank", "shop", "1", "EUR", hold_s=1)
@@ -453,7 +457,7 @@ async def restore_with_overdue_holds(sites, count):
 
 
 async def wait_pending_with_due_holds(node):
-    schedule = node._parts.replica.books.expiries
+    schedule = node._parts.core.replica.books.expiries
     await until(lambda: node.ready and "PENDING" in codes(node) and schedule._due_holds())
     await node.read_barrier(timeout_s=120)  # the leader has had a chance to seal
 
@@ -524,7 +528,7 @@ async def test_a_ready_node_of_another_cluster_is_not_the_old_site(sites, tmp_pa
     (tmp_path / "other").mkdir()
     (stranger,) = cluster_folders(tmp_path / "other", 1)
     async with sites.at_other_address(stranger), Node(sites.new) as node:
-        assert await node._parts.history.find_old_site() is None
+        assert await node._parts.histories.history.find_old_site() is None
         await record(node)
 
 

@@ -58,7 +58,7 @@ async def test_rolled_back_node_refuses_writes_until_it_is_overruled(tmp_path, c
     for settings in copy, copy, {}:  # the alarm does not depend on reaching the copy again
         async with Node(replace(config, **settings)) as node:
             assert not node.ready
-            assert not node._parts.rollbacks.is_starting
+            assert not node._parts.histories.rollbacks.is_starting
             with pytest.raises(RefusedError, match=f"ROLLEDBACK: the copy at {next(iter(copy))}"):
                 await record(node)
     (config.data_dir / "alarms/ROLLEDBACK").unlink()
@@ -154,8 +154,8 @@ async def test_writes_do_not_wait_for_a_database_that_never_responds(tmp_path):
 async def test_writes_do_not_wait_for_the_retries_of_refused_connections(tmp_path, dead_store):
     async with Node(replace(cluster_folders(tmp_path, 1)[0], **dead_store[1])) as node:
         await record(node)
-        assert node._parts.backup.was_read.is_set()
-        assert node._parts.backup._is_comparing
+        assert node._parts.histories.backup.was_read.is_set()
+        assert node._parts.histories.backup._is_comparing
 
 
 async def test_node_is_not_ready_while_it_could_not_seal_as_leader(tmp_path, dead_store):
@@ -165,7 +165,7 @@ async def test_node_is_not_ready_while_it_could_not_seal_as_leader(tmp_path, dea
     async with AsyncExitStack() as stack:
         await start_all(stack, others)
         (node,) = await start_all(stack, [replace(last, postgres_dsn=copies["postgres_dsn"])])
-        await until(lambda: node._parts.has_caught_up)
+        await until(lambda: node._parts.core.has_caught_up)
         assert not node.ready
         store.close()
         await until(lambda: node.ready)
@@ -178,26 +178,28 @@ async def test_failover_does_not_wait_for_hanging_copies(tmp_path, dead_store):
         nodes = await start_all(stack, configs)
         await until(lambda: all(node.ready for node in nodes))
         store.listen()
-        await until(lambda: any(node._parts.raft.leadership for node in nodes))
-        survivor, _, leader = sorted(nodes, key=lambda node: bool(node._parts.raft.leadership))
+        await until(lambda: any(node._parts.core.raft.leadership for node in nodes))
+        survivor, _, leader = sorted(nodes, key=lambda node: bool(node._parts.core.raft.leadership))
         await leader.stop()
         await record(survivor)
-        assert not survivor._parts.replica.is_sealing_paused
+        assert not survivor._parts.core.replica.is_sealing_paused
 
 
 async def test_deposed_leader_that_finds_its_successors_block_continues(tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await until(lambda: any(node.ready and node._parts.raft.leadership for node in nodes))
-        old = next(node for node in nodes if node.ready and node._parts.raft.leadership)
+        await until(lambda: any(node.ready and node._parts.core.raft.leadership for node in nodes))
+        old = next(node for node in nodes if node.ready and node._parts.core.raft.leadership)
         with pytest.MonkeyPatch.context() as partition:
-            partition.setattr(old._parts.loop, "_send", lambda *_: False)
-            partition.setattr(old._parts.loop, "receive", lambda *_: None)
-            partition.setattr(old._parts.raft, "_keeps_leadership", lambda _: True)
+            partition.setattr(old._parts.core.loop, "_send", lambda *_: False)
+            partition.setattr(old._parts.core.loop, "receive", lambda *_: None)
+            partition.setattr(old._parts.core.raft, "_keeps_leadership", lambda _: True)
             other = next(node for node in nodes if node is not old)
             await record(other)
             block = await other.block(old.applied_index + 1)
-            comparison = asyncio.create_task(old._parts.rollbacks._compare(CopyEndingWith(block)))
+            comparison = asyncio.create_task(
+                old._parts.histories.rollbacks._compare(CopyEndingWith(block))
+            )
             await record(other)
             assert ("leader", False) == (old.status().role, comparison.done())
         await comparison
@@ -207,13 +209,13 @@ async def test_deposed_leader_that_finds_its_successors_block_continues(tmp_path
 
 @pytest.mark.parametrize("defect", [None, "sealer", "signature", "parent", "body"])
 async def test_only_a_valid_block_of_a_member_stops_the_node(node, defect):
-    tip = node._parts.chain.tip((await record(node)).index)
-    key = make_key(9) if defect == "sealer" else node._parts.bootstrap.identity.signing_key
+    tip = node._parts.stores.chain.tip((await record(node)).index)
+    key = make_key(9) if defect == "sealer" else node._parts.core.bootstrap.identity.signing_key
     parent = replace(tip, hash=bytes(32)) if defect == "parent" else tip
     sealer = Sealer(key, node.cluster_id, Random(1))
     block = sealer.seal(parent, term=tip.term, transactions=(), wall_us=0)
     changes = {"signature": {"signature": bytes(64)}, "body": {"transactions": (b"x",)}}
-    await node._parts.rollbacks._compare(
+    await node._parts.histories.rollbacks._compare(
         CopyEndingWith(replace_fields(block, **changes.get(defect, {})))
     )
     assert ([] if defect else ["ROLLEDBACK"]) == codes(node)
@@ -221,9 +223,9 @@ async def test_only_a_valid_block_of_a_member_stops_the_node(node, defect):
 
 async def test_node_that_was_behind_compares_again_after_it_has_caught_up(node):
     fetched = await node.block((await record(node)).index)
-    tip = node._parts.chain.tip(fetched.index)
-    lost = node._parts.raft._sealer.seal(tip, term=tip.term, transactions=(), wall_us=0)
-    await node._parts.rollbacks._compare(CopyEndingWith(fetched, lost))
+    tip = node._parts.stores.chain.tip(fetched.index)
+    lost = node._parts.core.raft._sealer.seal(tip, term=tip.term, transactions=(), wall_us=0)
+    await node._parts.histories.rollbacks._compare(CopyEndingWith(fetched, lost))
     assert lost.hash.hex() in node.obstacle
 
 

@@ -12,10 +12,10 @@ import pytest
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.member import replica
-from bitnexus.node.runtime import components
 from bitnexus.node.runtime.monitors import disk_space, members_watch, stall_monitor
 from bitnexus.node.runtime.monitors.stall_monitor import STALL_CHECKS, Dependency, StallMonitor
 from bitnexus.node.runtime.node import Node
+from bitnexus.node.runtime.parts import monitors
 from bitnexus.node.system.log import LogQueue
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.system.pipes import fill
@@ -62,23 +62,23 @@ def manual_checks(monkeypatch):
 
 def check(node, count=STALL_CHECKS + 1, *, only="index"):
     """Runs checks back to back. Other dependencies would have no time to make progress."""
-    node._parts.stalls._dependencies = [
-        one for one in node._parts.stalls._dependencies if one.name == only
+    node._parts.monitors.stalls._dependencies = [
+        one for one in node._parts.monitors.stalls._dependencies if one.name == only
     ]
     for _ in range(count):
-        node._parts.stalls.check()
+        node._parts.monitors.stalls.check()
 
 
 async def check_with_responsive_index(node):
     for _ in range(STALL_CHECKS + 1):
-        reports = node._parts.indexer.reports
+        reports = node._parts.stores.indexer.reports
         check(node, 1)
-        await spin_until(lambda: node._parts.indexer.reports > reports)  # noqa: B023 - awaited at once
+        await spin_until(lambda: node._parts.stores.indexer.reports > reports)  # noqa: B023 - awaited at once
 
 
 def freeze_index(stack, node):
-    os.kill(node._parts.indexer.process_id, signal.SIGSTOP)
-    stack.callback(os.kill, node._parts.indexer.process_id, signal.SIGCONT)
+    os.kill(node._parts.stores.indexer.process_id, signal.SIGSTOP)
+    stack.callback(os.kill, node._parts.stores.indexer.process_id, signal.SIGCONT)
 
 
 def leader_of(nodes):
@@ -117,13 +117,13 @@ async def test_leader_with_a_frozen_index_transfers_leadership_until_all_are_fro
             freeze_index(stack, node)
             check(node)
         await spin_until(lambda: all(verdict_of(node).count("stalled") == 3 for node in nodes))
-        await spin_until(lambda: leader_of(nodes) and leader_of(nodes)._parts.raft.may_propose)
+        await spin_until(lambda: leader_of(nodes) and leader_of(nodes)._parts.core.raft.may_propose)
         leader = leader_of(nodes)
         await record(leader)  # a voter has responded, so a transfer would be possible
         check(leader)
-        assert leader._parts.raft.may_propose
+        assert leader._parts.core.raft.may_propose
 
-        os.kill(first._parts.indexer.process_id, signal.SIGCONT)
+        os.kill(first._parts.stores.indexer.process_id, signal.SIGCONT)
         await spin_until(lambda: check(first, 1) or first.ready)
 
 
@@ -131,12 +131,12 @@ async def test_leader_with_a_frozen_index_transfers_leadership_until_all_are_fro
 @pytest.mark.usefixtures("manual_checks")
 async def test_responsive_index_is_stalled_only_if_its_backlog_blocks_writes(node, monkeypatch):
     await record(node)
-    await spin_until(lambda: node._parts.indexer.applied_index == node.applied_index)
+    await spin_until(lambda: node._parts.stores.indexer.applied_index == node.applied_index)
     await check_with_responsive_index(node)
     assert node.ready
     monkeypatch.setattr(replica, "RECENT_TRANSACTIONS", 0)
     await check_with_responsive_index(node)
-    assert ["index"] == list(node._parts.stalls.stalls)
+    assert ["index"] == list(node._parts.monitors.stalls.stalls)
 
 
 @pytest.mark.asyncio
@@ -145,7 +145,9 @@ async def test_responsive_index_is_stalled_only_if_its_backlog_blocks_writes(nod
 async def test_hanging_disk_fails_readiness(node, monkeypatch, hanging):
     await record(node)
     entered, released = threading.Event(), threading.Event()
-    owner, name = (node._parts.chain, "save") if hanging == "save" else (disk_space, "sync_time_us")
+    owner, name = (
+        (node._parts.stores.chain, "save") if hanging == "save" else (disk_space, "sync_time_us")
+    )
     original = getattr(owner, name)
 
     def hang(*arguments, **keywords):
@@ -154,7 +156,7 @@ async def test_hanging_disk_fails_readiness(node, monkeypatch, hanging):
         return original(*arguments, **keywords)
 
     monkeypatch.setattr(owner, name, hang)
-    node._parts.disk_space._probe_due_s = 0
+    node._parts.core.disk_space._probe_due_s = 0
     write = asyncio.create_task(record(node))
     try:
         await spin_until(entered.is_set)
@@ -172,7 +174,7 @@ async def test_blocked_log_fails_readiness_and_writes_continue(tmp_path, monkeyp
     reading, writing = os.pipe()
     fill(writing)
     queue = LogQueue(writing, max_characters=10)
-    monkeypatch.setattr(components, "current_queue", lambda: queue)
+    monkeypatch.setattr(monitors, "current_queue", lambda: queue)
     async with Node(cluster_folders(tmp_path, 1)[0]) as node:
         queue.write("line\n" * 5)
         await spin_until(lambda: queue.progress is not None)

@@ -1,0 +1,75 @@
+"""The parts that write the copies of a node's chain, and compare it with other histories."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from bitnexus.node.runtime.continuous_backup import ContinuousBackup
+from bitnexus.node.runtime.monitors.history_watch import HistoryMonitor
+from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
+from bitnexus.node.runtime.status import CHECKPOINT_POLL_S, AppliedBlocks, checkpoint_metrics
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Mapping
+
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.node.config import NodeConfig
+    from bitnexus.node.protocol.outcomes import MemberHealth
+    from bitnexus.node.runtime.checkpointer import Checkpointer
+    from bitnexus.node.runtime.parts.core import Core
+    from bitnexus.storage.chain.store import ChainStore
+
+
+class Histories:
+    """The backup, the PostgreSQL copy, and the monitors that halt a node with an outdated chain."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        chain: ChainStore,
+        core: Core,
+        health: Callable[[], Mapping[MemberId, MemberHealth]],
+    ) -> None:
+        raft, loop = core.raft, core.loop
+        self.rollbacks = RollbackMonitor(loop, raft, chain, config)
+        self.takeover = self.rollbacks.takeover
+        self.history = HistoryMonitor(
+            config,
+            core.bootstrap,
+            raft,
+            chain,
+            halt=loop.halt,
+            health=health,
+            may_publish=lambda: self.takeover.may_publish,
+        )
+        self.backup: ContinuousBackup | None = None
+        self.checkpointer: Checkpointer | None = None
+        self.copy_tasks: list[Callable[[], Coroutine[None, None, None]]] = []
+        """The tasks of the configured copies. A copy's comparison must start before its writer."""
+        if config.backup_repository is not None:
+            self.backup = ContinuousBackup(
+                config,
+                is_leader=lambda: raft.leadership is not None and self.takeover.may_publish,
+                applied_index=lambda: loop.applied_index,
+            )
+            self.copy_tasks += [partial(self.rollbacks.run, self.backup), self.backup.run]
+        if (dsn := config.postgres_dsn) is not None:
+            from bitnexus.node.runtime import checkpointer  # noqa: PLC0415 - see `node.recovery.startup_repair.from_postgres`
+            from bitnexus.node.runtime.monitors.postgres_divergence import PostgresComparison  # noqa: PLC0415 - see there
+
+            blocks = AppliedBlocks(
+                loop.background, chain, on_damage=loop.damaged, timeout_s=CHECKPOINT_POLL_S
+            )
+            self.checkpointer = checkpointer.Checkpointer(
+                dsn, blocks, cluster_id=chain.cluster_id, random=core.random
+            )
+            comparison = PostgresComparison(dsn, self.checkpointer, raft, chain)
+            write = partial(self.takeover.run_when_active, self.checkpointer.run)
+            self.copy_tasks += [partial(self.rollbacks.run, comparison), write]
+
+    @property
+    def metrics(self) -> dict[str, int]:
+        """The metrics of the copies."""
+        backup = {} if self.backup is None else self.backup.metrics
+        return backup | checkpoint_metrics(self.checkpointer)

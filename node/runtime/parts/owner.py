@@ -1,0 +1,42 @@
+"""The interfaces through which a node's parts call the `Node` that owns them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+from bitnexus.consensus.messages import MemberId
+from bitnexus.node.member.channel import Channel
+
+if TYPE_CHECKING:
+    from bitnexus.node.config import NodeConfig
+    from bitnexus.node.runtime.token_registry import TokenState
+
+Send: TypeAlias = Callable[[MemberId, Channel, bytes], bool]
+"""Sends a message to a peer, and returns False if the message was dropped."""
+Spawn: TypeAlias = Callable[[Coroutine[None, None, None]], None]
+"""Runs a task until the node stops. An exception in the task fails the node."""
+
+
+class Owner(Protocol):
+    """The members of `Node` that the parts read or call. All of them exist before the startup."""
+
+    config: NodeConfig
+    failed: BaseException | None
+    is_running: bool
+    token_state: TokenState
+    arriving: int
+    decoding: int
+    credentials_alarm: str | None
+    access_digest: bytes
+    copies_in_bulk: bool
+    follows_copy: bool
+
+    def fail(self, error: BaseException) -> None:
+        """Stop the node because of an internal error."""
+
+    async def wait_applied(self, index: int, *, timeout_s: float) -> int:
+        """Wait until block `index` is applied."""
+
+    async def require_format(self, wanted: int, *, may_switch: bool, timeout_s: float) -> None:
+        """Wait until the chain has a format."""

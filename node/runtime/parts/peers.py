@@ -1,0 +1,126 @@
+"""The parts that connect a node to the other members, and manage those members."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from bitnexus.node.peers.disk_ids import KeyReuseGuard
+from bitnexus.node.peers.transport import Transport
+from bitnexus.node.protocol.outcomes import MemberState
+from bitnexus.node.recovery.bootstrap import check_name
+from bitnexus.node.runtime.administration import Administration
+from bitnexus.node.runtime.bulk_copy import BulkCopy, is_far_behind
+from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
+from bitnexus.node.runtime.promotion_guard import PromotionGuard
+from bitnexus.node.runtime.shared_settings import shared_settings
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.consensus.messages import MemberId
+    from bitnexus.node.member.channel import Channel
+    from bitnexus.node.peers.report import Report
+    from bitnexus.node.runtime.cosigning import Cosigner
+    from bitnexus.node.runtime.parts.core import Core
+    from bitnexus.node.runtime.parts.histories import Histories
+    from bitnexus.node.runtime.parts.owner import Owner
+    from bitnexus.node.runtime.parts.stores import Stores
+
+
+class Peers:
+    """The transport, which has not started yet, and the parts that depend on its connections."""
+
+    def __init__(
+        self,
+        node: Owner,
+        stores: Stores,
+        core: Core,
+        histories: Histories,
+        cosigning: Cosigner,
+        report: Callable[[], Report],
+    ) -> None:
+        """The transport binds this node's address in the membership, unless `peer_bind` is set."""
+        self._core, self._cosigning = core, cosigning
+        config, bootstrap, raft = node.config, core.bootstrap, core.raft
+        self.own = bootstrap.member(raft.log)
+        check_name(config, self.own)
+        self.key_guard = KeyReuseGuard(
+            config, term=stores.chain.hard_state.term, name_of=self._name_of, on_refused=node.fail
+        )
+        self.transport = Transport(
+            identity=bootstrap.identity,
+            cluster_id=bootstrap.incarnation(raft.log.roster.incarnations),
+            bind=config.peer_bind or self.own.peer,
+            on_message=self._on_message,
+            on_disconnect=core.loop.unreachable,
+            on_connect=self._on_connect,
+            hello=self.key_guard.hello,
+            on_failure=node.fail,
+        )
+        self.copy: BulkCopy | None = None
+        """While a new member copies the chain in bulk, Raft sends and receives nothing."""
+        if node.copies_in_bulk and is_far_behind(raft, bootstrap):
+            self.copy = BulkCopy(config, bootstrap, stores.chain, self.transport)
+        self.settings = shared_settings(config)
+        self.watch = MemberMonitor(
+            core.replica,
+            own_report=report,
+            connected=lambda: self.transport.connected,
+            send=self.transport.send,
+        )
+        self.promotions = PromotionGuard(
+            raft,
+            own_donors=stores.audit.index_donors,
+            last_report=self.watch.last_report,
+            connected=lambda: self.transport.connected,
+        )
+        switch_format = partial(node.require_format, may_switch=True)
+        self.administration = Administration(
+            core.loop,
+            core.replica,
+            switch_format=lambda wanted, timeout_s: switch_format(wanted, timeout_s=timeout_s),
+            wait_approved=core.approvals.wait_exchanged,
+            confirm_clock=core.clock.confirm,
+            check_promotion=self.promotions.check,
+            check_address=histories.history.check_address,
+        )
+
+    @property
+    def metrics(self) -> dict[str, int]:
+        """The metrics of the transport and of the members' health."""
+        return {
+            "peer_messages_sent_total": self.transport.counters.sent,
+            "peer_bytes_sent_total": self.transport.counters.sent_bytes,
+            "peers_unusable_total": self.transport.counters.unusable,
+            "members_silent": self.watch.count(MemberState.SILENT),
+            "members_behind": self.watch.count(MemberState.BEHIND),
+            "leaderless_s": self.watch.leaderless_s,
+        }
+
+    def connect(self) -> None:
+        """Connect to the members in the chain and to any newer members in the invitation."""
+        fetching = self._core.replica.fetching
+        addresses = {key: member.peer for key, member in fetching.peers.items()}
+        self.transport.set_peers(addresses, fetching.former_places)
+
+    def send_unless_copying(self, peer: MemberId, channel: Channel, raw: bytes) -> bool:
+        """Send a message of the member's loop. Return False if the message was dropped."""
+        return self.copy is None and self.transport.send(peer, channel, raw)
+
+    def _name_of(self, peer: MemberId) -> str:
+        member = self._core.replica.fetching.peers.get(peer)
+        return peer.hex() if member is None else member.name
+
+    def _on_message(self, peer: MemberId, raw: bytes) -> None:
+        if self.key_guard.receive(peer, raw) or self.watch.receive(peer, raw):
+            return
+        if self.copy is not None:
+            self.copy.receive(peer, raw)
+        elif not self._cosigning.receive(peer, raw):
+            self._core.loop.receive(peer, raw)
+
+    def _on_connect(self, peer: MemberId) -> None:
+        self.watch.connected_again(peer)
+        self._core.approvals.on_connect(peer)
+        self._core.loop.reachable(peer)
