@@ -116,10 +116,10 @@ class FakeNode:
         self.fault = None
         self.gate = None
         self.leader = "node1"
-        self.leader_since_s = 0.0
+        self.leader_since_s, self.wants_all_writes = 0.0, False
         self.searched = 100
         self.damaged = set()
-        self.alarms = ()
+        self.alarms = self.active_alarms = ()
         self.checkpoint = None
         self.verdict = None
         self.health = None
