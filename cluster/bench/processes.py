@@ -11,6 +11,7 @@ import os
 import re
 import sys
 import threading
+import time
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -26,11 +27,11 @@ if TYPE_CHECKING:
     Shape = TypeVar("Shape")
 
 IDLE_LOADS: Final = 4
-"""Idle CPU use is measured over this many round lengths, because the kernel counts 10 ms ticks."""
+"""Idle CPU use is measured over this many round lengths, because idle nodes wake rarely."""
 _PROC: Final = Path("/proc")
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
-_TIMES: Final = slice(11, 15)
-"""Positions of utime, stime, cutime and cstime after the comm field of /proc/PID/stat."""
+_OWN, _CHILDREN = slice(11, 13), slice(13, 15)
+"""Positions of utime and stime, and of cutime and cstime, after the comm field of a stat file."""
 _ANON: Final = "RssAnon:"
 
 
@@ -40,18 +41,21 @@ def with_children(pids: Iterable[int]) -> list[int]:
 
 def cpu_s(pids: Iterable[int]) -> float:
     """Return the user and system CPU seconds of these processes and their exited children."""
-    ticks = 0
+    seconds = 0.0
     for pid in pids:
-        with suppress(FileNotFoundError, ProcessLookupError):
-            ticks += parse_cpu_ticks((_PROC / str(pid) / "stat").read_text(encoding="utf-8"))
-    return ticks / _TICKS_PER_S
+        with suppress(OSError):  # the clock of an exited process gives EINVAL
+            stat = (_PROC / str(pid) / "stat").read_text(encoding="utf-8")
+            clock = ~pid << 3 | 2  # as clock_getcpuclockid(3) returns it. stat rounds to 10 ms.
+            seconds += time.clock_gettime(clock) + parse_cpu_ticks(stat, _CHILDREN) / _TICKS_PER_S
+    return seconds
 
 
 def main_thread_cpu_s(pid: int) -> float:
     """Return the CPU seconds of a process's main thread, which runs a node's event loop."""
-    stat = (_PROC / str(pid) / "task" / str(pid) / "stat").read_text(encoding="utf-8")
-    user, system, *_ = stat.rpartition(")")[2].split()[_TIMES]  # the children belong to no thread
-    return (int(user) + int(system)) / _TICKS_PER_S
+    thread = _PROC / str(pid) / "task" / str(pid)
+    with suppress(FileNotFoundError):  # a kernel without CONFIG_SCHED_INFO has only the ticks
+        return int((thread / "schedstat").read_text(encoding="utf-8").split()[0]) / 1e9
+    return parse_cpu_ticks((thread / "stat").read_text(encoding="utf-8"), _OWN) / _TICKS_PER_S
 
 
 async def idle_percent(pids: Sequence[int], load_s: float) -> float:
@@ -71,9 +75,9 @@ def own_memory_mib(pids: Iterable[int]) -> float:
     return kib / 1024
 
 
-def parse_cpu_ticks(stat: str) -> int:
-    """Return the user and system time from the contents of /proc/PID/stat, in clock ticks."""
-    return sum(map(int, stat.rpartition(")")[2].split()[_TIMES]))
+def parse_cpu_ticks(stat: str, fields: slice) -> int:
+    """Return the sum of these times in the contents of /proc/PID/stat, in clock ticks."""
+    return sum(map(int, stat.rpartition(")")[2].split()[fields]))
 
 
 def parse_anonymous_kib(status: str) -> int:

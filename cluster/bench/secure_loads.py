@@ -140,8 +140,8 @@ async def _trial_of(
     before: tuple[float, list[float], float],
 ) -> Trial:
     used_s, loops_s, disk_bytes = before
-    used_s = cpu_s(stage.all_processes()) - used_s
     busiest_s = max(map(sub, stage.loops_cpu_s(), loops_s))
+    used_s = cpu_s(stage.all_processes()) - used_s  # read last, so that it includes the loop's time
     deferred_s = await stage.drain_date_indexes()
     timings = payments.timings_of(turns).sustained(deferred_s, nodes=len(stage.urls))
     trial = timings.measures(batch=application.batch, used_s=used_s + deferred_s)

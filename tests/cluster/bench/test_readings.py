@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ from bitnexus.cluster.bench.plan import LEDGER, Plan, Recorder
 from bitnexus.cluster.bench.processes import (
     cpu_s,
     idle_percent,
+    main_thread_cpu_s,
     own_memory_mib,
     parse_anonymous_kib,
     parse_cpu_ticks,
@@ -148,7 +150,13 @@ def test_cpu_time_is_parsed_for_any_process_name() -> None:
     """A process name may contain any characters, and the time of exited children counts too."""
     fields = "S 1 1 1 0 -1 4194560 100 0 0 0 250 50 9 9 20 0 1 0 5 5 5".split()
 
-    assert 318 == parse_cpu_ticks(f"7 (a) b (c) {' '.join(fields)}")
+    assert 318 == parse_cpu_ticks(f"7 (a) b (c) {' '.join(fields)}", slice(11, 15))
+
+
+def test_cpu_time_is_not_rounded_to_ticks():
+    pid = os.getpid()
+    assert time.thread_time() - 1e-6 <= main_thread_cpu_s(pid) <= time.thread_time() + 1e-6
+    assert time.process_time() <= cpu_s([pid])
 
 
 def test_memory_counts_only_anonymous_pages() -> None:
