@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,6 +24,9 @@ CLIENT_KEY_VARIABLE: Final = "BITNEXUS_CLIENT_KEY"
 """The path of a file with the client's secret CURVE key, readable only by its owner."""
 _OTHERS: Final = 0o077
 _LONGEST_KEY_TEXT: Final = 256
+_URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+_REMOTE: Final = re.compile(r"[^/:]+:[/~]|[^/:]+@[^/:]+:(?![0-9])")
+"""An scp target: `host:/path` or `user@host:path`. A name with a time of day does not match."""
 
 
 @contextmanager
@@ -112,3 +116,32 @@ def keep_file(out: Path, document: bytes) -> None:
     """Write a new file. Raises CommandError if it exists or cannot be written."""
     with naming(out, code=ExitCode.FAILED):
         write_new(out, document)
+
+
+def check_path(text: str, parameter: str, *, may_be_remote: bool) -> None:
+    """Refuse a value that would become an unintended local path, such as `-`, `s3:` or `host:`."""
+    name = parameter if parameter.startswith("-") else parameter.upper()
+    if text == "-":
+        detail = "standard input and output (-) are not supported here. Specify a path"
+    elif url := _URL.match(text):  # the rest of a URL may contain a password
+        detail = f"{url[0]} URLs are not supported. Specify a path, and transfer it separately"
+    elif not text:
+        detail = "an empty path is not supported. Specify . for the current directory"
+    elif _REMOTE.match(text) and not may_be_remote:
+        detail = f"remote paths are not supported. For a local path, write ./{text}"
+    else:
+        return
+    raise CommandError(f"{name}: {detail}", ExitCode.USAGE)
+
+
+def checked_location(location: str, *, option: str) -> str:
+    """Return a repository's location. Raises CommandError unless it is a path or an S3 URL."""
+    from bitnexus.node.config import split_bucket
+
+    try:
+        if split_bucket(location) is not None:
+            return location
+    except ValueError as error:
+        raise CommandError(f"{option}: {error}", ExitCode.USAGE) from error
+    check_path(location, option, may_be_remote=False)
+    return os.path.expanduser(location)  # noqa: PTH111 - Path raises for an unknown `~name`

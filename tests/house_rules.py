@@ -25,13 +25,9 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 LAYERS: Final = ("consensus", "storage", "node", "cluster", "tools")
 """Each layer may import only itself and the layers before it."""
 
-NODE_ORDER: Final = (
-    "system protocol config keys proofs client member index peers recovery books runtime api "
-    "testing process __main__"
-).split()
-"""The directories and modules of node/. Each may import only itself and those before it."""
-
-INNER_ORDER: Final = {
+IMPORT_ORDER: Final = {
+    "node": "system protocol config keys proofs client member index peers recovery books runtime "
+    "api testing process __main__",
     "node.system": "printable allocator * aio limits files log",
     "node.protocol": "amounts rights errors outcomes json_types account_types operation_results "
     "tree_types public_keys client_keys input *",
@@ -39,9 +35,15 @@ INNER_ORDER: Final = {
     "node.proofs": "* witness",
     "node.recovery": "bootstrap repository startup_repair *",
     "node.api": "* http zmq_port",
+    "cluster": "errors output files drawing calls members local_node offline new recovery "
+    "bookkeeping relay local kubernetes bench checker chaos simulation cli __main__",
     "cluster.bookkeeping": "* imports reports reconcile",
+    "cluster.cli": "* start|accounts|audits|operations|records|testing app main",
 }
-"""The same rule within some directories. `*` stands for all entries that are not named."""
+"""The entries of some directories. Each entry may import only itself and the entries before it.
+
+`*` stands for all entries that are not named. Entries joined by `|` may not import each other.
+"""
 
 PACKAGE: Final = "bitnexus"
 """The package that contains all layers except `tools`, which is not installed."""
@@ -167,39 +169,23 @@ def import_direction(source: Source) -> list[str]:
     ]
 
 
-def node_import_order(source: Source) -> list[str]:
-    """Within node/, imports follow NODE_ORDER, also in functions and for the type checker."""
-    own = source.module.split(".")[2:3]
-    if source.layer != "node" or not own:
-        return []
-    if own[0] not in NODE_ORDER:
-        return [source.at(1, f"add {own[0]} to NODE_ORDER")]
-    later = NODE_ORDER[NODE_ORDER.index(own[0]) + 1 :]
-    return [
-        source.at(each.line, f"node/{own[0]} may not import node/{name}")
-        for each in imports_of(source, source.nodes)
-        for name in later
-        if f"{each.module}.{each.name}.".startswith(f"{PACKAGE}.node.{name}.")
-    ]
-
-
-def inner_import_order(source: Source) -> list[str]:
-    """Within the directories of INNER_ORDER, imports follow that order."""
-    _, *parts = source.module.split(".")
-    directory = ".".join(parts[:2])
-    if source.layer not in LAYERS[:-1] or directory not in INNER_ORDER or len(parts) < 3:
-        return []
-    order, prefix = INNER_ORDER[directory].split(), f"{PACKAGE}.{directory}."
-
-    def rank(name: str) -> int:
-        return order.index(name if name in order else "*")
-
-    return [
-        source.at(each.line, f"{directory}.{parts[2]} may not import {directory}.{name}")
-        for each in imports_of(source, source.nodes)
-        if (target := f"{each.module}.{each.name}").startswith(prefix)
-        if rank(name := target.removeprefix(prefix).split(".")[0]) > rank(parts[2])
-    ]
+def import_order(source: Source) -> list[str]:
+    """Imports follow IMPORT_ORDER, also in functions and for the type checker."""
+    breaches = []
+    for directory, order in IMPORT_ORDER.items():
+        if not source.module.startswith(prefix := f"{PACKAGE}.{directory}."):
+            continue
+        ranks = {name: rank for rank, one in enumerate(order.split()) for name in one.split("|")}
+        own = source.module.removeprefix(prefix).split(".")[0]
+        if own not in ranks and "*" not in ranks:
+            return [source.at(1, f"add {own} to IMPORT_ORDER")]
+        for each in imports_of(source, source.nodes):
+            if (target := f"{each.module}.{each.name}").startswith(prefix):
+                other = target.removeprefix(prefix).split(".")[0]
+                user, used = (name if name in ranks else "*" for name in (own, other))
+                if user != used and ranks.get(used, -1) >= ranks[user]:
+                    breaches.append(source.at(each.line, f"may not import {directory}.{other}"))
+    return breaches
 
 
 def old_names(source: Source) -> list[str]:

@@ -47,6 +47,7 @@ PLUGIN = "cluster/chaos/pytest_plugin.py"
 TEXT_SUFFIXES = frozenset({".py", ".md", ".sql", ".toml", ".js", ".css", ".html", ""})
 RULES: list[Callable[[Source], list[str]]] = [
     house_rules.import_direction,
+    house_rules.import_order,
     house_rules.old_names,
     house_rules.pure_core,
     house_rules.opening_docstring,
@@ -106,31 +107,6 @@ def test_new_tests_import_no_other_test_file():
 
 def test_no_circle_of_imports() -> None:
     expect_none(house_rules.import_circles(sources()))
-
-
-def test_the_directories_of_node_import_in_one_direction():
-    expect_none([breach for one in sources() for breach in house_rules.node_import_order(one)])
-
-
-@pytest.mark.parametrize(
-    ("path", "text", "expected"),
-    [
-        ("node/api/a.py", "from bitnexus.node.books import queries", None),
-        ("node/books/a.py", "from bitnexus.node.api import routes", "may not import node/api"),
-        ("node/config.py", "def f():\n from bitnexus.node import keys", "may not import node/keys"),
-        ("node/new/a.py", "", "add new to NODE_ORDER"),
-    ],
-)
-def test_an_import_against_the_order_of_node_is_found(path, text, expected):
-    breaches = house_rules.node_import_order(Source(path, text))
-    assert [True] * bool(expected) == [expected in breach for breach in breaches]
-
-
-def test_merged_directories_keep_their_inner_order():
-    expect_none([breach for one in sources() for breach in house_rules.inner_import_order(one)])
-    planted = Source("node/api/routes.py", "from bitnexus.node.api.http import server")
-    (breach,) = house_rules.inner_import_order(planted)
-    assert "node.api.routes may not import node.api.http" in breach
 
 
 def test_nothing_is_left_unfinished() -> None:
@@ -214,17 +190,23 @@ def test_every_imported_library_is_a_requirement() -> None:
 
 PLANTED = [
     (
-        "node/a.py",
+        "node/api/a.py",
         "import bitnexus.cluster.local.supervisor",
         "node/ may not import bitnexus.cluster.local.supervisor",
     ),
     ("storage/a.py", "def f():\n    from bitnexus.node import config", "import bitnexus.node"),
     ("cluster/a.py", "from tools.sample import x", "cluster/ may not import tools.sample"),
     ("consensus/a/b.py", "from ..storage import x", None),
-    ("node/a.py", "import tests.house_rules", "node/ may not import tests.house_rules"),
+    ("node/api/a.py", "import tests.house_rules", "node/ may not import tests.house_rules"),
     ("storage/a.py", "from bitnexus import node", "storage/ may not import bitnexus"),
-    ("node/a.py", "from bitnexus.storage import chain\nfrom bitnexus import consensus", None),
-    ("node/a.py", "from node.client import x", "node.client is bitnexus.node.client"),
+    ("node/api/a.py", "from bitnexus.storage import chain\nfrom bitnexus import consensus", None),
+    ("node/api/a.py", "from node.client import x", "node.client is bitnexus.node.client"),
+    ("node/api/a.py", "from bitnexus.node.books import queries", None),
+    ("node/api/a.py", "from bitnexus.node.api.http import server", "may not import node.api.http"),
+    ("node/config.py", "def f():\n from bitnexus.node import keys", "may not import node.keys"),
+    ("node/new/a.py", "", "add new to IMPORT_ORDER"),
+    ("cluster/chaos/a.py", "import bitnexus.cluster.cli.app", "may not import cluster.cli"),
+    ("cluster/cli/audits/a.py", "from ..start import up", "may not import cluster.cli.start"),
     ("consensus/a.py", "import time", "consensus/ may not import time"),
     ("consensus/a.py", "from os import path", "consensus/ may not import os"),
     ("consensus/a.py", "if TYPE_CHECKING:\n    import asyncio", "may not import asyncio"),
@@ -238,23 +220,23 @@ PLANTED = [
     ("consensus/a.py", "x = hash(y)", "may not call hash()"),
     ("consensus/a.py", "x = block.hash", None),
     ("consensus/a.py", "async def f(): pass", "may not be async"),
-    ("node/a.py", "import time\nx = open(y)", None),
-    ("node/a.py", "try: f()\nexcept Exception: pass", "catches Exception"),
+    ("node/api/a.py", "import time\nx = open(y)", None),
+    ("node/api/a.py", "try: f()\nexcept Exception: pass", "catches Exception"),
     ("tests/a.py", "try: f()\nexcept (OSError, BaseException): pass", "BaseException"),
-    ("node/a.py", "try: f()\nexcept BaseException:\n    g()\n    raise", None),
-    ("node/a.py", "try: f()\nexcept Exception as e:\n    raise E from e", "catches Exception"),
+    ("node/api/a.py", "try: f()\nexcept BaseException:\n    g()\n    raise", None),
+    ("node/api/a.py", "try: f()\nexcept Exception as e:\n    raise E from e", "catches Exception"),
     ("node/client/threads.py", "try: f()\nexcept Exception: pass", "catches Exception"),
-    ("node/a.py", "try: f()\nexcept Exception: self._outcome = error", "catches Exception"),
+    ("node/api/a.py", "try: f()\nexcept Exception: self._outcome = error", "catches Exception"),
     ("tests/a.py", "try: f()\nexcept: pass", "catches everything"),
-    ("node/a.py", "with contextlib.suppress(Exception): f()", "catches Exception"),
-    ("node/a.py", "try: f()\nexcept ExceptionGroup: pass", None),
-    ("node/a.py", "x = 1  # noqa: E501", "no reason beside `# noqa: E501`"),
-    ("node/a.py", "x = 1  # noqa", "no reason beside `# noqa`"),
-    ("node/a.py", "x = 1  # type: ignore[arg-type]", "no reason beside"),
-    ("node/a.py", "x = 1  # type: ignore[arg-type]  # its stub forgets bytes", None),
-    ("node/a.py", "x = 1  # noqa: S603, S607 - our own program", None),
-    ("node/a.py", "def f():\n" + "    x = 1\n" * 60, "f has 61 lines; at most 60"),
-    ("node/a.py", "def f():\n" + "    x = 1\n" * 59, None),
+    ("node/api/a.py", "with contextlib.suppress(Exception): f()", "catches Exception"),
+    ("node/api/a.py", "try: f()\nexcept ExceptionGroup: pass", None),
+    ("node/api/a.py", "x = 1  # noqa: E501", "no reason beside `# noqa: E501`"),
+    ("node/api/a.py", "x = 1  # noqa", "no reason beside `# noqa`"),
+    ("node/api/a.py", "x = 1  # type: ignore[arg-type]", "no reason beside"),
+    ("node/api/a.py", "x = 1  # type: ignore[arg-type]  # its stub forgets bytes", None),
+    ("node/api/a.py", "x = 1  # noqa: S603, S607 - our own program", None),
+    ("node/api/a.py", "def f():\n" + "    x = 1\n" * 60, "f has 61 lines; at most 60"),
+    ("node/api/a.py", "def f():\n" + "    x = 1\n" * 59, None),
     ("tests/a.py", "def f():\n" + "    x = 1\n" * 60, None),
 ]
 
@@ -279,7 +261,7 @@ def test_a_missing_docstring_is_seen() -> None:
 @pytest.mark.parametrize("guard", ["", "if TYPE_CHECKING:\n    "], ids=["run time", "type only"])
 def test_a_planted_circle_is_seen(guard: str) -> None:
     """The whole cycle is reported, even if an import for the type checker closes it."""
-    first = Source("node/a.py", "from bitnexus.node import b")
+    first = Source("node/api/a.py", "from bitnexus.node import b")
     assert [] == house_rules.import_circles([first, Source("node/b.py", "import bitnexus.node")])
 
     second = Source("node/b.py", f"{guard}import bitnexus.node.a")

@@ -37,10 +37,10 @@ from bitnexus.cluster.bench.stage import (
     wait_applied,
 )
 from bitnexus.cluster.bench.timings import Timings
-from bitnexus.cluster.cli.start.init import NewNode, init_node, introduce
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.process import Backoff, Program, SupervisedProcess
 from bitnexus.cluster.local.supervisor import node_command
+from bitnexus.cluster.new.node import NewNode, init_node, introduce
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from bitnexus.node.index.batches import apply_through

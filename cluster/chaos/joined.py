@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.site import Site, SiteNode, SiteOptions
-from bitnexus.cluster.cli.start.init import read_origin
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.process import send_signal
+from bitnexus.cluster.new.node import read_origin
 from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.members import GenesisError, genesis_of

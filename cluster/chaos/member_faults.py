@@ -16,8 +16,8 @@ import msgspec
 from bitnexus.cluster.chaos.fault_context import Effect, SkippedError, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
 from bitnexus.cluster.chaos.site import LOOPBACK
-from bitnexus.cluster.cli.start.init import NewNode, init_node, introduce
 from bitnexus.cluster.local.process import SupervisedProcess
+from bitnexus.cluster.new.node import NewNode, init_node, introduce
 from bitnexus.consensus.membership.members import dump_genesis
 from bitnexus.node.client.ledger import (
     LedgerClient,
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.chaos.fault_context import FaultContext
     from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.cli.start.init import Introduction
+    from bitnexus.cluster.new.node import Introduction
     from bitnexus.consensus.membership.members import Member
 
 ADMINISTRATOR: Final = 900_000

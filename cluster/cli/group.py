@@ -19,7 +19,6 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_group
 
-from bitnexus.cluster.cli.manual import manual_directory
 from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode, known_errors, print_error
 
 if TYPE_CHECKING:
@@ -31,9 +30,6 @@ CommandTable: TypeAlias = dict[str, dict[str, str]]
 
 _NEGATIVE: Final = re.compile(r"-[0-9]+")
 _LINE_BREAK: Final = re.compile(r"(?<!\n)\n(?!\n)")
-_URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
-_REMOTE: Final = re.compile(r"[^/:]+:[/~]|[^/:]+@[^/:]+:(?![0-9])")
-"""An scp target: `host:/path` or `user@host:path`. A name with a time of day does not match."""
 _UNKNOWN_COMMAND: Final = re.compile(r"No such command (['\"])(?P<name>.*?)\1\.")
 _DASH_MEANS: Final = {
     ("submit", "file"): Path("-"),
@@ -96,6 +92,8 @@ class _LazyConverter:
                 return _DASH_MEANS[ctx.command.name, param.name]
             for text in value if isinstance(value, list | tuple) else (value,):
                 if isinstance(text, str) and not (is_scp_target and text.startswith("scp://")):
+                    from bitnexus.cluster.files import check_path
+
                     check_path(text, max(param.opts, key=len), may_be_remote=is_scp_target)
             if wanted is Path and isinstance(value, str):
                 # Shells do not expand the tilde in `--output=~/name`.
@@ -110,22 +108,6 @@ class _LazyConverter:
         if not isinstance(value, str | list | tuple):  # a default value, not user input
             return value
         return self._converter().coerce(value, param=param, ctx=ctx)
-
-
-def check_path(text: str, parameter: str, *, may_be_remote: bool) -> None:
-    """Refuse a value that would become an unintended local path, such as `-`, `s3:` or `host:`."""
-    name = parameter if parameter.startswith("-") else parameter.upper()
-    if text == "-":
-        detail = "standard input and output (-) are not supported here. Specify a path"
-    elif url := _URL.match(text):  # the rest of a URL may contain a password
-        detail = f"{url[0]} URLs are not supported. Specify a path, and transfer it separately"
-    elif not text:
-        detail = "an empty path is not supported. Specify . for the current directory"
-    elif _REMOTE.match(text) and not may_be_remote:
-        detail = f"remote paths are not supported. For a local path, write ./{text}"
-    else:
-        return
-    raise CommandError(f"{name}: {detail}", ExitCode.USAGE)
 
 
 def _convert_lazily(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's signature
@@ -238,6 +220,13 @@ class TableGroup(OneLineGroup):
         TyperGroup.format_help(listing, ctx, formatter)
         if ctx.parent is None and (manual := manual_directory()):
             typer.echo(f"The manual, which messages cite as docs/, is in {manual}")
+
+
+def manual_directory() -> Path | None:
+    """Return `docs` in the checkout or below the installation's prefix, if it exists."""
+    parents = Path(__file__).resolve().parents
+    places = [parents[2] / "docs", *(one / "share/doc/bitnexus/docs" for one in parents)]
+    return next((place for place in places if (place / "README.md").is_file()), None)
 
 
 class _LazyCommands(Mapping[str, Any]):

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 from functools import wraps
 from inspect import Parameter, signature
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar, get_type_hints
 
 import typer
+from typer._click.globals import get_current_context
 
 from bitnexus.node.client.environment import NODES_VARIABLE, environment_urls, split_urls
-from bitnexus.node.client.environment import TOKEN_VARIABLE as TOKEN_VARIABLE  # noqa: PLC0414 - commands import it from here
 from bitnexus.node.client.http import origin_of, quote_invalid_url
 from bitnexus.node.process.errors import CommandError, ExitCode
 
@@ -55,52 +55,22 @@ TimeoutOption = Annotated[
         "--timeout", metavar="SECONDS", min=0.001, help="How long to wait for a response."
     ),
 ]
-JoinOption = Annotated[
+LOCATION = "PATH|s3://BUCKET/PREFIX"
+FromBackupOption = Annotated[
     str | None,
     typer.Option(
-        metavar="URL", help="Join a running cluster: the HTTP address of any of its nodes."
+        metavar=LOCATION, help="Verify this backup or repository, and start from its blocks."
     ),
 ]
-
-
-InsistOption = Annotated[
-    bool,
+UntilOption = Annotated[
+    str | None,
     typer.Option(
-        "--although-they-answer",
-        help="Recover even if other members respond. This can cause split brain.",
+        metavar="BLOCK|TIME",
+        help="Restore a repository only up to this block index or this time, inclusive. A time "
+        "needs an offset, as in 2026-03-01T12:00:00Z.",
     ),
 ]
-ReplaceProductionOption = Annotated[
-    bool,
-    typer.Option(
-        "--replace-production",
-        help="Recover with a backup repository or PostgreSQL even if other members respond. "
-        "They will stop, or lose their copy.",
-    ),
-]
-DeferAuditOption = Annotated[
-    bool,
-    typer.Option(
-        "--defer-audit",
-        help="Trust the node's own blocks, and check the decisions in all other blocks later, "
-        "while the node serves.",
-    ),
-]
-IgnorePostgresOption = Annotated[
-    bool,
-    typer.Option(
-        "--ignore-postgres",
-        help="Skip the comparison with the PostgreSQL database, and discard its newer blocks.",
-    ),
-]
-IgnoreRepositoryOption = Annotated[
-    bool,
-    typer.Option(
-        "--ignore-repository",
-        help="Recover even if all or part of the backup repository is unreadable, and discard the "
-        "newer blocks that cannot be appended.",
-    ),
-]
+_QUERY_PARAMETER: Final = re.compile(r"query\.(\w+)(: .*)")
 
 
 def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callable[..., Value]]:
@@ -139,86 +109,6 @@ def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callabl
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DataDirOptions:
-    """The options of every command that creates a data directory."""
-
-    data_dir: Annotated[
-        Path, typer.Option(help="The new node's data directory. Must be empty or not exist.")
-    ]
-    name: Annotated[
-        str, typer.Option(help="The new node's name: 1 to 63 characters from a-z, 0-9 and -.")
-    ]
-    peer: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="This node's address for other nodes.")
-    ]
-    http: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="This node's address for HTTP clients.")
-    ]
-    access_file: Annotated[
-        Path | None,
-        typer.Option(
-            "--access",
-            metavar="FILE",
-            help="Require a token from this access file for HTTP. See `bitnexus token`.",
-        ),
-    ] = None
-    tls_certificate: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="Serve HTTPS with this certificate chain (PEM)."),
-    ] = None
-    tls_key: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="The certificate's key (PEM), if not in the same file."),
-    ] = None
-    insecure_http: Annotated[
-        bool,
-        typer.Option(
-            "--insecure-http",
-            help="Allow unencrypted or unauthenticated HTTP on a non-loopback address.",
-        ),
-    ] = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeOptions(DataDirOptions):
-    """The options of `bitnexus node init`."""
-
-    postgres_dsn: Annotated[
-        str | None,
-        typer.Option(
-            "--postgres",
-            metavar="DSN",
-            help="Copy the chain to this database: a libpq connection string, or env:NAME or "
-            "file:/PATH to read it from.",
-        ),
-    ] = None
-    client_bind: Annotated[
-        str | None,
-        typer.Option(
-            "--clients",
-            metavar="HOST:PORT",
-            help="Open a ZeroMQ client port, encrypted with CURVE, on this address.",
-        ),
-    ] = None
-    client_keys: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--client-key",
-            metavar="KEY",
-            help="With --clients: allow the client with this CURVE public key. May be repeated.",
-        ),
-    ] = None
-    read_replica: ReadReplicaOption = False
-    insecure_clients: Annotated[
-        bool,
-        typer.Option(
-            "--insecure-clients",
-            help="With --clients: allow any client on a non-loopback address.",
-        ),
-    ] = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ClientOptions:
     """The options of every command that contacts a cluster: node URLs, timeout and `--json`."""
 
@@ -242,10 +132,16 @@ class ClientOptions:
         """Run `work` with a client for these nodes, and return its result."""
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.cluster.calls import call
+        from bitnexus.cluster.output import write_json
+        from bitnexus.node.protocol.account_types import DeclinedError
 
-        return call(
-            urls, work, timeout_s=self.timeout, as_json=self.as_json, **self.client_arguments
-        )
+        try:
+            return call(urls, work, timeout_s=self.timeout, **self.client_arguments)
+        except CommandError as error:
+            cause = error.__cause__
+            if self.as_json and isinstance(cause, DeclinedError):  # a decline is a recorded result
+                write_json({"status": "declined", **vars(cause), "detail": str(cause)})
+            raise CommandError(_name_option(str(error)), error.exit_code) from cause
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -296,3 +192,13 @@ def _checked(url: str, *, may_be_ports: bool) -> str:
         detail = str(error) if is_port else f"{shown} is not a node URL such as {DEFAULT_NODES[0]}"
         raise CommandError(detail, ExitCode.USAGE) from error
     return url.rstrip("/")
+
+
+def _name_option(message: str) -> str:
+    """Replace the query parameter that starts a node's error with the option of the same name."""
+    found, context = _QUERY_PARAMETER.fullmatch(message), get_current_context(silent=True)
+    if found is None or context is None:
+        return message
+    option = f"--{found[1].replace('_', '-')}"
+    has_option = any(option in parameter.opts for parameter in context.command.params)
+    return option + found[2] if has_option else message

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from bitnexus.cluster.cli.operations.member import read_member
-from bitnexus.cluster.cli.repository import checked_location
+from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.kubernetes.gate import prepare_volume
 from bitnexus.cluster.kubernetes.messages import Response
 from bitnexus.cluster.local_node import certifies
+from bitnexus.cluster.members import read_member
 from bitnexus.cluster.new.authority import certified_hosts
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, genesis_of
 from bitnexus.node.config import GENESIS_FILE

@@ -8,22 +8,26 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import redirect_stdout
 from dataclasses import replace
-from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.calls import call
-from bitnexus.cluster.cli.operations.member import add, read_member
-from bitnexus.cluster.cli.start.adopt import adopt_command
-from bitnexus.cluster.cli.start.init import Introduction, cluster_id, introduce
 from bitnexus.cluster.kubernetes.gate import POLL_S, prepare_volume
 from bitnexus.cluster.kubernetes.pod import move
+from bitnexus.cluster.members import add_learner, read_member
+from bitnexus.cluster.new.node import Introduction, cluster_id, introduce
+from bitnexus.cluster.offline.adoption import adopt
 from bitnexus.cluster.output import print_note
 from bitnexus.consensus.membership.members import load_genesis
 from bitnexus.node.client.environment import TOKEN_VARIABLE
-from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, IDENTITY_FILE, LOCK_FILE
+from bitnexus.node.config import (
+    CHAIN_DIRECTORY,
+    GENESIS_FILE,
+    IDENTITY_FILE,
+    LOCK_FILE,
+    load_config,
+)
 from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
@@ -69,7 +73,11 @@ def join(pod: Pod, request: Join) -> bool:
             _adopt(pod, new, urls[0], tail)
         if listed is not None:
             call(urls, lambda ledger: ledger.remove_member(pod.name), timeout_s=TIMEOUT_S)
-        call(urls, lambda ledger: add(ledger, read_member(new / MEMBER_FILE)), timeout_s=TIMEOUT_S)
+        call(
+            urls,
+            lambda ledger: add_learner(ledger, read_member(new / MEMBER_FILE)),
+            timeout_s=TIMEOUT_S,
+        )
     _install(pod, new, claim)
     return True
 
@@ -128,10 +136,7 @@ def _create(pod: Pod, new: Path, cluster: Introduction) -> None:
 
 
 def _adopt(pod: Pod, new: Path, url: str, tail: Path | None) -> None:
-    with redirect_stdout(StringIO()):  # that command's next steps do not apply to a pod
-        adopt_command(
-            data_dir=new, source=pod.data_dir, node=url, save_tail=tail, timeout=TIMEOUT_S
-        )
+    adopt(load_config(new), load_config(pod.data_dir), [url], save_tail=tail, timeout_s=TIMEOUT_S)
     if tail is not None and tail.exists():
         print_note(f"reconcile the transactions in {tail} of {pod.name}")
 

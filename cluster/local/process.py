@@ -15,10 +15,12 @@ import signal
 from collections import deque
 from dataclasses import dataclass
 from enum import StrEnum, unique
+from itertools import count
 from logging.handlers import RotatingFileHandler
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.local.child import launcher
+from bitnexus.node.system.aio.hangup import on_hangup
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -256,6 +258,19 @@ def send_signal(pid: int | None, number: signal.Signals, *, to_group: bool = Fal
     if pid is not None:
         with contextlib.suppress(ProcessLookupError):
             (os.killpg if to_group else os.kill)(pid, number)
+
+
+def catch_signals(on_signal: Callable[[int], None]) -> None:
+    """Call `on_signal` with 1 for the first SIGINT or SIGTERM, 2 for the second, and so on.
+
+    SIGHUP always counts as a first signal. A signal that was ignored when the process started stays
+    ignored.
+    """
+    loop, numbers = asyncio.get_running_loop(), count(1)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            loop.add_signal_handler(number, lambda: on_signal(next(numbers)))
+    on_hangup(lambda: on_signal(1))
 
 
 def _send(process: asyncio.subprocess.Process, number: signal.Signals) -> None:

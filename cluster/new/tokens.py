@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from bitnexus.cluster.calls import call
-from bitnexus.cluster.cli.operations.access_merge import describe_changes
 from bitnexus.cluster.files import naming, read_genesis, reading
+from bitnexus.cluster.new.access_merge import describe_changes
 from bitnexus.cluster.new.directories import ACCESS_FILE, CLIENT_SCRIPT
 from bitnexus.cluster.output import warn
 from bitnexus.node.client.errors import NotFoundError

@@ -8,19 +8,38 @@ repeated. The new node's first start claims the chain and draws a disk ID (`open
 from __future__ import annotations
 
 import errno
+import filecmp
+import os
+import tempfile
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from bitnexus.cluster.calls import call
+from bitnexus.cluster.offline.backup import blocks_through
 from bitnexus.cluster.offline.chain_builder import roster_of
+from bitnexus.cluster.offline.export_lines import What, lines_of
+from bitnexus.cluster.output import counted, warn
+from bitnexus.consensus.membership.changes import is_internal_block
 from bitnexus.consensus.membership.members import genesis_block
+from bitnexus.node.client.errors import UnavailableError
+from bitnexus.node.config import LOCK_FILE
 from bitnexus.node.keys.identity import is_unused, load_identity, unused_file
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import (
+    CommandError,
+    ExitCode,
+    cleaning_up,
+    error_text,
+    known_errors,
+)
 from bitnexus.node.recovery.bootstrap import load_bootstrap
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE, is_small
 from bitnexus.node.system.files.damaged_blocks import load_damaged
 from bitnexus.node.system.files.directory_sync import sync_directory
+from bitnexus.node.system.files.folder_lock import DirectoryLock
 from bitnexus.node.system.files.pending_audit import load_pending, save_pending
 from bitnexus.node.system.files.saved_alarms import load_alarms
 from bitnexus.node.system.files.staged import write_atomically
@@ -39,11 +58,11 @@ from bitnexus.storage.lmdb.environment import has_environment, verify_pages
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
-    from pathlib import Path
 
     from bitnexus.consensus.block import Block
+    from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.protocol.shapes import MemberState
+    from bitnexus.node.protocol.shapes import Cluster, MemberState
 
 CHECKED_BLOCKS: Final = 1_000
 """The newest blocks are verified at once, because a torn copy is most likely to damage them."""
@@ -51,6 +70,53 @@ _CHECKED_BYTES: Final = 4 << 20
 _MISSING_FILE: Final = ".mount-check"
 _RELEASED: Final = bytes(32)
 """The owner of a chain that only an unused key can claim."""
+
+
+class Adopted(NamedTuple):
+    """The result of an adoption."""
+
+    last_index: int
+    last_hash: str
+    has_index: bool
+    saved_transactions: int
+    sharing_members: list[str]
+    """The names of the members that have the same index files."""
+
+
+@cleaning_up()
+def adopt(
+    new: NodeConfig,
+    donor: NodeConfig,
+    urls: Sequence[str],
+    *,
+    save_tail: Path | None,
+    timeout_s: float,
+) -> Adopted:
+    """Compare the donor's chain with the cluster at `urls`, and move it. Raises CommandError."""
+    for option, path in (("--data-dir", new.data_dir), ("--save-tail", save_tail)):
+        if path is not None and path.resolve().is_relative_to(donor.data_dir.resolve()):
+            raise CommandError(f"{option} must be outside {donor.data_dir}", ExitCode.USAGE)
+    with (
+        known_errors(includes_os_errors=True),
+        DirectoryLock(new.data_dir / LOCK_FILE),
+        DirectoryLock(donor.data_dir / LOCK_FILE),
+    ):
+        adoption = Adoption(new, donor)
+        with adoption.open_chain() as chain:
+            inheritance = adoption.check(chain)
+            cluster, last = call(urls, partial(_compare, adoption, chain), timeout_s=timeout_s)
+            adoption.check_key(chain, cluster.members)
+            saved, last_hash = _keep_tail(chain, last, save_tail), chain.tip(last).hash.hex()
+        if inheritance is not None and inheritance.last_index > last:
+            inheritance = None  # an index cannot be truncated
+        adoption.move(last, inheritance)
+    if inheritance is None:
+        warn(f"{donor.name} has no index of just these blocks, so the first start will build one")
+    if not adoption.deletes_key:
+        warn(f"the old key {donor.identity_file} was kept, because it is outside {donor.data_dir}")
+    donors = () if inheritance is None else inheritance.donors
+    members = [one.name for one in cluster.members if bytes.fromhex(one.public_key) in donors]
+    return Adopted(last, last_hash, bool(donors), saved, members)
 
 
 class Adoption:
@@ -218,3 +284,68 @@ def _rename(source: Path, target: Path) -> None:
     source.rename(target)
     sync_directory(target.parent)
     sync_directory(source.parent)
+
+
+async def _compare(
+    adoption: Adoption, chain: ChainStore, ledger: LedgerClient
+) -> tuple[Cluster, int]:
+    """Return the cluster's status, and the last block of `chain` that the cluster has committed."""
+    cluster, invitation = await ledger.cluster(), adoption.bootstrap.invitation
+    assert invitation is not None, "`Adoption` requires a joining node"
+    if cluster.incarnation != invitation.incarnation.hex():
+        raise CommandError(
+            f"--node runs incarnation {cluster.incarnation} of cluster {cluster.cluster_id}, but "
+            f"the new node was created for incarnation {invitation.incarnation.hex()}. Pass a node "
+            "of that incarnation, or create the new node again",
+            ExitCode.OTHER_CLUSTER,
+        )
+    try:  # a linearizable read proves that a majority exists without the locked directory
+        read_index = (await ledger.history_page("cluster", limit=1)).read_index
+    except UnavailableError as error:
+        raise CommandError(
+            f"no majority confirmed the cluster's chain: {error_text(error)}. The cluster may "
+            "still need the old node, so nothing was changed",
+            ExitCode.UNREACHABLE,
+        ) from error
+    common, index = 0, min(read_index, chain.last_index)
+    differing = index + 1
+    while index > common:
+        page = await ledger.blocks(index, limit=1)
+        if [one.hash for one in page.blocks] == [chain.tip(index).hash.hex()]:
+            common = index
+        else:
+            differing = index
+        index = (common + differing) // 2
+    return await ledger.cluster(), common  # the first status may predate a promotion
+
+
+def _keep_tail(chain: ChainStore, last_index: int, file: Path | None) -> int:
+    """Durably save the transactions after block `last_index`, and return their number."""
+    count = sum(len(block.transactions) for block in _tail(chain, last_index))
+    if not count:
+        return 0
+    if file is None:
+        raise CommandError(
+            f"the cluster lacks the blocks of {chain.path} after block {last_index}, which have "
+            f"{counted(count, 'transaction')}. This may be the last copy of an acknowledged "
+            "payment, so nothing was changed. Pass --save-tail FILE, and reconcile that file",
+            ExitCode.OTHER_CLUSTER,
+        )
+    with tempfile.TemporaryDirectory(dir=file.parent, prefix=f"{file.name}.") as directory:
+        (staged := Path(directory, file.name)).touch(mode=0o600)
+        with staged.open("wb") as stream:
+            for block in _tail(chain, last_index):
+                stream.writelines(lines_of(block, What.TRANSACTIONS))
+            stream.flush()
+            os.fsync(stream)
+        if file.exists() and not filecmp.cmp(staged, file, shallow=False):
+            detail = f"--save-tail: {file} already exists with other content. Choose another file"
+            raise CommandError(detail, ExitCode.ALREADY_THERE)
+        staged.replace(file)
+    sync_directory(file.parent)
+    return count
+
+
+def _tail(chain: ChainStore, last_index: int) -> Iterator[Block]:
+    blocks = blocks_through(chain, last_index + 1, chain.last_index)
+    return (block for block in blocks if not is_internal_block(block))

@@ -13,17 +13,19 @@ would keep a running node from reusing pages.
 from __future__ import annotations
 
 import hashlib
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
 from bitnexus.cluster.offline.replay import Replay
+from bitnexus.cluster.output import warn
 from bitnexus.consensus.block import FORMAT_VERSION, MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, NODE_FILE
 from bitnexus.node.index.stored import open_index
+from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.staged import staged_directory, write_atomically
 from bitnexus.storage.chain.sealers import check_signed
 from bitnexus.storage.chain.store import ChainStore
@@ -225,6 +227,25 @@ def check_backup(directory: Path) -> BackupManifest:
             listed = f"the manifest lists {expected.bytes} bytes and {expected.sha256}"
             raise BackupError(f"{directory / expected.name} {detail}, but {listed}")
     return manifest
+
+
+@contextmanager
+def chain_in(data_dir: Path) -> Iterator[ChainStore]:
+    """Open the chain of a data directory or a backup read-only. Raises CommandError."""
+    try:
+        chain = open_to_read(data_dir)
+    except StoreMissingError as error:
+        raise CommandError(f"{data_dir} contains no chain", ExitCode.CONFIG) from error
+    with closing(chain):
+        yield chain
+
+
+def warn_of_duplicate(error: DuplicateIdError) -> None:
+    """Warn that the copied chain contains a transaction id twice."""
+    warn(
+        f"block {error.index}: {error}. The copy is complete, but it fails `bitnexus verify`, and"
+        " no node can be restored from it"
+    )
 
 
 def _measure(directory: Path, name: str) -> BackupFile:

@@ -10,8 +10,8 @@ import uuid
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from bitnexus.cluster.cli.start.init import Introduction, NewNode, init_node
-from bitnexus.cluster.cli.start.restore import make_restored, open_backup
+from bitnexus.cluster.new.node import Introduction, NewNode, init_node, make_restored
+from bitnexus.cluster.offline.restore import open_backup
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.config import NodeConfig, load_config

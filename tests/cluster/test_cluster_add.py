@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli.start.init import Introduction
 from bitnexus.cluster.files import read_genesis
 from bitnexus.cluster.new import joining
+from bitnexus.cluster.new.node import Introduction
 from bitnexus.node.config import NodeConfig, load_config
 from bitnexus.node.keys.access import clients_digest, load_clients
 from bitnexus.node.process.errors import ExitCode

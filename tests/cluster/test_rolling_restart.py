@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from bitnexus.cluster.cli.start.init import cluster_id, introduce
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
+from bitnexus.cluster.new.node import cluster_id, introduce
 from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.callers import Callers, call
 

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import typer
 
-from bitnexus.cluster.cli.audits.proof_report import report_statement
 from bitnexus.cluster.cli.group import NamesCommand, OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
+from bitnexus.cluster.cli.ledger_values import MAX_PAGE, parse_id, read_json_option
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.records.ledger import MAX_PAGE, parse_id, read_json_option
+from bitnexus.cluster.cli.proof_report import report_statement
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.files import naming, new_file, open_scratch_file
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from typing import BinaryIO
 
-    from bitnexus.cluster.cli.audits.proof_report import OnEntry
+    from bitnexus.cluster.cli.proof_report import OnEntry
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement

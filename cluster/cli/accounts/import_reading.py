@@ -14,8 +14,8 @@ from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptio
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, staged_record
-from bitnexus.cluster.cli.records.lines import Pipe, open_input
-from bitnexus.cluster.cli.records.submit_report import SHOWN_FAULTS, ImportReport, reading
+from bitnexus.cluster.cli.import_input import Pipe, open_input
+from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport, reading
 from bitnexus.node.process.errors import ExitCode
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.bookkeeping.imports.entries import Fault
     from bitnexus.cluster.bookkeeping.imports.tables import Table
-    from bitnexus.cluster.cli.records.submit_options import ReadRequest
+    from bitnexus.cluster.cli.import_options import ReadRequest
 
 
 class StatementFile(NamedTuple):

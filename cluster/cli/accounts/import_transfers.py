@@ -53,12 +53,11 @@ from bitnexus.cluster.bookkeeping.reconcile.duplicates import (
 )
 from bitnexus.cluster.cli.accounts.far_dates import far_date_text
 from bitnexus.cluster.cli.accounts.import_undo import undo_import
+from bitnexus.cluster.cli.import_input import Pipe, open_input
+from bitnexus.cluster.cli.import_options import TransfersRequest
+from bitnexus.cluster.cli.import_report import ImportReport, Summary, reading
+from bitnexus.cluster.cli.import_table import TableImport
 from bitnexus.cluster.cli.node_options import with_options
-from bitnexus.cluster.cli.records.lines import Pipe, open_input
-from bitnexus.cluster.cli.records.submit import Summary
-from bitnexus.cluster.cli.records.submit_options import TransfersRequest
-from bitnexus.cluster.cli.records.submit_report import ImportReport, reading
-from bitnexus.cluster.cli.records.submit_table import TableImport
 from bitnexus.cluster.cli.write_options import SigningOptions
 from bitnexus.cluster.files import open_scratch_file
 from bitnexus.cluster.output import counted, print_line, progress_bar, warn, write_json

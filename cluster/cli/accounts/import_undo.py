@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each, read_rights
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
-from bitnexus.cluster.cli.records.submit_report import SHOWN_FAULTS
+from bitnexus.cluster.cli.import_report import SHOWN_FAULTS
 from bitnexus.cluster.output import counted, progress_bar, warn, write_json
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -23,8 +23,8 @@ from bitnexus.node.protocol.input.signing import keyed_signers
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from bitnexus.cluster.cli.records.submit_options import TransfersRequest
-    from bitnexus.cluster.cli.records.submit_report import ImportReport
+    from bitnexus.cluster.cli.import_options import TransfersRequest
+    from bitnexus.cluster.cli.import_report import ImportReport
     from bitnexus.cluster.cli.write_options import SigningOptions
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Account

@@ -14,8 +14,8 @@ from bitnexus.cluster.bookkeeping.reports.audit_trail import AuditTrail
 from bitnexus.cluster.bookkeeping.reports.authors import Authors
 from bitnexus.cluster.bookkeeping.reports.journal import Journal
 from bitnexus.cluster.cli.accounts.statement import OutputOption, new_output
+from bitnexus.cluster.cli.ledger_values import MAX_PAGE
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.records.ledger import MAX_PAGE
 from bitnexus.cluster.files import naming, require_text_suffix
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.node.process.errors import CommandError, ExitCode

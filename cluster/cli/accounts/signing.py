@@ -14,8 +14,8 @@ from bitnexus.cluster.cli.accounts.operations import print_results, warn_of_outd
 from bitnexus.cluster.cli.accounts.periods import print_lock
 from bitnexus.cluster.cli.accounts.transfers import print_recorded
 from bitnexus.cluster.cli.group import OneLineGroup
+from bitnexus.cluster.cli.ledger_values import print_receipt
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
-from bitnexus.cluster.cli.records.ledger import print_receipt
 from bitnexus.cluster.cli.write_options import SigningOptions, print_prepared, read_signer
 from bitnexus.cluster.files import naming, reading, write_new
 from bitnexus.cluster.output import print_result

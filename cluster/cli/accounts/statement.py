@@ -1,4 +1,4 @@
-"""`bitnexus statement`, `totals` and `users`."""
+"""`bitnexus statement`: writes the entries of an account, or a user's records."""
 
 from __future__ import annotations
 
@@ -25,17 +25,10 @@ from bitnexus.cluster.cli.accounts.accounts import (
     read_trust,
     save_proof,
 )
+from bitnexus.cluster.cli.ledger_values import MAX_PAGE, has_account
 from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, with_options
-from bitnexus.cluster.cli.records.ledger import has_account, point_to_statement
 from bitnexus.cluster.cli.trust_options import TrustOptions
-from bitnexus.cluster.output import (
-    TextTable,
-    counted,
-    print_line,
-    print_note,
-    print_table,
-    write_json,
-)
+from bitnexus.cluster.output import TextTable, counted, print_line, print_note
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.times import parse_moment, parse_zone, time_text
@@ -47,7 +40,7 @@ if TYPE_CHECKING:
     from xlsxwriter import Workbook
 
     from bitnexus.cluster.bookkeeping.reports.workbook import Sheet
-    from bitnexus.cluster.cli.audits.proof_report import OnEntry
+    from bitnexus.cluster.cli.proof_report import OnEntry
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement
@@ -60,7 +53,6 @@ OutputOption = Annotated[
     typer.Option("--output", "-o", help="A new file to write. (default: standard output)"),
 ]
 
-_PAGE_ROWS: Final = 1_000
 SUFFIXES: Final[dict[str, Format]] = {".csv": "csv", ".xlsx": "xlsx"}
 _UNSUPPORTED_SUFFIXES: Final = (".pdf", ".xls", ".ods")
 _SHOWN: Final = (
@@ -235,7 +227,7 @@ async def _write_entries(
         by=basis_for(wanted.by, wanted.first, wanted.last),
         time_zone=wanted.time_zone,
         at_index=wanted.at_index,
-        page_size=_PAGE_ROWS,
+        page_size=MAX_PAGE,
     )
     head, count = await anext(pages), 0  # create the file only after the first response
     print_notice(head)
@@ -314,7 +306,7 @@ async def _records(
     while True:
         page = await ledger.history_page(
             user,
-            limit=_PAGE_ROWS,
+            limit=MAX_PAGE,
             after=after,
             order="asc",
             since=since,
@@ -396,65 +388,6 @@ def writing_workbook(stream: BinaryIO) -> Iterator[tuple[Workbook, list[Sheet]]]
             f"wrote {counted(inexact, 'amount')} as text, which sums ignore, because a "
             f"spreadsheet would round numbers with more than {EXACT_DIGITS} digits"
         )
-
-
-@with_options(timeout=30.0)
-def totals(
-    user: Annotated[str, typer.Argument(help="The user id.")],
-    *,
-    selected: FilterOptions,
-    nodes: ClientOptions,
-) -> None:
-    """Show the exact totals of a user's amounts by kind and currency."""
-    found = nodes.call(
-        lambda ledger: ledger.totals(
-            user, since=selected.first, until=selected.last, kind=selected.kind
-        )
-    )
-    if nodes.as_json:
-        write_json(found)
-        return
-    if not (found.totals or found.without_amount):
-        print_line(f"{user} has no {selected.such}plain records")
-        nodes.call(lambda ledger: point_to_statement(ledger, user, "linearizable"))
-        return
-    if found.totals:
-        rows = [
-            # A missing currency is shown as a dash, and an empty one as "".
-            (
-                one.kind,
-                "-" if one.currency is None else one.currency or '""',
-                one.amount,
-                str(one.transactions),
-            )
-            for one in found.totals
-        ]
-        headers = ("kind", "currency", "amount", "transactions")
-        print_table(headers, rows, right="amount transactions")
-    rest = "all transactions are included"
-    if found.without_amount:
-        rest = (
-            f"not included: {counted(found.without_amount, 'transaction')} without an exact amount"
-        )
-    print_line(f"{rest}, through block {found.read_index}")
-
-
-@with_options(timeout=30.0)
-def users(
-    prefix: Annotated[str, typer.Argument(help="List only user ids with this prefix.")] = "",
-    *,
-    nodes: ClientOptions,
-) -> None:
-    """List the user ids, one per line. --json prints one object per line."""
-
-    async def work(ledger: LedgerClient) -> None:
-        async for name in ledger.users(prefix, page_size=_PAGE_ROWS):
-            if nodes.as_json:
-                write_json({"user_id": name})
-            else:
-                print_line(name)
-
-    nodes.call(work)
 
 
 @contextmanager

@@ -10,8 +10,8 @@ import typer
 
 from bitnexus.cluster.cli.accounts.accounts import IdOptions, metadata_of
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
+from bitnexus.cluster.cli.ledger_values import parse_id, status_text
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.records.ledger import parse_id, status_text
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.output import (
     one_line,

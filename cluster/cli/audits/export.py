@@ -14,7 +14,7 @@ from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.cli.node_options import JsonOption, TimeoutOption, node_urls, with_options
 from bitnexus.cluster.files import require_text_suffix
 from bitnexus.cluster.offline.audit import rebuild_block
-from bitnexus.cluster.offline.backup import committed_index, is_backup, open_to_read
+from bitnexus.cluster.offline.backup import chain_in, committed_index, is_backup, warn_of_duplicate
 from bitnexus.cluster.offline.export import ExportError, StoredSource, What, export
 from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.cluster.offline.freshness import wait_until_current
@@ -25,15 +25,12 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.identity import IdentityError, load_identity
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, error_text
-from bitnexus.storage.errors import StoreMissingError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bitnexus.cluster.offline.replay import DuplicateIdError
     from bitnexus.consensus.block import Block
     from bitnexus.node.protocol.shapes import BlockDetail
-    from bitnexus.storage.chain.store import ChainStore
 
 _AHEAD: Final = 16
 """The number of blocks that are requested concurrently."""
@@ -169,17 +166,6 @@ def export_command(*, options: ExportOptions) -> None:
 
 
 @contextmanager
-def chain_in(data_dir: Path) -> Iterator[ChainStore]:
-    """Open the chain of a data directory or a backup read-only. Raises CommandError."""
-    try:
-        chain = open_to_read(data_dir)
-    except StoreMissingError as error:
-        raise CommandError(f"{data_dir} contains no chain", ExitCode.CONFIG) from error
-    with closing(chain):
-        yield chain
-
-
-@contextmanager
 def _opened(where: Path | str, options: ExportOptions) -> Iterator[StoredSource | NodeSource]:
     if isinstance(where, Path) and options.uncommitted:
         with chain_in(where) as chain:
@@ -195,14 +181,6 @@ def _opened(where: Path | str, options: ExportOptions) -> Iterator[StoredSource 
     else:
         with closing(NodeSource(where, timeout_s=options.timeout)) as source:
             yield source
-
-
-def warn_of_duplicate(error: DuplicateIdError) -> None:
-    """Warn that the copied chain contains a transaction id twice."""
-    warn(
-        f"block {error.index}: {error}. The copy is complete, but it fails `bitnexus verify`, and"
-        " no node can be restored from it"
-    )
 
 
 def _secret_of(data_dir: Path) -> bytes | None:

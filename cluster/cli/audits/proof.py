@@ -17,7 +17,11 @@ from uuid import UUID
 import msgspec
 import typer
 
-from bitnexus.cluster.cli.audits.proof_report import (
+from bitnexus.cluster.cli.group import OneLineGroup
+from bitnexus.cluster.cli.key_options import key_or_file
+from bitnexus.cluster.cli.ledger_values import parse_id
+from bitnexus.cluster.cli.node_options import ClientOptions, JsonOption, with_options
+from bitnexus.cluster.cli.proof_report import (
     AllowOption,
     allowed_outcomes,
     conclude,
@@ -28,21 +32,10 @@ from bitnexus.cluster.cli.audits.proof_report import (
     require_outcome,
     trust_fields,
 )
-from bitnexus.cluster.cli.group import OneLineGroup
-from bitnexus.cluster.cli.key_options import key_or_file
-from bitnexus.cluster.cli.node_options import ClientOptions, JsonOption, with_options
-from bitnexus.cluster.cli.records.ledger import parse_id
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.files import keep_file, naming, reading
 from bitnexus.cluster.offline.export_proof import proof_path
-from bitnexus.cluster.output import (
-    counted,
-    one_line,
-    print_fields,
-    print_line,
-    warn,
-    write_json,
-)
+from bitnexus.cluster.output import counted, one_line, print_fields, print_line, warn, write_json
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.client.errors import NotFoundError
@@ -60,7 +53,7 @@ from bitnexus.node.system.files.text import decode_text
 from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
-    from bitnexus.cluster.cli.audits.proof_report import OnEntry
+    from bitnexus.cluster.cli.proof_report import OnEntry
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement

@@ -15,22 +15,22 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from bitnexus.cluster.cli.audits.export import chain_in
 from bitnexus.cluster.cli.audits.verify_export import verify_export
 from bitnexus.cluster.cli.audits.verify_nodes import verify_nodes
 from bitnexus.cluster.cli.audits.verify_result import VerifyResult, walk
-from bitnexus.cluster.cli.node_options import JsonOption, NodeOption, TimeoutOption, node_urls
-from bitnexus.cluster.cli.repository import (
-    BackupOfOption,
-    VerifiedRepositoryOption,
-    checked_location,
+from bitnexus.cluster.cli.node_options import (
+    LOCATION,
+    JsonOption,
+    NodeOption,
+    TimeoutOption,
+    node_urls,
 )
-from bitnexus.cluster.cli.start.restore import open_backup
 from bitnexus.cluster.cli.trust_options import known_cluster
-from bitnexus.cluster.files import read_genesis
+from bitnexus.cluster.files import checked_location, read_genesis
 from bitnexus.cluster.offline.audit import AuditFailure, audit_index, audit_store
 from bitnexus.cluster.offline.backup import (
     MANIFEST_MISMATCH,
+    chain_in,
     committed_index,
     head_at,
     is_backup,
@@ -38,6 +38,7 @@ from bitnexus.cluster.offline.backup import (
 )
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
 from bitnexus.cluster.offline.repository_source import audit_repository, contents_of
+from bitnexus.cluster.offline.restore import open_backup
 from bitnexus.cluster.output import counted, print_line, print_table, progress_bar, write_json
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.api.serializers import time_text
@@ -70,6 +71,17 @@ if TYPE_CHECKING:
     from bitnexus.consensus.membership.members import Genesis
 
 _NUMBERS: Final = "blocks transactions"
+VerifiedRepositoryOption = Annotated[
+    str | None,
+    typer.Option(metavar=LOCATION, help="Verify a backup repository, without making a copy."),
+]
+BackupOfOption = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="DIR",
+        help="Verify the backup_repository of this data directory, and compare it with the chain.",
+    ),
+]
 
 
 def verify_command(  # noqa: PLR0913 - one argument per option

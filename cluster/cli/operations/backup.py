@@ -9,15 +9,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.cli.audits.export import chain_in, warn_of_duplicate
-from bitnexus.cluster.cli.node_options import JsonOption
-from bitnexus.cluster.cli.repository import LOCATION, checked_location
+from bitnexus.cluster.cli.node_options import LOCATION, JsonOption
+from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.offline.backup import (
     LAST_PART,
+    chain_in,
     committed_index,
     head_at,
     is_backup,
     make_backup,
+    warn_of_duplicate,
 )
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY

@@ -9,15 +9,10 @@ from typing import Annotated
 import typer
 
 from bitnexus.cluster.cli.group import OneLineGroup
-from bitnexus.cluster.cli.node_options import (
-    DataDirOptions,
-    JoinOption,
-    JsonOption,
-    node_urls,
-    with_options,
-)
-from bitnexus.cluster.cli.start.init import NewNode
-from bitnexus.cluster.cli.start.restore import make_restored_node, open_postgres
+from bitnexus.cluster.cli.new_node import DataDirOptions, JoinOption, print_created
+from bitnexus.cluster.cli.node_options import JsonOption, node_urls, with_options
+from bitnexus.cluster.new.node import NewNode, make_restored_node
+from bitnexus.cluster.offline.restore import open_postgres
 from bitnexus.cluster.output import print_result
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import postgres_errors
@@ -103,10 +98,7 @@ def checkpoint_restore(
     The node gets a new key. At the first invalid row, the command reports the block, removes its
     partial output and exits with code 19.
     """
-    make_restored_node(
-        NewNode(**asdict(options)),
-        open_postgres(postgres),
-        join_url=None if join is None else node_urls([join])[0],
-        cluster_id=cluster_id,
-        as_json=as_json,
-    )
+    new, source = NewNode(**asdict(options)), open_postgres(postgres)
+    url = None if join is None else node_urls([join])[0]
+    member, cluster = make_restored_node(new, source, join_url=url, cluster_id=cluster_id)
+    print_created(new, member, cluster, join_url=url, head=source.head, as_json=as_json)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import TOKEN_VARIABLE, ClientOptions, with_options
+from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.operations.token_options import (
     AnyIdOption,
     BookingDaysOption,
@@ -17,6 +17,7 @@ from bitnexus.cluster.cli.operations.token_options import (
     scope_text,
 )
 from bitnexus.cluster.output import print_result, print_table, warn, write_json
+from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 

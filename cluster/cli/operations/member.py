@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
@@ -14,12 +14,12 @@ import typer
 from msgspec import UNSET
 from nacl.bindings import crypto_core_ed25519_is_valid_point
 
-from bitnexus.cluster.calls import call, open_client
+from bitnexus.cluster.calls import call
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.operations.member_state import change_unless, committed_status
-from bitnexus.cluster.files import reading
+from bitnexus.cluster.members import POLL_S, add_learner, leaders_view, read_member
 from bitnexus.cluster.output import (
     print_line,
     print_result,
@@ -37,12 +37,10 @@ from bitnexus.node.client.errors import (
     UnknownChangeFateError,
 )
 from bitnexus.node.client.ledger import LedgerClient
-from bitnexus.node.config import url_of
 from bitnexus.node.peers.http_place import share_http
 from bitnexus.node.process.errors import CommandError, ExitCode, error_text, exit_code_of
 from bitnexus.node.protocol.shapes import Cluster, MembersChanged, NewMember
 from bitnexus.node.runtime.job_meter import JobMeter
-from bitnexus.node.system.files.text import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -54,9 +52,6 @@ member_app = typer.Typer(
 )
 
 
-POLL_S: Final = 0.2
-LEADER_POLL_TIMEOUT_S: Final = 1.0
-"""The timeout for requesting a learner's progress from the leader."""
 PROGRESS_S: Final = 5.0
 """The minimum time between progress lines if stderr is not a terminal."""
 _HEADERS: Final = ("name", "role", "peer", "http", "saved", "public key")
@@ -163,7 +158,7 @@ def member_add(
     new = _newcomer(name, public_key, peer, http, file)
     goal = Goal(lambda view: _has_joined(view, new), f"{new.name} is already a member")
     what = f"added {new.name} as a learner"
-    made = change(nodes, lambda ledger: add(ledger, new), what, goal if if_needed else None)
+    made = change(nodes, lambda ledger: add_learner(ledger, new), what, goal if if_needed else None)
     if wait:
         wait_promoted(nodes, new, made, wait_timeout)
 
@@ -248,13 +243,13 @@ def member_replace(
     async def work(ledger: LedgerClient) -> MembersChanged:
         listed = await committed_status(nodes) if if_needed else await ledger.members()
         if if_needed and not _has_member(listed, name=old):
-            return await add(ledger, new)
+            return await add_learner(ledger, new)
         if if_needed and old != new.name and _has_joined(listed, new):
             return await ledger.remove_member(old)
         _check_newcomer(new, listed, old)
         await _remove_for(ledger, old, new)
         try:
-            return await add(ledger, new)
+            return await add_learner(ledger, new)
         except LedgerClientError as error:
             raise CommandError(_half_done(old, new.name, error), exit_code_of(error)) from error
 
@@ -334,12 +329,6 @@ def _newcomer(
     )
 
 
-def read_member(file: Path) -> NewMember:
-    """Read the file that `node init` writes; raises CommandError."""
-    with reading(file, "is not a member file: "):
-        return msgspec.json.decode(read_text(file), type=NewMember)
-
-
 def change(
     nodes: ClientOptions,
     make: Callable[[LedgerClient], Awaitable[MembersChanged]],
@@ -389,23 +378,6 @@ def wait_promoted(
     print_result(member, f"{new.name} has caught up and is now {role}", as_json=nodes.as_json)
 
 
-def current_status(nodes: ClientOptions) -> Cluster:
-    """Return the status of a node that has a leader, preferably the leader's own status.
-
-    Raises CommandError if no such node responds within the timeout.
-    """
-
-    async def work(ledger: LedgerClient) -> Cluster:
-        deadline_s = time.monotonic() + nodes.timeout
-        while (view := await _leaders_view(ledger, nodes.urls[0])).leader is None:
-            if time.monotonic() >= deadline_s:
-                raise CommandError(f"{view.node} has no leader", ExitCode.NO_LEADER)
-            await asyncio.sleep(POLL_S)
-        return view
-
-    return nodes.call(work)
-
-
 class _AuditDelay:
     """Warns once if a learner that has caught up keeps waiting for the audit of its index."""
 
@@ -438,7 +410,7 @@ async def _until_promoted(
     """Poll the learner by its key, because a stale view may list its predecessor by that name."""
     with _catch_up_progress(new.name, made.block_index) as move_on:
         while True:
-            view = await _leaders_view(ledger, url, made.members)
+            view = await leaders_view(ledger, url, made.members)
             member = next((one for one in view.members if one.public_key == new.public_key), None)
             if member is not None and (member.role != _LEARNER or _is_ready_replica(member)):
                 return member
@@ -469,37 +441,6 @@ def _catch_up_progress(name: str, target: int) -> Iterator[Callable[[int], None]
 
     with progress_bar(f"{name} is catching up", total=target) as move_on:
         yield move_on if sys.stderr.isatty() else write_line
-
-
-async def _leaders_view(
-    ledger: LedgerClient, url: str, members: Sequence[MemberState] = ()
-) -> Cluster:
-    """Return the leader's cluster status, which includes the progress of learners.
-
-    The first node that responds may have been removed or isolated, so the other `members` (by
-    default, those that it lists) are queried too. If no leader responds, returns the newest status.
-    """
-    views = [await ledger.cluster()]
-    first = views[0]
-    if first.leader == first.node:
-        return first
-    for member in sorted(members or first.members, key=lambda one: one.name != first.leader):
-        address = url_of(member.http, scheme_from=url)
-        with suppress(LedgerClientError):
-            async with open_client(
-                [address], timeout_s=LEADER_POLL_TIMEOUT_S, cluster_id=first.cluster_id
-            ) as own:
-                views.append(await own.cluster())
-        if views[-1].leader == views[-1].node:
-            return views[-1]
-    return max(views, key=lambda view: (view.leader is not None, view.commit_index))
-
-
-async def add(ledger: LedgerClient, new: NewMember) -> MembersChanged:
-    """Add a learner."""
-    return await ledger.add_member(
-        name=new.name, public_key=new.public_key, peer=new.peer, http=new.http
-    )
 
 
 async def _remove_for(ledger: LedgerClient, old: str, new: NewMember) -> None:

@@ -8,14 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
-from bitnexus.cluster.cli.node_options import (
-    TOKEN_VARIABLE,
-    ClientOptions,
-    JsonOption,
-    with_options,
-)
-from bitnexus.cluster.cli.operations.access_copy import expand_targets
-from bitnexus.cluster.cli.operations.access_merge import Distribution, client_document
+from bitnexus.cluster.cli.node_options import ClientOptions, JsonOption, with_options
 from bitnexus.cluster.cli.operations.live_tokens import issue, list_live, revoke
 from bitnexus.cluster.cli.operations.token_options import (
     AnyIdOption,
@@ -27,7 +20,10 @@ from bitnexus.cluster.cli.operations.token_options import (
     scope_text,
 )
 from bitnexus.cluster.files import CLIENT_KEY_VARIABLE, naming, write_new
+from bitnexus.cluster.new.access_copy import expand_targets
+from bitnexus.cluster.new.access_merge import Distribution, client_document
 from bitnexus.cluster.output import print_note, print_result, print_table, warn, write_json
+from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.keys.access import (
     NoClientError,
     add_client,

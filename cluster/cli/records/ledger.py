@@ -1,21 +1,27 @@
-"""`bitnexus submit`, `transactions`, `transaction`, `receipt` and `block`."""
+"""`bitnexus submit`, `transactions`, `transaction`, `receipt`, `totals` and `users`."""
 
 from __future__ import annotations
 
-import re
 import shlex
-from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any
 from uuid import UUID
 
 import msgspec
 import typer
 from msgspec import UNSET
 
+from bitnexus.cluster.cli.import_options import ImportRequest, file_option
+from bitnexus.cluster.cli.ledger_values import (
+    MAX_PAGE,
+    has_account,
+    parse_id,
+    place_text,
+    print_receipt,
+    read_json_option,
+)
 from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, node_urls, with_options
-from bitnexus.cluster.cli.records.submit_options import ImportRequest, file_option
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.output import (
     TextTable,
@@ -25,29 +31,18 @@ from bitnexus.cluster.output import (
     print_line,
     print_lines,
     print_note,
-    print_result,
     print_table,
     write_json,
 )
-from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
-from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode
-from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid, warn_if_ambiguous
-from bitnexus.node.protocol.input.uuid7 import KEY_ADVICE, new_transaction_ids
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
+from bitnexus.node.protocol.input.uuid7 import KEY_ADVICE
 
 if TYPE_CHECKING:
     from bitnexus.node.client.http_calls import Consistency
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Transfer
-    from bitnexus.node.protocol.shapes import BlockDetail, HistoryItem, Receipt
+    from bitnexus.node.protocol.shapes import HistoryItem
 
-MAX_PAGE: Final = 1_000
-_LATEST: Final = "latest"
-_SHOWN_OF_BLOCK: Final = (
-    *("index", "hash", "previous_hash", "transactions_root", "history_root", "term", "time"),
-    *("sealer", "nonce", "signature", "cluster_id", "version", "size", "transactions"),
-)
-_HASH: Final = re.compile("[0-9a-fA-F]{64}")
 
 NewIdOption = Annotated[
     str | None,
@@ -133,12 +128,6 @@ def submit(
     print_receipt(nodes.write("record_transaction", **record), nodes)
 
 
-def print_receipt(receipt: Receipt, nodes: ClientOptions) -> None:
-    """Print the receipt of a new record."""
-    text = f"recorded {receipt.id}  {_place_text(receipt)}  {receipt.timestamp}"
-    print_result(receipt, text, as_json=nodes.as_json)
-
-
 def _ids(transaction_id: str | None, if_last: str | None) -> dict[str, Any]:
     """Parse `--id` and `--if-last` into keyword arguments for the client."""
     ids = {
@@ -207,15 +196,6 @@ def transactions(
     nodes.call(work)
 
 
-async def has_account(ledger: LedgerClient, name: str, consistency: Consistency) -> bool:
-    """Return whether an account has this name. Nodes of version 0.2 have no accounts."""
-    try:
-        await ledger.account(name, consistency=consistency)
-    except NotFoundError:
-        return False
-    return True
-
-
 async def point_to_statement(ledger: LedgerClient, name: str, consistency: Consistency) -> None:
     """Print a note if `name` is an account, whose transfers are not among the plain records."""
     if await has_account(ledger, name, consistency):
@@ -252,7 +232,7 @@ def transaction(
             ("user", item.user_id),
             ("kind", item.kind),
             ("payload", one_line(item.payload)),
-            ("place", _place_text(item)),
+            ("place", place_text(item)),
             ("time", item.timestamp),
             *([("author", item.author)] if item.author else []),
             *(("signed by", key) for key in item.signers),
@@ -289,7 +269,7 @@ def receipt(
             [
                 ("id", receipt.id),
                 ("status", lookup.status),
-                ("place", _place_text(receipt)),
+                ("place", place_text(receipt)),
                 ("hash", receipt.block_hash),
                 ("time", receipt.timestamp),
             ]
@@ -298,82 +278,63 @@ def receipt(
     raise typer.Exit(codes.get(lookup.status, ExitCode.NOT_FOUND))
 
 
-@with_options()
-def block(
-    index: Annotated[
-        str,
-        typer.Argument(
-            metavar="N|HASH|latest", help="A block index (genesis is 0), a hash in hex, or latest."
-        ),
-    ],
+@with_options(timeout=30.0)
+def totals(
+    user: Annotated[str, typer.Argument(help="The user id.")],
     *,
+    selected: FilterOptions,
     nodes: ClientOptions,
 ) -> None:
-    """Show a committed block: its header, hash, signature, records, transfers and accounts."""
-    node_urls(nodes.node)
-    wanted = _parse_index(index)
-    found = nodes.call(lambda ledger: ledger.block(wanted))
+    """Show the exact totals of a user's amounts by kind and currency."""
+    found = nodes.call(
+        lambda ledger: ledger.totals(
+            user, since=selected.first, until=selected.last, kind=selected.kind
+        )
+    )
     if nodes.as_json:
         write_json(found)
         return
-    values = {
-        **msgspec.structs.asdict(found),
-        "time": found.timestamp,
-        "size": counted(found.size_bytes, "byte"),
-        "transactions": found.transaction_count,
-    }
-    print_fields([(name.replace("_", " "), str(values[name])) for name in _SHOWN_OF_BLOCK])
-    _print_contents(found)
-
-
-def _print_contents(found: BlockDetail) -> None:
-    """Print a table for each of a block's records, transfers and changed accounts."""
-    # In a block with decisions, the list does not show the position of a conditional record.
-    is_whole = len(found.transactions) == found.transaction_count
-    records = [
-        (str(position) if is_whole else "", one.user_id, one.kind, one.id, one_line(one.payload))
-        for position, one in enumerate(found.transactions)
-    ]
-    transfers = [
-        (
-            *(str(one.position), one.kind, status_text(one), one.id),
-            ", ".join(f"{p.account} {p.amount:f} {p.currency}" for p in one.postings),
+    if not (found.totals or found.without_amount):
+        print_line(f"{user} has no {selected.such}plain records")
+        nodes.call(lambda ledger: point_to_statement(ledger, user, "linearizable"))
+        return
+    if found.totals:
+        rows = [
+            # A missing currency is shown as a dash, and an empty one as "".
+            (
+                one.kind,
+                "-" if one.currency is None else one.currency or '""',
+                one.amount,
+                str(one.transactions),
+            )
+            for one in found.totals
+        ]
+        headers = ("kind", "currency", "amount", "transactions")
+        print_table(headers, rows, right="amount transactions")
+    rest = "all transactions are included"
+    if found.without_amount:
+        rest = (
+            f"not included: {counted(found.without_amount, 'transaction')} without an exact amount"
         )
-        for one in found.transfers
-    ]
-    accounts = [
-        (
-            *(one.account, one.currency, str(one.version)),
-            *(
-                "none" if one.floor is None else f"{one.floor:f}",
-                "closed" if one.closed else "open",
-            ),
-        )
-        for one in found.accounts
-    ]
-    for headers, rows in (
-        (("position", "user", "kind", "id", "payload"), records),
-        (("position", "kind", "status", "id", "postings"), transfers),
-        (("account", "currency", "version", "floor", "status"), accounts),
-    ):
-        if rows:
-            print_line("")
-            print_table(headers, rows, right="position version floor")
+    print_line(f"{rest}, through block {found.read_index}")
 
 
-def status_text(transfer: Transfer) -> str:
-    """Return a transfer's status, with the reason if it was declined."""
-    reason = transfer.reason
-    return transfer.status if reason is None else f"declined: {reason.replace('_', ' ')}"
+@with_options(timeout=30.0)
+def users(
+    prefix: Annotated[str, typer.Argument(help="List only user ids with this prefix.")] = "",
+    *,
+    nodes: ClientOptions,
+) -> None:
+    """List the user ids, one per line. --json prints one object per line."""
 
+    async def work(ledger: LedgerClient) -> None:
+        async for name in ledger.users(prefix, page_size=MAX_PAGE):
+            if nodes.as_json:
+                write_json({"user_id": name})
+            else:
+                print_line(name)
 
-def parse_id(text: str, what: str) -> UUID:
-    """Parse a UUID or a text id. Raises CommandError."""
-    warn_if_ambiguous(text)
-    try:
-        return id_to_uuid(text)
-    except ValueError as error:
-        raise CommandError(f"{what}: {error}", ExitCode.USAGE) from error
+    nodes.call(work)
 
 
 def _parse_uuid(text: str, what: str) -> UUID:
@@ -383,46 +344,3 @@ def _parse_uuid(text: str, what: str) -> UUID:
     except ValueError as error:
         advice = KEY_ADVICE.replace("`key`", "--key") if what == "--id" else "Use a receipt's id"
         raise CommandError(f"{what}: {text!r} is not a UUID. {advice}", ExitCode.USAGE) from error
-
-
-def _parse_index(text: str) -> int | str:
-    if text == _LATEST or _HASH.fullmatch(text):
-        return text
-    if not (text.isascii() and text.isdigit()):
-        raise CommandError(f"{text!r} {NO_INDEX}", ExitCode.USAGE)
-    return int(text)
-
-
-def read_json_option(text: str, option: str) -> object:
-    """Parse an option's value with the ledger's JSON rules. Raises CommandError."""
-    raw = text.encode("utf-8", "surrogateescape")
-    with suppress(InvalidTransactionError, OverflowError, *DECODE_ERRORS):
-        value: object = msgspec.json.decode(raw)
-        if msgspec.json.encode(value) == msgspec.json.format(raw, indent=-1):
-            # The round trip is exact, so there are no duplicate keys and no lost digits.
-            encode_payload(value)
-            return value
-    return _read_closely(raw, option)
-
-
-def _read_closely(raw: bytes, option: str) -> object:
-    """Parse a payload with the node's decoder, which gives precise errors but is slow to import."""
-    import asyncio
-
-    from bitnexus.node.api.transaction_decoder import read_submission
-    from bitnexus.node.protocol.problem_kinds import ProblemError
-
-    try:
-        value: object = msgspec.json.decode(raw)
-        probe = b'{"user_id": "u", "kind": "k", "payload": ' + raw + b"}"
-        asyncio.run(read_submission(probe, new_transaction_ids))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise CommandError(f"{option}: is not JSON: {error}", ExitCode.REFUSED) from error
-    except ProblemError as error:
-        detail = error.problem.detail.replace("$.payload", "$", 1)
-        raise CommandError(f"{option}: {detail}", ExitCode.REFUSED) from error
-    return value
-
-
-def _place_text(receipt: Receipt | HistoryItem) -> str:
-    return f"block {receipt.index} position {receipt.position}"

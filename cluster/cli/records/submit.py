@@ -1,6 +1,6 @@
 """`bitnexus submit --file`: records the transactions of a file in batches.
 
-The whole file is validated and compared with the ledger before anything is recorded. `submit_table`
+The whole file is validated and compared with the ledger before anything is recorded. `import_table`
 does that for tables, and this module does it for JSON. A batch fails over to the next node and
 keeps its ids, which are the same in every run. The first JSON transaction without an id is sent
 before all others, and the last is sent after all others, so the ledger shows whether the import
@@ -43,22 +43,23 @@ from bitnexus.cluster.bookkeeping.imports.recorded import (
 from bitnexus.cluster.bookkeeping.imports.repeats import RepeatedIds
 from bitnexus.cluster.bookkeeping.imports.series import Numbering, Series
 from bitnexus.cluster.calls import open_client
-from bitnexus.cluster.cli.node_options import node_urls
-from bitnexus.cluster.cli.records.lines import (
+from bitnexus.cluster.cli.import_input import (
     STANDARD_INPUT,
     LineError,
     Pipe,
     open_input,
     piped_batches,
 )
-from bitnexus.cluster.cli.records.submit_report import (
+from bitnexus.cluster.cli.import_report import (
     PROBE_TIMEOUT_S,
     SHOWN_FAULTS,
     ImportReport,
+    Summary,
     reading,
     try_ledger,
     unchecked,
 )
+from bitnexus.cluster.cli.node_options import node_urls
 from bitnexus.cluster.files import open_scratch_file
 from bitnexus.cluster.output import counted, print_line, progress_bar, write_json
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
@@ -81,9 +82,9 @@ if TYPE_CHECKING:
     from pathlib import Path
     from types import FrameType
 
+    from bitnexus.cluster.cli.import_options import ImportRequest
+    from bitnexus.cluster.cli.import_table import TableImport
     from bitnexus.cluster.cli.node_options import ClientOptions
-    from bitnexus.cluster.cli.records.submit_options import ImportRequest
-    from bitnexus.cluster.cli.records.submit_table import TableImport
 
     Step = tuple[list[Entry], bool]
     """A batch, and whether it must be sent alone, after all earlier batches have receipts."""
@@ -110,49 +111,6 @@ _WORST_FIRST: Final = (
 """The priority of exit codes. An unknown outcome comes first because it requires a retry."""
 _LASTING: Final = frozenset({ExitCode.REFUSED})
 """The exit codes that a retry of the same input would produce again."""
-
-
-@dataclass(slots=True)
-class Summary:
-    """The outcome of an import. `codes` contains the exit codes of the failures."""
-
-    recorded: int = 0
-    before: int = 0
-    """How many of the recorded transactions were committed before this run."""
-    refused: int = 0
-    unsent: int = 0
-    known: int = 0
-    """How many table rows were not sent because they are already recorded."""
-    skipped: int = 0
-    first_index: int | None = None
-    last_index: int | None = None
-    codes: set[ExitCode] = field(default_factory=set)
-
-    def count(self, index: int, known_index: int = -1, number: int = 1) -> None:
-        """Count `number` transactions that are recorded in block `index`."""
-        self.recorded += number
-        self.before += number * (index <= known_index)
-        self.first_index = min(index, self.first_index or index)
-        self.last_index = max(index, self.last_index or 0)
-
-    def __str__(self) -> str:
-        text = f"{self.recorded:,} recorded"
-        if self.first_index is not None:
-            is_one = self.first_index == self.last_index
-            text += " in block " if is_one else f" in blocks {self.first_index} to "
-            text += str(self.last_index)
-        if self.before:
-            share = "all" if self.before == self.recorded else f"{self.before:,}"
-            text += f", {share} of them previously"
-        if self.refused:
-            text += f", {self.refused:,} without a receipt"
-        if self.unsent:
-            text += f", {self.unsent:,} not sent"
-        if self.known:
-            text += f", {self.known:,} known"
-        if self.skipped:
-            text += f", {self.skipped:,} skipped"
-        return text
 
 
 @dataclass(slots=True)
@@ -209,7 +167,7 @@ def submit_file(
         advice = f"to resume: {_command(request)}"
         try:
             if not callable(opened):
-                from bitnexus.cluster.cli.records.submit_table import TableImport
+                from bitnexus.cluster.cli.import_table import TableImport
 
                 advice += " --rest" * (not opened.is_dated and not request.rest)
                 with reading(file), questions():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from pathlib import Path
 from typing import Annotated
 
@@ -9,10 +11,12 @@ import typer
 
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
-from bitnexus.cluster.cli.operations.member import current_status
+from bitnexus.cluster.members import POLL_S, leaders_view
 from bitnexus.cluster.output import print_result, warn
+from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.keys.identity import create_key, load_identity
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.shapes import Cluster
 
 
 @with_options(timeout=30.0)
@@ -79,7 +83,7 @@ def recovery_key(
     Keep the file offline. This switches a chain of format 1 to format 2, which cannot be undone.
     """
     existing = load_identity(file).public_key if file.exists() else None
-    registered = None if replace and existing is None else current_status(nodes).recovery_key
+    registered = None if replace and existing is None else _current_status(nodes).recovery_key
     is_registered = existing is not None and registered == existing.hex()
     if registered is not None and not (replace or is_registered):
         raise CommandError(
@@ -108,3 +112,20 @@ def recovery_key(
         f"next: take a backup, and move {file} to offline storage",
         as_json=nodes.as_json,
     )
+
+
+def _current_status(nodes: ClientOptions) -> Cluster:
+    """Return the status of a node that has a leader, preferably the leader's own status.
+
+    Raises CommandError if no such node responds within the timeout.
+    """
+
+    async def work(ledger: LedgerClient) -> Cluster:
+        deadline_s = time.monotonic() + nodes.timeout
+        while (view := await leaders_view(ledger, nodes.urls[0])).leader is None:
+            if time.monotonic() >= deadline_s:
+                raise CommandError(f"{view.node} has no leader", ExitCode.NO_LEADER)
+            await asyncio.sleep(POLL_S)
+        return view
+
+    return nodes.call(work)

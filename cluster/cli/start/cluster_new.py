@@ -9,10 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import JsonOption, ReadReplicaOption, with_options
-from bitnexus.cluster.cli.repository import LOCATION, FromBackupOption, checked_location
-from bitnexus.cluster.cli.start.init import NewNode, cluster_id, refuse_taken
-from bitnexus.cluster.cli.start.restore import open_source
+from bitnexus.cluster.cli.node_options import (
+    LOCATION,
+    FromBackupOption,
+    JsonOption,
+    ReadReplicaOption,
+    with_options,
+)
+from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, expiry_of
 from bitnexus.cluster.new.certificate_copy import CertificateCopy
 from bitnexus.cluster.new.directories import (
@@ -34,8 +38,10 @@ from bitnexus.cluster.new.directories import (
 )
 from bitnexus.cluster.new.joining import RequestedNode, place_node
 from bitnexus.cluster.new.machines import check_name, checked_host, plan_machines
+from bitnexus.cluster.new.node import NewNode, cluster_id, refuse_taken
 from bitnexus.cluster.new.settings import INDIRECT_PREFIXES, inherited_settings
 from bitnexus.cluster.new.tokens import access_for_new_node
+from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_line, print_result, warn, write_json
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up

@@ -1,8 +1,4 @@
-"""`bitnexus cluster restore`: continues a lost cluster from a backup and its recovery key.
-
-The result is a cluster directory as `cluster new` creates it, with a new CA, a new administrator
-token and one node, whose chain ends with the recovery block.
-"""
+"""`bitnexus cluster restore`: continues a lost cluster from a backup and its recovery key."""
 
 from __future__ import annotations
 
@@ -12,16 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import (
-    DeferAuditOption,
-    IgnorePostgresOption,
-    IgnoreRepositoryOption,
-    InsistOption,
-    JsonOption,
-    ReplaceProductionOption,
-    with_options,
-)
-from bitnexus.cluster.cli.repository import LOCATION, UntilOption
+from bitnexus.cluster.cli.new_node import SETTINGS_NOT_RESTORED
+from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption, with_options
 from bitnexus.cluster.cli.start.cluster_new import (
     HttpPortOption,
     PeerPortOption,
@@ -32,35 +20,26 @@ from bitnexus.cluster.cli.start.cluster_new import (
     parse_hosts,
     parse_ports,
 )
-from bitnexus.cluster.cli.start.init import SETTINGS_NOT_RESTORED
 from bitnexus.cluster.cli.start.recover import (
-    RecoveryRequest,
-    load_recovery_key,
+    DeferAuditOption,
+    IgnorePostgresOption,
+    IgnoreRepositoryOption,
+    InsistOption,
+    ReplaceProductionOption,
     print_plan,
     recovery_document,
-    run_recovery,
 )
-from bitnexus.cluster.cli.start.recover_copies import unreadable_repository
-from bitnexus.cluster.cli.start.restore import (
-    BackupSource,
-    open_source,
-    refuse_other_cluster,
-    restore_errors,
-)
-from bitnexus.cluster.new.directories import copy_host, make_cluster
+from bitnexus.cluster.new.directories import copy_host
 from bitnexus.cluster.new.machines import plan_machines
+from bitnexus.cluster.new.node import cluster_id
 from bitnexus.cluster.output import print_line, write_json
-from bitnexus.consensus.membership.members import genesis_of
+from bitnexus.cluster.recovery.lost_cluster import restore_cluster
+from bitnexus.cluster.recovery.procedure import RecoveryRequest, load_recovery_key
 from bitnexus.node.config import is_loopback
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
-from bitnexus.node.recovery.repository.repository import open_repository
 
 if TYPE_CHECKING:
-    from bitnexus.cluster.cli.start.recover import RecoveryResult
     from bitnexus.cluster.new.machines import Machine
-    from bitnexus.cluster.offline.repository_source import RepositorySource
-    from bitnexus.consensus.membership.members import Genesis
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,12 +98,6 @@ def restore(*, options: RestoredCluster) -> None:
     check_postgres(options.postgres)
     load_recovery_key(options.recovery_key)
     backups = backup_settings(options.backup_repository)
-    source = open_source(options.from_backup, options.until)
-    refuse_other_cluster(source, options.cluster_id)
-    if backups and not options.ignore_repository:
-        may_grow = options.postgres is not None and not options.ignore_postgres
-        _check_repository(backups["backup_repository"], source, may_grow=may_grow)
-    genesis = _genesis_in(source)
     request = RecoveryRequest(
         is_confirmed=True,
         defers_audit=options.defer_audit,
@@ -136,64 +109,23 @@ def restore(*, options: RestoredCluster) -> None:
         ignores_repository=options.ignore_repository,
         recovery_key=options.recovery_key,
     )
-    results: list[RecoveryResult] = []
-
-    def recover(place: Path) -> None:
-        results.append(run_recovery(place, request, source, staging=place.parent))
-
-    make_cluster(
+    genesis, result = restore_cluster(
         options.directory,
-        genesis.name,
-        [machine],
-        authority=None,
+        machine,
+        request,
+        cluster_id=options.cluster_id,
         postgres_dsn=options.postgres,
         shared_hosts=shared_hosts,
         backups=backups,
-        restore=(genesis, recover),
     )
-    cluster_id = source.head.cluster_id.hex()
+    identifier = cluster_id(genesis)
     if options.as_json:
-        place = {"cluster_id": cluster_id, "folder": str(options.directory.absolute())}
-        write_json(place | recovery_document(results[0]))
+        place = {"cluster_id": identifier, "folder": str(options.directory.absolute())}
+        write_json(place | recovery_document(result))
         return
-    print_plan(results[0], request)
-    print_line(f"created {options.directory} for {genesis.name} with cluster id {cluster_id}")
+    print_plan(result, request)
+    print_line(f"created {options.directory} for {genesis.name} with cluster id {identifier}")
     _print_next_steps(options, machine)
-
-
-def _check_repository(
-    location: str, source: BackupSource | RepositorySource, *, may_grow: bool
-) -> None:
-    """Refuse a repository of another cluster, or one with blocks that the restore would discard.
-
-    `may_grow` is True if PostgreSQL may add blocks after those of `source`.
-    """
-    repository, head = open_repository(location), source.head
-    try:
-        if (manifest := repository.manifest()) is None:
-            return
-        first = next(repository.starts(), None)
-        end = -1 if first is None else repository.last_of(first).index
-    except RepositoryUnavailableError as error:
-        raise unreadable_repository(error) from error
-    if manifest.cluster_id != head.cluster_id.hex():
-        detail = f"{location} belongs to cluster {manifest.cluster_id}. Use another repository"
-        raise CommandError(f"--backup-repository: {detail}", ExitCode.OTHER_CLUSTER)
-    if end > head.index and not may_grow:
-        raise CommandError(
-            f"--backup-repository: {location} ends at block {end}, but the restore ends at block "
-            f"{head.index}. To keep the later blocks, restore all of that repository. To discard "
-            "them, back up to a new repository",
-            ExitCode.OTHER_CLUSTER,
-        )
-
-
-def _genesis_in(source: BackupSource | RepositorySource) -> Genesis:
-    with restore_errors(source):
-        if isinstance(source, BackupSource):
-            with source.open() as chain:
-                return genesis_of(chain.block(0))
-        return genesis_of(source.repository.first_of(0))
 
 
 def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:

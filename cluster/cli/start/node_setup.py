@@ -2,32 +2,78 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import (
+from bitnexus.cluster.cli.new_node import (
+    DataDirOptions,
     JoinOption,
+    cluster_document,
+    print_created,
+)
+from bitnexus.cluster.cli.node_options import (
+    FromBackupOption,
     JsonOption,
-    NodeOptions,
+    ReadReplicaOption,
+    UntilOption,
     node_urls,
     with_options,
 )
-from bitnexus.cluster.cli.repository import FromBackupOption, UntilOption
-from bitnexus.cluster.cli.start.init import (
+from bitnexus.cluster.new.node import (
     NewNode,
     cluster_id,
     init_node,
     introduce,
     make_genesis,
-    print_created,
+    make_restored_node,
     rejoin,
 )
-from bitnexus.cluster.cli.start.restore import make_restored_node, open_source
+from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_result, warn
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.recovery.bootstrap import JOIN_FILE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeOptions(DataDirOptions):
+    """The options of `bitnexus node init`."""
+
+    postgres_dsn: Annotated[
+        str | None,
+        typer.Option(
+            "--postgres",
+            metavar="DSN",
+            help="Copy the chain to this database: a libpq connection string, or env:NAME or "
+            "file:/PATH to read it from.",
+        ),
+    ] = None
+    client_bind: Annotated[
+        str | None,
+        typer.Option(
+            "--clients",
+            metavar="HOST:PORT",
+            help="Open a ZeroMQ client port, encrypted with CURVE, on this address.",
+        ),
+    ] = None
+    client_keys: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--client-key",
+            metavar="KEY",
+            help="With --clients: allow the client with this CURVE public key. May be repeated.",
+        ),
+    ] = None
+    read_replica: ReadReplicaOption = False
+    insecure_clients: Annotated[
+        bool,
+        typer.Option(
+            "--insecure-clients",
+            help="With --clients: allow any client on a non-loopback address.",
+        ),
+    ] = False
 
 
 @with_options()
@@ -61,11 +107,12 @@ def init_command(
     url = None if join is None else node_urls([join])[0]
     if from_backup is None:
         cluster = None if url is None else introduce(url, cluster_id=cluster_id)
-        member = init_node(new, cluster)
-        print_created(new, member, cluster, join_url=url, head=None, as_json=as_json)
-        return
-    source = open_source(from_backup, until)
-    make_restored_node(new, source, join_url=url, cluster_id=cluster_id, as_json=as_json)
+        member, head = init_node(new, cluster), None
+    else:
+        source = open_source(from_backup, until)
+        member, cluster = make_restored_node(new, source, join_url=url, cluster_id=cluster_id)
+        head = source.head
+    print_created(new, member, cluster, join_url=url, head=head, as_json=as_json)
     if until is not None and join is None:
         warn(
             "a recovery of this directory would accept the tokens that were revoked after --until. "
@@ -108,4 +155,8 @@ def rejoin_command(
     as_json: JsonOption = False,
 ) -> None:
     """Refresh a node's member list if the members' addresses changed while it was offline."""
-    rejoin(data_dir, node_urls([node])[0], as_json=as_json)
+    cluster = rejoin(data_dir, node_urls([node])[0])
+    file, members = data_dir / JOIN_FILE, cluster.invitation.members
+    listed = f"{file} now lists {', '.join(member.name for member in members)}"
+    advice = "restart the node: it uses this list until its chain has caught up"
+    print_result(cluster_document(cluster), listed, advice, as_json=as_json)

@@ -9,11 +9,9 @@ import asyncio
 import json
 import os
 import shlex
-import signal
 import sys
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, TextIO
 
@@ -27,11 +25,11 @@ from bitnexus.cluster.errors import ClusterError
 from bitnexus.cluster.local.demo import check_directory, run_demo
 from bitnexus.cluster.local.directory import Shape
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
+from bitnexus.cluster.local.process import catch_signals
 from bitnexus.cluster.local.supervisor import LOG_FILE, NO_MEMBER, ClusterOptions, LocalCluster
 from bitnexus.cluster.output import counted
 from bitnexus.consensus.transaction import MAX_CHAIN_FORMAT
 from bitnexus.node.process.errors import CommandError, ExitCode
-from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.storage.postgres.connection import (
     ConnectionStringError,
     parameters_of,
@@ -39,7 +37,7 @@ from bitnexus.storage.postgres.connection import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from bitnexus.cluster.local.supervisor import ClusterView
 
@@ -270,19 +268,6 @@ async def _run_demo_until(
     await asyncio.wait({demo})
     if not demo.cancelled():
         await demo  # raises its error
-
-
-def catch_signals(on_signal: Callable[[int], None]) -> None:
-    """Call `on_signal` with 1 for the first SIGINT or SIGTERM, 2 for the second, and so on.
-
-    SIGHUP always counts as a first signal. A signal that was ignored when the process started stays
-    ignored.
-    """
-    loop, numbers = asyncio.get_running_loop(), count(1)
-    for number in (signal.SIGINT, signal.SIGTERM):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            loop.add_signal_handler(number, lambda: on_signal(next(numbers)))
-    on_hangup(lambda: on_signal(1))
 
 
 def _document(cluster: LocalCluster, view: ClusterView) -> dict[str, object]:

@@ -52,9 +52,8 @@ from bitnexus.cluster.chaos.timeline import gather
 from bitnexus.cluster.chaos.words import print_verdict
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
-from bitnexus.cluster.cli.start.up import catch_signals
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
-from bitnexus.cluster.local.process import raise_file_limit
+from bitnexus.cluster.local.process import catch_signals, raise_file_limit
 from bitnexus.cluster.output import print_result, print_table, write_json
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.staged import names_in

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.cli.operations import access_merge
+from bitnexus.cluster.new import access_merge
 from bitnexus.node.keys.access import load_clients, remove_client, revocations
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run

@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader
 from bitnexus.cluster.chaos.scenario import ScenarioError, load_scenario
-from bitnexus.cluster.cli.operations.member import read_member
+from bitnexus.cluster.members import read_member
 from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.access import add_client, load_clients
 from bitnexus.node.process.errors import CommandError

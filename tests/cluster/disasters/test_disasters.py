@@ -86,7 +86,7 @@ FAULTS = {
     ),
     "an empty block hides the repository's payments": (
         {
-            "cluster/cli/start/recover_copies.py": (
+            "cluster/recovery/copies.py": (
                 "    if (fork := repository.find_fork())",
                 "        return None\n",
             ),
@@ -100,7 +100,7 @@ FAULTS = {
     ),
     "an unreadable repository only warns": (
         {
-            "cluster/cli/start/recover_copies.py": (
+            "cluster/recovery/copies.py": (
                 "    dsn = None if",
                 "    ignores_repository = True\n",
             )
@@ -153,17 +153,17 @@ FAULTS = {
         "would forget the alarm",
     ),
     "an adoption erases a standby's newest blocks": (
-        {"cluster/cli/start/adopt.py": ("def _keep_tail(", "    return 0\n")},
+        {"cluster/offline/adoption.py": ("def _keep_tail(", "    return 0\n")},
         lambda one: one.twist == "standby ahead",
         "discarded payments that a copy held",
     ),
     "a reboot discards a restore": (
-        {"cluster/cli/start/restore.py": ("def _is_passing(", "    return False\n")},
+        {"cluster/offline/restore.py": ("def _is_passing(", "    return False\n")},
         lambda one: one.twist == "reboot",
         "discarded its work",
     ),
     "a passing error discards a restore": (
-        {"cluster/cli/start/restore.py": ("def _is_passing(", "    return False\n")},
+        {"cluster/offline/restore.py": ("def _is_passing(", "    return False\n")},
         lambda one: one.twist == "repository fails",
         "discarded its work",
     ),

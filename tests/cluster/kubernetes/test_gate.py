@@ -13,11 +13,11 @@ from contextlib import suppress
 
 import pytest
 
-from bitnexus.cluster.cli.start.init import Introduction
 from bitnexus.cluster.kubernetes import founding, gate, joining
 from bitnexus.cluster.kubernetes.messages import Claim, Join, MakeGenesis
 from bitnexus.cluster.kubernetes.pod import Pod
 from bitnexus.cluster.new.authority import Authority
+from bitnexus.cluster.new.node import Introduction
 from bitnexus.consensus.membership.members import Member, load_genesis
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import create_key, load_identity, mark_used

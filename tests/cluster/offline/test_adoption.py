@@ -14,7 +14,7 @@ from uuid import UUID
 import pytest
 
 from bitnexus import Node
-from bitnexus.cluster.cli.start.init import Introduction, NewNode, init_node
+from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.changes import ChangeError, Membership
 from bitnexus.consensus.membership.members import genesis_of

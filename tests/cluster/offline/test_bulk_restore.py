@@ -275,8 +275,8 @@ def test_a_restore_is_killed_at_every_stage(tmp_path, monkeypatch, options):
     chain, folder = chain_with()[0], tmp_path / "n"
     arguments = *recovery_of(tmp_path, chain), *options
     if options:  # the later stages are the same in both modes
-        crash("cluster.cli.start.recover.recover", 1, *arguments)
-        crash("cluster.cli.start.recover.remove_index", 1, *arguments)
+        crash("cluster.recovery.procedure.recover", 1, *arguments)
+        crash("cluster.recovery.procedure.remove_index", 1, *arguments)
     crash("storage.chain.store.create_chain", 1, *arguments)
     assert "restore at block 1\n" in crash(SAVE, 2, *arguments)
     assert "at block 21\n" in crash(

@@ -6,7 +6,6 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from bitnexus.cluster.cli.start.restore import open_backup, restore_chain, restore_errors
 from bitnexus.cluster.offline.audit import (
     ChainAuditor,
     audit_index,
@@ -15,6 +14,7 @@ from bitnexus.cluster.offline.audit import (
 )
 from bitnexus.cluster.offline.backup import head_at, make_backup
 from bitnexus.cluster.offline.replay import Replay
+from bitnexus.cluster.offline.restore import open_backup, restore_chain, restore_errors
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of

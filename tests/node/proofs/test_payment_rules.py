@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 
 from bitnexus import OutcomeError, PaymentError, verify_decision, verify_payment, verify_statement
-from bitnexus.cluster.cli.audits.proof_report import report_decision
+from bitnexus.cluster.cli.proof_report import report_decision
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.proof_cases import VECTORS
 from tests.browser.verifiers import in_node

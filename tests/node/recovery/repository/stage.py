@@ -98,7 +98,7 @@ class Survivor:
 
 @pytest.fixture(autouse=True)
 def no_member_responds(monkeypatch):
-    monkeypatch.setattr("bitnexus.cluster.cli.start.recover.responding_members", lambda *_: ())
+    monkeypatch.setattr("bitnexus.cluster.recovery.procedure.responding_members", lambda *_: ())
 
 
 @pytest.fixture

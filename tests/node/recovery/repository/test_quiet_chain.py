@@ -5,10 +5,10 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.cluster.cli.start.restore import restore_chain
 from bitnexus.cluster.offline import replay
 from bitnexus.cluster.offline.audit import ChainAuditor, audit_blocks, audit_store
 from bitnexus.cluster.offline.chain_builder import ChainRefusedError
+from bitnexus.cluster.offline.restore import restore_chain
 from bitnexus.consensus.accounts import ranges
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.node.recovery.repository.repository import segment_name

@@ -99,7 +99,7 @@ def test_an_election_of_the_old_site_does_not_hide_the_recovery(member_chain, tm
 
 
 def test_plan_of_a_recovery_warns_that_it_stops_the_users_of_the_repository(old, monkeypatch):
-    monkeypatch.setattr("bitnexus.cluster.cli.start.recover.responding_members", lambda *_: ())
+    monkeypatch.setattr("bitnexus.cluster.recovery.procedure.responding_members", lambda *_: ())
     with (old / "node.toml").open("a") as file:
         file.write('backup_repository = "backups"\n')
     plan = run("node", "recover", "--unsafe", "--data-dir", old).stdout

@@ -21,7 +21,7 @@ from tests.storage.membership_chain import MembershipChain
 @pytest.fixture
 def node(tmp_path, monkeypatch):
     """A chain that registers key 8 in block 2 and key 9 in block 23."""
-    monkeypatch.setattr("bitnexus.cluster.cli.start.recover.responding_members", lambda *_: ())
+    monkeypatch.setattr("bitnexus.cluster.recovery.procedure.responding_members", lambda *_: ())
     member_chain = MembershipChain(3)
     sealer = Sealer(make_key(1), member_chain.genesis.hash, member_chain.random)
     switch = sealer.seal(member_chain.tip, term=1, transactions=(), wall_us=0, version=2)

@@ -29,7 +29,7 @@ def location(node, node_at, tmp_path):
 @pytest.fixture
 def lost(node, location, monkeypatch):
     """A voter's directory without its chain. No other member responds."""
-    monkeypatch.setattr("bitnexus.cluster.cli.start.recover.responding_members", lambda *_: ())
+    monkeypatch.setattr("bitnexus.cluster.recovery.procedure.responding_members", lambda *_: ())
     shutil.rmtree(node / "chain")
     return node
 

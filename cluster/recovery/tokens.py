@@ -1,4 +1,4 @@
-"""Reports the tokens that survive a recovery, and keeps the revocations that `--until` discards.
+"""Lists the tokens that survive a recovery, and keeps the revocations that `--until` discards.
 
 Otherwise rewinding the ledger to the time before a theft would make the thief's token valid again.
 """
@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from bitnexus.cluster.offline.stored_tokens import read_tokens
-from bitnexus.cluster.output import print_line, warn
+from bitnexus.cluster.output import warn
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import block_tokens, revocations
 from bitnexus.node.keys.chain_tokens import entry_of
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from bitnexus.cluster.offline.tail import Tail
     from bitnexus.node.keys.chain_tokens import TokenRecord
     from bitnexus.storage.chain.store import ChainStore
-
-_SHOWN_NAMES: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,21 +90,3 @@ def keep_revocations(tokens: RecoveredTokens, file: Path | None) -> None:
             f"these lines to that file, remove their clients, and repeat the command: {lines}",
             ExitCode.CONFIG,
         ) from error
-
-
-def print_tokens(tokens: RecoveredTokens, last_time: str) -> None:
-    """Print the tokens as lines of a recovery plan."""
-    if tokens.valid:
-        print_line(f"  valid tokens    {_names(tokens.valid)}, and those in the access file.")
-        print_line(f"                  Revocations after {last_time} are lost, so repeat them")
-    for one in tokens.blocked:
-        print_line(f"  blocked token   {one.name or '(no name)'}, revoked by {one.revoked_by}")
-        print_line(f"                  {DIGEST_PREFIX}{one.digest}")
-    if tokens.blocked:
-        print_line("                  The access file keeps these discarded revocations. Check")
-        print_line("                  each author, and run `bitnexus token revoke sha256:DIGEST`")
-
-
-def _names(names: Sequence[str]) -> str:
-    more = len(names) - _SHOWN_NAMES
-    return ", ".join(names[:_SHOWN_NAMES]) + (f" and {more:,} more (see --json)" * (more > 0))

@@ -11,18 +11,24 @@ the reported cluster id. The operator, or `--cluster-id`, confirms that it is th
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, replace
+from contextlib import closing, contextmanager, suppress
+from dataclasses import MISSING, dataclass, fields, replace
 from datetime import UTC, datetime
 from itertools import combinations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.cluster.calls import call
-from bitnexus.cluster.cli.node_options import NodeOptions
 from bitnexus.cluster.files import reading, write_new
 from bitnexus.cluster.new.settings import inherited_settings
 from bitnexus.cluster.offline.audit import rebuild_block
-from bitnexus.cluster.output import print_line, print_result, warn, write_json
+from bitnexus.cluster.offline.chain_builder import roster_of
+from bitnexus.cluster.offline.restore import (
+    Source,
+    refuse_other_cluster,
+    restore_chain,
+    restore_errors,
+)
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.members import (
     Genesis,
@@ -34,7 +40,6 @@ from bitnexus.consensus.membership.members import (
     genesis_of,
     load_genesis,
 )
-from bitnexus.node.client.http import hide_passwords
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,
@@ -48,7 +53,7 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.keys.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.peers.http_place import share_http
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.bootstrap import (
     JOIN_FILE,
     MEMBER_FILE,
@@ -64,9 +69,10 @@ from bitnexus.node.system.files.staged import (
     write_atomically,
 )
 from bitnexus.node.system.files.text import read_text
+from bitnexus.storage.chain.store import ChainStore
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from bitnexus.cluster.offline.chain_builder import ChainEnd
     from bitnexus.node.client.ledger import LedgerClient
@@ -89,21 +95,27 @@ _CONTENTS: Final = frozenset(
     }
 )
 """The entries that a partly created data directory may contain."""
-_OPTIONAL: Final = (
-    *("access_file", "tls_certificate", "tls_key", "insecure_http", "postgres_dsn"),
-    *("client_bind", "client_keys", "insecure_clients", "read_replica"),
-)
-"""The keys that are written to `node.toml` only if they were specified."""
-SETTINGS_NOT_RESTORED: Final = (
-    "a backup has no settings. If the cluster used audit_all_writes, witnesses or other shared "
-    "settings, set them again in"
-)
 ASK_S: Final = 10.0
 """The timeout for requests to the running cluster."""
 
 
-class NewNode(NodeOptions):
-    """The settings of a node to create."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewNode:
+    """The settings of a node to create. A field with a default is a key of `node.toml`."""
+
+    data_dir: Path
+    name: str
+    peer: str
+    http: str
+    access_file: Path | None = None
+    tls_certificate: Path | None = None
+    tls_key: Path | None = None
+    insecure_http: bool = False
+    postgres_dsn: str | None = None
+    client_bind: str | None = None
+    client_keys: list[str] | None = None
+    insecure_clients: bool = False
+    read_replica: bool = False
 
     @property
     def copied(self) -> dict[str, Path]:
@@ -131,28 +143,52 @@ def init_node(new: NewNode, cluster: Introduction | None = None) -> Member:
     return _make_files(new, settings, copies, cluster)
 
 
-def init_restored(
-    new: NewNode, fill: Callable[[Path], Introduction], running: Introduction | None
+@cleaning_up()
+def make_restored_node(
+    new: NewNode, source: Source, *, join_url: str | None, cluster_id: str | None
 ) -> tuple[Member, Introduction]:
-    """Atomically create a node's data directory, with a chain that `fill` writes into it."""
-    settings, copies = _checked_settings(new, running), _read_copies(new)
-    try:
+    """Create a node's data directory from the verified blocks of `source`."""
+    refuse_other_cluster(source, cluster_id)
+    cluster = None
+    if join_url is not None:
+        cluster = introduce(join_url, cluster_id=source.head.cluster_id.hex())
+        refuse_other_chain(join_url, source.head)
+    return make_restored(new, source, cluster)
+
+
+def make_restored(
+    new: NewNode, source: Source, cluster: Introduction | None
+) -> tuple[Member, Introduction]:
+    """Atomically create the data directory, and return the new member and its cluster.
+
+    Without a running `cluster`, the member list comes from the restored blocks.
+    """
+    if cluster is not None:
+        refuse_taken(new, cluster.invitation)
+    settings, copies = _checked_settings(new, cluster), _read_copies(new)
+    with restore_errors(source), _writing(new.data_dir):
         if not is_unfinished(new.data_dir, last=NODE_FILE):
             _refuse_content(new.data_dir, may_have_genesis=False)
         # node.toml is written last, because no node can start without it.
         with staged_directory(new.data_dir, contents=_CONTENTS, last=NODE_FILE) as building:
-            cluster = fill(building / CHAIN_DIRECTORY)
+            restore_chain(source, building / CHAIN_DIRECTORY)
+            cluster = cluster or _introduction(building / CHAIN_DIRECTORY, source.head)
             refuse_taken(new, cluster.invitation)
-            made = replace(new, data_dir=building)
-            return _make_files(made, settings, copies, cluster), cluster
-    except OSError as error:
-        raise _unwritable(new.data_dir, error) from error
+            return _make_files(replace(new, data_dir=building), settings, copies, cluster), cluster
+
+
+def _introduction(path: Path, head: ChainEnd) -> Introduction:
+    with closing(ChainStore.open(path, readonly=True)) as chain:
+        roster = roster_of(chain)
+        genesis = genesis_of(chain.block(0))
+    invitation = Invitation(roster.incarnation, head.index, roster.latest.members)
+    return Introduction(genesis, invitation)
 
 
 def _make_files(
     new: NewNode, settings: str, copies: Mapping[str, bytes], cluster: Introduction | None
 ) -> Member:
-    try:
+    with _writing(new.data_dir):
         new.data_dir.mkdir(mode=_OWNER_ONLY, parents=True, exist_ok=True)
         identity = create_identity(new.data_dir / IDENTITY_FILE)
         member = Member(name=new.name, public_key=identity.public_key, peer=new.peer, http=new.http)
@@ -163,10 +199,6 @@ def _make_files(
         for name, content in copies.items():
             write_new(new.data_dir / name, content, mode=0o600)
         write_new(new.data_dir / NODE_FILE, settings, mode=0o600)  # it may hold a password
-    except OSError as error:
-        raise _unwritable(new.data_dir, error) from error
-    except IdentityError as error:
-        raise CommandError(str(error), ExitCode.FOLDER_UNWRITABLE) from error
     return member
 
 
@@ -180,10 +212,8 @@ def make_genesis(cluster: str, members: Sequence[Path], output: Path) -> Genesis
     except GenesisError as error:
         raise _name_file(error, members) from error
     _refuse_shared_http(genesis, members, [str(one["name"]) for one in documents])
-    try:
+    with _writing(output):
         write_new(output, dump_genesis(genesis))
-    except OSError as error:
-        raise _unwritable(output, error) from error
     return genesis
 
 
@@ -192,11 +222,12 @@ def cluster_id(genesis: Genesis) -> str:
     return genesis_block(genesis).hash.hex()
 
 
-def _optional_settings(
+def optional_settings(
     new: NewNode, cluster: Introduction | None
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the specified and the inherited settings, and warnings about missing settings."""
-    given = {key: value for key in _OPTIONAL if (value := getattr(new, key)) or value == ""}
+    keys = (field.name for field in fields(new) if field.default is not MISSING)
+    given = {key: value for key in keys if (value := getattr(new, key)) or value == ""}
     if cluster is None or cluster.status is None:
         return given, []
     return inherited_settings(cluster.status, given)
@@ -211,7 +242,7 @@ def _checked_settings(new: NewNode, cluster: Introduction | None) -> str:
         raise CommandError(str(error), ExitCode.USAGE) from error
     probe = Member(name=new.name, public_key=bytes(32), peer=new.peer, http=new.http)
     must: dict[str, Any] = {"name": new.name, "http_host": http_host, "http_port": http_port}
-    given, _ = _optional_settings(new, cluster)
+    given, _ = optional_settings(new, cluster)
     try:
         NodeConfig(data_dir=new.data_dir, **must, **given)
         Genesis(name=new.name, created_us=0, members=(probe,)).validate()
@@ -269,12 +300,9 @@ def _refuse_shared_http(genesis: Genesis, files: Sequence[Path], names: Sequence
 
 def _refuse_content(directory: Path, *, may_have_genesis: bool) -> None:
     """Raise CommandError unless the directory is missing, empty or contains only the genesis."""
-    try:
+    names: set[str] = set()
+    with _writing(directory), suppress(FileNotFoundError):
         names = names_in(directory)
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        raise _unwritable(directory, error) from error
     if names & {IDENTITY_FILE, NODE_FILE, MEMBER_FILE}:
         raise CommandError(
             f"{directory} is already a node's data directory and was not changed",
@@ -315,55 +343,19 @@ def _name_file(error: GenesisError, files: Sequence[Path]) -> CommandError:
     return CommandError(f"{file}: {what}", ExitCode.INPUT)
 
 
-def _unwritable(path: Path, error: OSError) -> CommandError:
-    cause = (error.strerror or str(error)).lower()
-    return CommandError(f"{path} cannot be written: {cause}", ExitCode.FOLDER_UNWRITABLE)
+@contextmanager
+def _writing(path: Path) -> Iterator[None]:
+    """Convert a failure to write `path`, or a key in it, to a CommandError."""
+    try:
+        yield
+    except OSError as error:
+        detail = f"{path} cannot be written: {(error.strerror or str(error)).lower()}"
+        raise CommandError(detail, ExitCode.FOLDER_UNWRITABLE) from error
+    except IdentityError as error:
+        raise CommandError(str(error), ExitCode.FOLDER_UNWRITABLE) from error
 
 
-def print_created(
-    new: NewNode,
-    member: Member,
-    cluster: Introduction | None,
-    *,
-    join_url: str | None,
-    head: ChainEnd | None,
-    as_json: bool,
-) -> None:
-    """Print what was created and the next steps."""
-    file = new.data_dir / MEMBER_FILE
-    settings, warnings = _optional_settings(new, cluster)
-    for warning in warnings:
-        warn(f"{member.name} {warning} in {new.data_dir / NODE_FILE}")
-    if as_json:
-        made: dict[str, object] = {
-            "name": member.name,
-            "public_key": member.public_key.hex(),
-            "peer": member.peer,
-            "http": member.http,
-            "data_dir": str(new.data_dir.absolute()),
-            "member_file": str(file.absolute()),
-        }
-        made |= {} if cluster is None else _cluster_document(cluster)
-        write_json(
-            made if head is None else made | {"through": head.index, "hash": head.hash.hex()}
-        )
-        return
-    print_line(f"created {new.data_dir} for {member.name}, public key {member.public_key.hex()}")
-    for key, source in new.copied.items():
-        print_line(f"the node reads {new.data_dir / COPIES[key]}, which is a copy of {source}")
-    if inherited := [key for key in settings if not getattr(new, key, None)]:
-        print_line(f"inherited from the running members: {', '.join(inherited)}")
-    if head is not None:
-        print_line(f"restored the chain through block {head.index}, {head.hash.hex()}")
-    if cluster is None:
-        print_line(f"next: run `bitnexus node genesis` with {file} and the other member files,")
-        print_line(f"      copy the resulting genesis.json into {new.data_dir},")
-        print_line(f"      then run `bitnexus node run --data-dir {new.data_dir}`")
-        return
-    _print_joining(new.data_dir, file, join_url, cluster)
-
-
-def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
+def rejoin(data_dir: Path, url: str) -> Introduction:
     """Rewrite a node's `join.json` with the members that the node at `url` reports."""
     config = load_config(data_dir)
     try:
@@ -379,43 +371,9 @@ def rejoin(data_dir: Path, url: str, *, as_json: bool) -> None:
         )
         raise CommandError(detail, ExitCode.REFUSED)
     file = data_dir / JOIN_FILE
-    try:
+    with _writing(file):
         write_atomically(file, dump_invitation(cluster.invitation))
-    except OSError as error:
-        raise _unwritable(file, error) from error
-    listed = f"{file} now lists {', '.join(member.name for member in members)}"
-    advice = "restart the node: it uses this list until its chain has caught up"
-    print_result(_cluster_document(cluster), listed, advice, as_json=as_json)
-
-
-def _cluster_document(cluster: Introduction) -> dict[str, object]:
-    return {
-        "cluster_id": cluster_id(cluster.genesis),
-        "incarnation": cluster.invitation.incarnation.hex(),
-        "cluster": cluster.genesis.name,
-        "members": [member.name for member in cluster.invitation.members],
-    }
-
-
-def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: Introduction) -> None:
-    names = ", ".join(member.name for member in cluster.invitation.members)
-    if join_url is None:
-        print_line(
-            f"the node belongs to cluster {cluster.genesis.name} (members {names}), with cluster id"
-        )
-        print_line(f"      {cluster_id(cluster.genesis)}")
-        print_line(
-            "      check that this is the expected id. The node is not a member of the cluster"
-        )
-        print_line(f"{SETTINGS_NOT_RESTORED} {data_dir / NODE_FILE}")
-        print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
-        print_line("      to restore the cluster, see docs/restoring.md")
-        return
-    print_line(f"the node joins cluster {cluster.genesis.name} (members {names}), with cluster id")
-    print_line(f"      {cluster_id(cluster.genesis)}")
-    print_line("      compare this id with `bitnexus status --json` on another node")
-    print_line(f"next: bitnexus node run --data-dir {data_dir}")
-    print_line(f"      bitnexus member add --file {file} --node {hide_passwords(join_url)}")
+    return cluster
 
 
 def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> Introduction:

@@ -18,7 +18,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
 )
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.staging import Staging
-from bitnexus.cluster.cli.records.submit_report import SHOWN_FAULTS, try_ledger, unchecked
+from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, try_ledger, unchecked
 from bitnexus.cluster.output import (
     counted,
     print_fields,
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
     from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
+    from bitnexus.cluster.cli.import_options import FileRequest
+    from bitnexus.cluster.cli.import_report import ImportReport
     from bitnexus.cluster.cli.node_options import ClientOptions
-    from bitnexus.cluster.cli.records.submit_options import FileRequest
-    from bitnexus.cluster.cli.records.submit_report import ImportReport
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.shapes import NewTransaction
 

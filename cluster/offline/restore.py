@@ -1,29 +1,22 @@
-"""Creates a node from a backup, a backup repository or PostgreSQL.
+"""Restores a chain from a backup, a backup repository or PostgreSQL.
 
-These sources contain committed blocks but no votes. The result is therefore a new node with a new
-key and name. It joins like any other node, but fetches only the newer blocks.
+These sources contain committed blocks but no votes. The chain therefore belongs to a new node with
+a new key and name. It joins like any other node, but fetches only the newer blocks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
 from contextlib import aclosing, closing, contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from bitnexus.cluster.cli.repository import checked_location, parse_until
-from bitnexus.cluster.cli.start.init import (
-    Introduction,
-    init_restored,
-    introduce,
-    print_created,
-    refuse_other_chain,
-    refuse_taken,
-)
-from bitnexus.cluster.files import naming
+from bitnexus.cluster.files import checked_location, naming
 from bitnexus.cluster.offline.backup import (
     MANIFEST_MISMATCH,
     BackupError,
@@ -32,27 +25,15 @@ from bitnexus.cluster.offline.backup import (
     open_to_read,
     read_through,
 )
-from bitnexus.cluster.offline.chain_builder import (
-    ChainBuilder,
-    ChainEnd,
-    ChainRefusedError,
-    roster_of,
-)
+from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd, ChainRefusedError
 from bitnexus.cluster.offline.repository_source import RepositorySource
 from bitnexus.cluster.output import counted, progress_bar, warn
 from bitnexus.consensus.block import InvalidBlockError
-from bitnexus.consensus.membership.members import GenesisError, genesis_of
+from bitnexus.consensus.membership.members import GenesisError
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY, split_bucket
 from bitnexus.node.index.jobs import extend_index
 from bitnexus.node.index.workers import Workers
-from bitnexus.node.process.errors import (
-    CommandError,
-    ExitCode,
-    cleaning_up,
-    exit_code_of,
-    postgres_errors,
-)
-from bitnexus.node.recovery.bootstrap import Invitation
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_code_of, postgres_errors
 from bitnexus.node.recovery.repository.repository import SEGMENTS, open_repository
 from bitnexus.node.system.files.staged import RESUMABLE
 from bitnexus.storage.chain.store import ChainStore
@@ -63,9 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from concurrent.futures import Future
 
-    from bitnexus.cluster.cli.start.init import NewNode
     from bitnexus.cluster.offline.backup import BackupManifest
-    from bitnexus.consensus.membership.members import Member
     from bitnexus.storage.postgres.compare import Difference
 
 _SHOWN_CHANGES: Final = 10
@@ -216,6 +195,22 @@ def open_source(location: str, until: str | None = None) -> BackupSource | Repos
     return source
 
 
+def parse_until(text: str | None) -> int | datetime | None:
+    """Parse `--until` as a block index or a time with an offset. Raises CommandError."""
+    if text is None:
+        return None
+    if re.fullmatch(r"[0-9]{1,18}", text):
+        return int(text)
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        moment = None
+    if moment is None or moment.tzinfo is None:
+        detail = "is neither a block index nor a time with an offset, such as 2026-03-01T12:00:00Z"
+        raise CommandError(f"--until: {text!r} {detail}", ExitCode.USAGE)
+    return moment
+
+
 def open_postgres(dsn: str) -> PostgresSource:
     """Return the current checkpoints of a database as a restore source."""
     from bitnexus.storage.postgres.read import open_checkpoints
@@ -238,38 +233,6 @@ def refuse_other_cluster(source: Source, cluster_id: str | None) -> None:
     if cluster_id is not None and found != cluster_id.lower():
         detail = f"{source.where} belongs to cluster {found}, not {cluster_id}"
         raise CommandError(detail, ExitCode.OTHER_CLUSTER)
-
-
-@cleaning_up()
-def make_restored_node(
-    new: NewNode, source: Source, *, join_url: str | None, cluster_id: str | None, as_json: bool
-) -> None:
-    """Create a node's data directory from the verified blocks of `source`, and report it."""
-    refuse_other_cluster(source, cluster_id)
-    cluster = None
-    if join_url is not None:
-        cluster = introduce(join_url, cluster_id=source.head.cluster_id.hex())
-        refuse_other_chain(join_url, source.head)
-    member, cluster = make_restored(new, source, cluster)
-    print_created(new, member, cluster, join_url=join_url, head=source.head, as_json=as_json)
-
-
-def make_restored(
-    new: NewNode, source: Source, cluster: Introduction | None
-) -> tuple[Member, Introduction]:
-    """Create the data directory, and return the new member and its cluster.
-
-    Without a running `cluster`, the member list comes from the restored blocks.
-    """
-    if cluster is not None:
-        refuse_taken(new, cluster.invitation)
-
-    def fill(path: Path) -> Introduction:
-        restore_chain(source, path)
-        return cluster or _introduction(path, source.head)
-
-    with restore_errors(source):
-        return init_restored(new, fill, cluster)
 
 
 def restore_chain(source: Source, path: Path) -> None:
@@ -368,11 +331,3 @@ def restore_errors(source: Source) -> Iterator[None]:
         raise CommandError(
             f"{source.where} failed verification: block 0: {error}", ExitCode.VERIFY_FAILED
         ) from error
-
-
-def _introduction(path: Path, head: ChainEnd) -> Introduction:
-    with closing(ChainStore.open(path, readonly=True)) as chain:
-        roster = roster_of(chain)
-        genesis = genesis_of(chain.block(0))
-    invitation = Invitation(roster.incarnation, head.index, roster.latest.members)
-    return Introduction(genesis, invitation)

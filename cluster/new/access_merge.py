@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.cli.operations.access_copy import TargetError, read_target, replace_target
+from bitnexus.cluster.new.access_copy import TargetError, read_target, replace_target
 from bitnexus.cluster.output import warn
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
@@ -39,6 +40,49 @@ def reading(file: Path) -> Iterator[None]:
     except (TableError, TextFileError) as error:
         advice = ". Pass `--encoding NAME`." if getattr(error, "is_encoding", False) else ""
         raise CommandError(f"{file}: {error}{advice}", ExitCode.INPUT) from error
+
+
+@dataclass(slots=True)
+class Summary:
+    """The outcome of an import. `codes` contains the exit codes of the failures."""
+
+    recorded: int = 0
+    before: int = 0
+    """How many of the recorded transactions were committed before this run."""
+    refused: int = 0
+    unsent: int = 0
+    known: int = 0
+    """How many table rows were not sent because they are already recorded."""
+    skipped: int = 0
+    first_index: int | None = None
+    last_index: int | None = None
+    codes: set[ExitCode] = field(default_factory=set)
+
+    def count(self, index: int, known_index: int = -1, number: int = 1) -> None:
+        """Count `number` transactions that are recorded in block `index`."""
+        self.recorded += number
+        self.before += number * (index <= known_index)
+        self.first_index = min(index, self.first_index or index)
+        self.last_index = max(index, self.last_index or 0)
+
+    def __str__(self) -> str:
+        text = f"{self.recorded:,} recorded"
+        if self.first_index is not None:
+            is_one = self.first_index == self.last_index
+            text += " in block " if is_one else f" in blocks {self.first_index} to "
+            text += str(self.last_index)
+        if self.before:
+            share = "all" if self.before == self.recorded else f"{self.before:,}"
+            text += f", {share} of them previously"
+        if self.refused:
+            text += f", {self.refused:,} without a receipt"
+        if self.unsent:
+            text += f", {self.unsent:,} not sent"
+        if self.known:
+            text += f", {self.known:,} known"
+        if self.skipped:
+            text += f", {self.skipped:,} skipped"
+        return text
 
 
 class ImportReport:

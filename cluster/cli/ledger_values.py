@@ -1,0 +1,91 @@
+"""Parses, looks up and formats the values that the commands of several panels share."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.cluster.cli.node_options import ClientOptions
+from bitnexus.cluster.output import print_result
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.input.identifiers import id_to_uuid, warn_if_ambiguous
+from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
+
+if TYPE_CHECKING:
+    from bitnexus.node.client.http_calls import Consistency
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import Transfer
+    from bitnexus.node.protocol.shapes import HistoryItem, Receipt
+
+
+MAX_PAGE: Final = 1_000
+
+
+def parse_id(text: str, what: str) -> UUID:
+    """Parse a UUID or a text id. Raises CommandError."""
+    warn_if_ambiguous(text)
+    try:
+        return id_to_uuid(text)
+    except ValueError as error:
+        raise CommandError(f"{what}: {error}", ExitCode.USAGE) from error
+
+
+def read_json_option(text: str, option: str) -> object:
+    """Parse an option's value with the ledger's JSON rules. Raises CommandError."""
+    raw = text.encode("utf-8", "surrogateescape")
+    with suppress(InvalidTransactionError, OverflowError, *DECODE_ERRORS):
+        value: object = msgspec.json.decode(raw)
+        if msgspec.json.encode(value) == msgspec.json.format(raw, indent=-1):
+            # The round trip is exact, so there are no duplicate keys and no lost digits.
+            encode_payload(value)
+            return value
+    return _read_closely(raw, option)
+
+
+async def has_account(ledger: LedgerClient, name: str, consistency: Consistency) -> bool:
+    """Return whether an account has this name. Nodes of version 0.2 have no accounts."""
+    try:
+        await ledger.account(name, consistency=consistency)
+    except NotFoundError:
+        return False
+    return True
+
+
+def status_text(transfer: Transfer) -> str:
+    """Return a transfer's status, with the reason if it was declined."""
+    reason = transfer.reason
+    return transfer.status if reason is None else f"declined: {reason.replace('_', ' ')}"
+
+
+def place_text(receipt: Receipt | HistoryItem) -> str:
+    return f"block {receipt.index} position {receipt.position}"
+
+
+def print_receipt(receipt: Receipt, nodes: ClientOptions) -> None:
+    """Print the receipt of a new record."""
+    text = f"recorded {receipt.id}  {place_text(receipt)}  {receipt.timestamp}"
+    print_result(receipt, text, as_json=nodes.as_json)
+
+
+def _read_closely(raw: bytes, option: str) -> object:
+    """Parse a payload with the node's decoder, which gives precise errors but is slow to import."""
+    import asyncio
+
+    from bitnexus.node.api.transaction_decoder import read_submission
+    from bitnexus.node.protocol.problem_kinds import ProblemError
+
+    try:
+        value: object = msgspec.json.decode(raw)
+        probe = b'{"user_id": "u", "kind": "k", "payload": ' + raw + b"}"
+        asyncio.run(read_submission(probe, new_transaction_ids))
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise CommandError(f"{option}: is not JSON: {error}", ExitCode.REFUSED) from error
+    except ProblemError as error:
+        detail = error.problem.detail.replace("$.payload", "$", 1)
+        raise CommandError(f"{option}: {detail}", ExitCode.REFUSED) from error
+    return value
