@@ -9,7 +9,7 @@ from bitnexus.cluster.files import client_key
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import PORT_SCHEME, LedgerClient
-from bitnexus.node.process.errors import CommandError, ExitCode, command_error
+from bitnexus.node.process.errors import ExitCode, command_error, exit_on
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -21,10 +21,8 @@ def open_client(urls: Sequence[str], *, timeout_s: float, **arguments: Any) -> L
     """Create a client for these nodes, with the key and token from the environment."""
     has_ports = any(url.startswith(PORT_SCHEME) for url in urls)
     key = client_key() if has_ports else None
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE):
         return LedgerClient(urls, timeout_s=timeout_s, client_key=key, **arguments)
-    except ValueError as error:
-        raise CommandError(str(error), ExitCode.USAGE) from error
 
 
 def call(

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.client_keys import parse_key
 from bitnexus.node.system.files.text import read_text
 
@@ -41,11 +41,9 @@ def naming(file: Path, *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
 @contextmanager
 def reading(file: Path, what: str = "", *, code: ExitCode = ExitCode.INPUT) -> Iterator[None]:
     """Convert I/O and parse errors to CommandError. `what` prefixes a parse error's message."""
-    try:
-        with naming(file, code=code):
-            yield
-    except (ValueError, RecursionError) as error:
-        raise CommandError(f"{file}: {what}{error}", code) from error
+    prefix = f"{file}: {what}"
+    with exit_on(ValueError, RecursionError, code=code, prefix=prefix), naming(file, code=code):
+        yield
 
 
 def require_text_suffix(output: Path | None, suffix: str) -> None:
@@ -138,10 +136,8 @@ def checked_location(location: str, *, option: str) -> str:
     """Return a repository's location. Raises CommandError unless it is a path or an S3 URL."""
     from bitnexus.node.config import split_bucket
 
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"{option}: "):
         if split_bucket(location) is not None:
             return location
-    except ValueError as error:
-        raise CommandError(f"{option}: {error}", ExitCode.USAGE) from error
     check_path(location, option, may_be_remote=False)
     return os.path.expanduser(location)  # noqa: PTH111 - Path raises for an unknown `~name`

@@ -9,9 +9,10 @@ import msgspec
 
 from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.files import reading
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.config import url_of
-from bitnexus.node.protocol.shapes import Cluster, MembersChanged, NewMember
+from bitnexus.node.protocol.shapes import Cluster, MembersChanged, MemberState, NewMember
 from bitnexus.node.system.files.text import read_text
 
 if TYPE_CHECKING:
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.shapes import MemberState
 
 
 POLL_S: Final = 0.2
@@ -33,8 +33,11 @@ def read_member(file: Path) -> NewMember:
         return msgspec.json.decode(read_text(file), type=NewMember)
 
 
+def to_member(listed: NewMember | MemberState) -> Member:
+    return Member(listed.name, bytes.fromhex(listed.public_key), listed.peer, listed.http)
+
+
 async def add_learner(ledger: LedgerClient, new: NewMember) -> MembersChanged:
-    """Add a learner."""
     return await ledger.add_member(
         name=new.name, public_key=new.public_key, peer=new.peer, http=new.http
     )

@@ -66,6 +66,13 @@ def warn(text: str) -> None:
     sys.stderr.write(f"warning: {printable(text)}\n")
 
 
+def confirm(question: str) -> bool:
+    """Write a question on stderr, and return True if the next line of stdin is y or yes."""
+    sys.stderr.write(f"{question} [y/N] ")
+    sys.stderr.flush()
+    return sys.stdin.readline().strip().lower() in {"y", "yes"}
+
+
 def print_result(document: object, *lines: str, as_json: bool) -> None:
     """Print `document` as JSON if `as_json` is set. Otherwise print `lines`."""
     if as_json:

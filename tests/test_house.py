@@ -261,7 +261,7 @@ def test_a_missing_docstring_is_seen() -> None:
 @pytest.mark.parametrize("guard", ["", "if TYPE_CHECKING:\n    "], ids=["run time", "type only"])
 def test_a_planted_circle_is_seen(guard: str) -> None:
     """The whole cycle is reported, even if an import for the type checker closes it."""
-    first = Source("node/api/a.py", "from bitnexus.node import b")
+    first = Source("node/a.py", "from bitnexus.node import b")
     assert [] == house_rules.import_circles([first, Source("node/b.py", "import bitnexus.node")])
 
     second = Source("node/b.py", f"{guard}import bitnexus.node.a")

@@ -25,7 +25,7 @@ from bitnexus.cluster.local.process import send_signal
 from bitnexus.cluster.new.node import read_origin
 from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.consensus.block import InvalidBlockError
-from bitnexus.consensus.membership.members import GenesisError, genesis_of
+from bitnexus.consensus.membership.members import Genesis, GenesisError, genesis_of
 from bitnexus.node.config import (
     LOCK_FILE,
     NODE_FILE,
@@ -39,7 +39,6 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from bitnexus.consensus.membership.members import Genesis
     from bitnexus.node.protocol.shapes import MemberState
 
 BY_URL: Final = frozenset({FaultKind.TRANSFER})

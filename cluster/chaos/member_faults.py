@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bitnexus.cluster.chaos.fault_context import Effect, SkippedError, choose
+from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, SkippedError, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
 from bitnexus.cluster.chaos.site import LOOPBACK
 from bitnexus.cluster.local.process import SupervisedProcess
-from bitnexus.cluster.new.node import NewNode, init_node, introduce
-from bitnexus.consensus.membership.members import dump_genesis
+from bitnexus.cluster.new.node import Introduction, NewNode, init_node, introduce
+from bitnexus.consensus.membership.members import Member, dump_genesis
 from bitnexus.node.client.ledger import (
     LedgerClient,
     LedgerClientError,
@@ -42,10 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
     from pathlib import Path
 
-    from bitnexus.cluster.chaos.fault_context import FaultContext
     from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.new.node import Introduction
-    from bitnexus.consensus.membership.members import Member
 
 ADMINISTRATOR: Final = 900_000
 """The client number under which administrative requests are recorded."""

@@ -7,23 +7,19 @@ import io
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from difflib import get_close_matches
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
+from typing import Any, ClassVar, Final, NoReturn, TypeAlias
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_group
 
 from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode, known_errors, print_error
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 CommandTable: TypeAlias = dict[str, dict[str, str]]
 """Maps each help panel to its commands, and each command (`module:attribute`) to its summary."""

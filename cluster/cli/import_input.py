@@ -1,4 +1,4 @@
-"""Opens the input of `bitnexus submit --file`: a file, or standard input.
+"""Opens the input of `bitnexus import` or `submit --file`: a file, or standard input.
 
 JSON Lines from a pipe are recorded as they arrive. Any other piped input is first spooled to a
 temporary file.

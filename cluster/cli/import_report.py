@@ -8,10 +8,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
 from bitnexus.cluster.calls import call
-from bitnexus.cluster.cli.node_options import node_urls
+from bitnexus.cluster.cli.node_options import ClientOptions, node_urls
 from bitnexus.cluster.output import counted, print_line, write_json
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.text import TextFileError
@@ -21,10 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
     from pathlib import Path
 
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
-    from bitnexus.cluster.bookkeeping.imports.lookups import Rights
     from bitnexus.cluster.bookkeeping.imports.preview import Preview
-    from bitnexus.cluster.cli.node_options import ClientOptions
     from bitnexus.node.client.ledger import LedgerClient
 
 SHOWN_FAULTS: Final = 20

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO, NoReturn
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.lookups import committed, read_rights
 from bitnexus.cluster.bookkeeping.imports.matching import (
     Match,
@@ -17,8 +18,8 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
     payload_text,
 )
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
-from bitnexus.cluster.bookkeeping.imports.staging import Staging
-from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, try_ledger, unchecked
+from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
+from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport, try_ledger, unchecked
 from bitnexus.cluster.output import (
     counted,
     print_fields,
@@ -32,11 +33,8 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
-    from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
     from bitnexus.cluster.cli.import_options import FileRequest
-    from bitnexus.cluster.cli.import_report import ImportReport
     from bitnexus.cluster.cli.node_options import ClientOptions
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.shapes import NewTransaction

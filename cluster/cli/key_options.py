@@ -7,7 +7,7 @@ import stat
 from pathlib import Path
 
 from bitnexus.cluster.files import naming
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.public_keys import MAX_TEXT_BYTES, to_public_key
 
 
@@ -27,10 +27,8 @@ def key_or_file(value: str, option: str) -> str:
     with naming(file := Path(value)), file.open("rb") as stream:
         content = stream.read(MAX_TEXT_BYTES + 1)
         mode = os.fstat(stream.fileno()).st_mode
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"{option}: {file} "):
         key = to_public_key(content).hex()
-    except ValueError as error:
-        raise CommandError(f"{option}: {file} {error}", ExitCode.USAGE) from error
     # The private key of a node and the recovery key are also 64 hex digits.
     if key.encode() == content.strip() and stat.S_ISREG(mode) and not mode & stat.S_IROTH:
         raise CommandError(

@@ -12,7 +12,7 @@ from bitnexus.cluster.cli.node_options import ClientOptions
 from bitnexus.cluster.output import print_result
 from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError, encode_payload
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.input.identifiers import id_to_uuid, warn_if_ambiguous
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 
@@ -29,10 +29,8 @@ MAX_PAGE: Final = 1_000
 def parse_id(text: str, what: str) -> UUID:
     """Parse a UUID or a text id. Raises CommandError."""
     warn_if_ambiguous(text)
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"{what}: "):
         return id_to_uuid(text)
-    except ValueError as error:
-        raise CommandError(f"{what}: {error}", ExitCode.USAGE) from error
 
 
 def read_json_option(text: str, option: str) -> object:

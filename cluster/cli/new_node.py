@@ -29,6 +29,9 @@ SETTINGS_NOT_RESTORED: Final = (
     "a backup has no settings. If the cluster used audit_all_writes, witnesses or other shared "
     "settings, set them again in"
 )
+ExpectedIdOption = Annotated[
+    str | None, typer.Option(metavar="HEX", help="The expected cluster id.")
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,14 +6,18 @@ import re
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 from functools import wraps
 from inspect import Parameter, signature
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar, get_type_hints
 
 import typer
 from typer._click.globals import get_current_context
 
+from bitnexus.cluster.output import write_json
 from bitnexus.node.client.environment import NODES_VARIABLE, environment_urls, split_urls
+from bitnexus.node.client.errors import RejectedError
 from bitnexus.node.client.http import origin_of, quote_invalid_url
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, command_error
+from bitnexus.node.protocol.account_types import DeclinedError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -29,6 +33,7 @@ DEFAULT_NODES: Final = (
 )
 """The default node URLs of `bitnexus up`."""
 _PORT_SCHEME: Final = "tcp://"
+_QUERY_PARAMETER: Final = re.compile(r"query\.(\w+)(: .*)")
 
 NodeOption = Annotated[
     list[str] | None,
@@ -70,7 +75,12 @@ UntilOption = Annotated[
         "needs an offset, as in 2026-03-01T12:00:00Z.",
     ),
 ]
-_QUERY_PARAMETER: Final = re.compile(r"query\.(\w+)(: .*)")
+NewFileOption = Annotated[
+    Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
+]
+OneNodeOption = Annotated[
+    str, typer.Option("--node", metavar="URL", help="The HTTP address of a node of the cluster.")
+]
 
 
 def with_options(**defaults: object) -> Callable[[Callable[..., Value]], Callable[..., Value]]:
@@ -132,16 +142,19 @@ class ClientOptions:
         """Run `work` with a client for these nodes, and return its result."""
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.cluster.calls import call
-        from bitnexus.cluster.output import write_json
-        from bitnexus.node.protocol.account_types import DeclinedError
 
-        try:
-            return call(urls, work, timeout_s=self.timeout, **self.client_arguments)
-        except CommandError as error:
-            cause = error.__cause__
-            if self.as_json and isinstance(cause, DeclinedError):  # a decline is a recorded result
-                write_json({"status": "declined", **vars(cause), "detail": str(cause)})
-            raise CommandError(_name_option(str(error)), error.exit_code) from cause
+        async def run(ledger: LedgerClient) -> Value:
+            try:
+                return await work(ledger)
+            except DeclinedError as error:
+                if self.as_json:  # a decline is a recorded result
+                    write_json({"status": "declined", **vars(error), "detail": str(error)})
+                raise
+            except RejectedError as error:
+                failure = command_error(error)
+                raise CommandError(_name_option(str(failure)), failure.exit_code) from error
+
+        return call(urls, run, timeout_s=self.timeout, **self.client_arguments)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

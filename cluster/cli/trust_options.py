@@ -10,7 +10,7 @@ import typer
 
 from bitnexus.cluster.files import read_genesis, reading
 from bitnexus.node.client.environment import CLUSTER_ID_VARIABLE, pinned_cluster_id
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.input.identifiers import to_hash
 from bitnexus.node.system.files.text import decode_text
 
@@ -71,10 +71,8 @@ class TrustOptions:
         if known not in {None, policy.cluster_id}:
             detail = f"{self.policy} is the policy of another cluster, {policy.cluster_id.hex()}"
             raise CommandError(detail, ExitCode.USAGE)
-        try:
+        with exit_on(ValueError, code=ExitCode.USAGE, prefix="--accept-recovery "):
             accepted = policy.accepted_recoveries.union(map(to_hash, self.accept_recovery or ()))
-        except ValueError as error:
-            raise CommandError(f"--accept-recovery {error}", ExitCode.USAGE) from None
         return policy.cluster_id, replace(policy, accepted_recoveries=accepted)
 
     def _policy(self, known: bytes | None) -> Policy:
@@ -87,10 +85,8 @@ class TrustOptions:
             raise CommandError("specify only one of --majority and --policy", ExitCode.USAGE)
         with reading(self.policy), self.policy.open("rb") as opened:
             text = decode_text(opened.read(MAX_POLICY_BYTES + 1))
-        try:
+        with exit_on(ValueError, code=ExitCode.INPUT, prefix=f"{self.policy} is not a policy: "):
             return Policy.from_json(text)
-        except ValueError as error:
-            raise CommandError(f"{self.policy} is not a policy: {error}", ExitCode.INPUT) from None
 
 
 def known_cluster(genesis: Path | None, cluster_id: str | None) -> bytes | None:

@@ -14,7 +14,7 @@ from bitnexus.cluster.cli.node_options import ClientOptions
 from bitnexus.cluster.files import naming, write_new
 from bitnexus.cluster.output import counted, print_result
 from bitnexus.node.client.environment import pinned_cluster_id
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import ExitCode, exit_on
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -95,11 +95,8 @@ def read_signer(file: Path) -> FileSigner:
     """Read a key file. Raises CommandError."""
     from bitnexus.node.protocol.input.signing import FileSigner
 
-    try:
-        with naming(file, code=ExitCode.CONFIG):
-            return FileSigner(file)
-    except ValueError as error:
-        raise CommandError(str(error), ExitCode.CONFIG) from error
+    with exit_on(ValueError, code=ExitCode.CONFIG), naming(file, code=ExitCode.CONFIG):
+        return FileSigner(file)
 
 
 def print_prepared(

@@ -7,18 +7,17 @@ from typing import TYPE_CHECKING
 
 from bitnexus.cluster.files import checked_location
 from bitnexus.cluster.kubernetes.gate import prepare_volume
-from bitnexus.cluster.kubernetes.messages import Response
+from bitnexus.cluster.kubernetes.messages import MakeGenesis, Response
 from bitnexus.cluster.local_node import certifies
-from bitnexus.cluster.members import read_member
+from bitnexus.cluster.members import read_member, to_member
 from bitnexus.cluster.new.authority import certified_hosts
-from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, genesis_of
+from bitnexus.consensus.membership.members import Genesis, dump_genesis, genesis_of
 from bitnexus.node.config import GENESIS_FILE
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.node.recovery.repository.repository import open_repository
 
 if TYPE_CHECKING:
-    from bitnexus.cluster.kubernetes.messages import MakeGenesis
     from bitnexus.cluster.kubernetes.pod import Pod
 
 
@@ -49,10 +48,7 @@ def make_genesis(pod: Pod, request: MakeGenesis) -> str:
             "another backup_repository, or restore that ledger as in docs/kubernetes.md",
             ExitCode.OTHER_CLUSTER,
         )
-    members = tuple(
-        Member(one.name, bytes.fromhex(one.public_key), one.peer, one.http)
-        for one in request.members
-    )
+    members = tuple(map(to_member, request.members))
     genesis = Genesis(name=pod.release.name, created_us=time.time_ns() // 1000, members=members)
     genesis.validate()
     return dump_genesis(genesis)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.kubernetes.gate import POLL_S, prepare_volume
-from bitnexus.cluster.kubernetes.pod import move
+from bitnexus.cluster.kubernetes.pod import Pod, move
 from bitnexus.cluster.members import add_learner, read_member
 from bitnexus.cluster.new.node import Introduction, cluster_id, introduce
 from bitnexus.cluster.offline.adoption import adopt
@@ -35,7 +35,6 @@ from bitnexus.node.system.files.folder_lock import DirectoryLock
 
 if TYPE_CHECKING:
     from bitnexus.cluster.kubernetes.messages import Join
-    from bitnexus.cluster.kubernetes.pod import Pod
 
 TIMEOUT_S: Final = 30.0
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from bitnexus.cluster.kubernetes.messages import CLAIM_FILE, FORMAT_FILE, Claim
-from bitnexus.cluster.new.node import NewNode, init_node
+from bitnexus.cluster.new.node import Introduction, NewNode, init_node
 from bitnexus.node.config import NODE_FILE, dump_toml, load_config, read_toml
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.directory_sync import sync_directory
@@ -27,7 +27,6 @@ from bitnexus.node.system.files.staged import write_atomically
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bitnexus.cluster.new.node import Introduction
 
 PEER_PORT: Final = 7001
 HTTP_PORT: Final = 8001

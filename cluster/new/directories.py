@@ -27,8 +27,8 @@ import msgspec
 
 from bitnexus.cluster.files import reading, write_new
 from bitnexus.cluster.new.authority import NODE_DAYS, Authority, certified_hosts, is_issued_by
-from bitnexus.cluster.new.node import cluster_id
-from bitnexus.cluster.offline.restore import restore_chain, restore_errors
+from bitnexus.cluster.new.node import Introduction, cluster_id
+from bitnexus.cluster.offline.restore import Source, restore_chain, restore_errors
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis, load_genesis
 from bitnexus.node.config import (
@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from bitnexus.cluster.new.machines import Machine
-    from bitnexus.cluster.new.node import Introduction
-    from bitnexus.cluster.offline.restore import Source
 
 ADMINISTRATOR: Final = "administrator"
 ACCESS_FILE: Final = "access.toml"

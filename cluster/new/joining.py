@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.files import naming, read_genesis
 from bitnexus.cluster.new.directories import CA_FILE, TOKEN_FILE, known_addresses
-from bitnexus.cluster.new.machines import default_ports, plan_machines
-from bitnexus.cluster.new.node import cluster_id, introduce, refuse_other_chain
+from bitnexus.cluster.new.machines import Machine, default_ports, plan_machines
+from bitnexus.cluster.new.node import Introduction, cluster_id, introduce, refuse_other_chain
 from bitnexus.cluster.new.tokens import read_running_access
-from bitnexus.cluster.offline.restore import refuse_other_cluster
+from bitnexus.cluster.offline.restore import Source, refuse_other_cluster
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.config import GENESIS_FILE, join_address, split_address
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -28,9 +28,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from bitnexus.cluster.new.machines import Machine
-    from bitnexus.cluster.new.node import Introduction
-    from bitnexus.cluster.offline.restore import Source
     from bitnexus.consensus.membership.members import Member
     from bitnexus.node.protocol.access_file import AccessFile
 

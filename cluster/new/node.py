@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bitnexus.cluster.calls import call
 from bitnexus.cluster.files import reading, write_new
+from bitnexus.cluster.members import to_member
 from bitnexus.cluster.new.settings import inherited_settings
 from bitnexus.cluster.offline.audit import rebuild_block
-from bitnexus.cluster.offline.chain_builder import roster_of
+from bitnexus.cluster.offline.chain_builder import ChainEnd, roster_of
 from bitnexus.cluster.offline.restore import (
     Source,
     refuse_other_cluster,
@@ -53,7 +54,7 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.keys.identity import IdentityError, create_identity, unused_file
 from bitnexus.node.peers.http_place import share_http
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.node.recovery.bootstrap import (
     JOIN_FILE,
     MEMBER_FILE,
@@ -74,7 +75,6 @@ from bitnexus.storage.chain.store import ChainStore
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from bitnexus.cluster.offline.chain_builder import ChainEnd
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.shapes import BlockDetail, Cluster
 
@@ -235,11 +235,9 @@ def optional_settings(
 
 def _checked_settings(new: NewNode, cluster: Introduction | None) -> str:
     """Validate the settings and return the text of `node.toml`."""
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE):
         split_address(new.peer)
         http_host, http_port = split_address(new.http)
-    except ValueError as error:
-        raise CommandError(str(error), ExitCode.USAGE) from error
     probe = Member(name=new.name, public_key=bytes(32), peer=new.peer, http=new.http)
     must: dict[str, Any] = {"name": new.name, "http_host": http_host, "http_port": http_port}
     given, _ = optional_settings(new, cluster)
@@ -358,10 +356,8 @@ def _writing(path: Path) -> Iterator[None]:
 def rejoin(data_dir: Path, url: str) -> Introduction:
     """Rewrite a node's `join.json` with the members that the node at `url` reports."""
     config = load_config(data_dir)
-    try:
+    with exit_on(GenesisError, code=ExitCode.CONFIG, prefix=f"{config.genesis_file}: "):
         bootstrap = load_bootstrap(config)
-    except GenesisError as error:
-        raise CommandError(f"{config.genesis_file}: {error}", ExitCode.CONFIG) from error
     cluster = introduce(url, cluster_id=cluster_id(bootstrap.genesis))
     members = cluster.invitation.members
     if bootstrap.identity.public_key not in {member.public_key for member in members}:
@@ -382,10 +378,7 @@ def introduce(url: str, *, cluster_id: str | None, timeout_s: float = ASK_S) -> 
     try:
         first = rebuild_block(detail)
         genesis = genesis_of(first)
-        members = tuple(
-            Member(one.name, bytes.fromhex(one.public_key), one.peer, one.http)
-            for one in cluster.members
-        )
+        members = tuple(map(to_member, cluster.members))
         check_members(members)
         invitation = Invitation(bytes.fromhex(cluster.incarnation), cluster.commit_index, members)
     except (InvalidBlockError, GenesisError, ValueError) as error:

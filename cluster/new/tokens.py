@@ -13,7 +13,7 @@ from bitnexus.cluster.new.access_merge import describe_changes
 from bitnexus.cluster.new.directories import ACCESS_FILE, CLIENT_SCRIPT
 from bitnexus.cluster.output import warn
 from bitnexus.node.client.errors import NotFoundError
-from bitnexus.node.config import GENESIS_FILE, ConfigError
+from bitnexus.node.config import GENESIS_FILE, ConfigError, NodeConfig
 from bitnexus.node.keys.access import clients_digest, parse_clients, revocations, revoke
 from bitnexus.node.protocol.access_file import AccessFile
 from bitnexus.node.system.files.staged import write_atomically
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.config import NodeConfig
 
 
 class _Access(msgspec.Struct, frozen=True):

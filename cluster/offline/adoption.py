@@ -26,7 +26,7 @@ from bitnexus.cluster.output import counted, warn
 from bitnexus.consensus.membership.changes import is_internal_block
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.client.errors import UnavailableError
-from bitnexus.node.config import LOCK_FILE
+from bitnexus.node.config import LOCK_FILE, NodeConfig
 from bitnexus.node.keys.identity import is_unused, load_identity, unused_file
 from bitnexus.node.process.errors import (
     CommandError,
@@ -61,7 +61,6 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.block import Block
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.config import NodeConfig
     from bitnexus.node.protocol.shapes import Cluster, MemberState
 
 CHECKED_BLOCKS: Final = 1_000

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.cluster.offline.chain_builder import ChainBuilder, ChainEnd, roster_of
-from bitnexus.cluster.offline.replay import Replay
+from bitnexus.cluster.offline.replay import DuplicateIdError, Replay
 from bitnexus.cluster.output import warn
-from bitnexus.consensus.block import FORMAT_VERSION, MAX_CHAIN_FORMAT
+from bitnexus.consensus.block import FORMAT_VERSION, MAX_CHAIN_FORMAT, Block
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
 from bitnexus.node.config import CHAIN_DIRECTORY, GENESIS_FILE, NODE_FILE
 from bitnexus.node.index.stored import open_index
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from bitnexus.cluster.offline.replay import DuplicateIdError
-    from bitnexus.consensus.block import Block
 
 MANIFEST_FILE: Final = "manifest.json"
 _DATA_FILE: Final = f"{CHAIN_DIRECTORY}/data.mdb"

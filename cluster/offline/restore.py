@@ -180,7 +180,7 @@ def open_backup(directory: Path) -> BackupSource:
 
 def open_source(location: str, until: str | None = None) -> BackupSource | RepositorySource:
     """Open the value of `--from-backup`, which is a repository or a full backup."""
-    limit = parse_until(until)
+    limit = _parse_until(until)
     location = checked_location(location, option="--from-backup")
     with naming(Path(location)):
         is_full = split_bucket(location) is None and not (Path(location) / SEGMENTS).exists()
@@ -193,22 +193,6 @@ def open_source(location: str, until: str | None = None) -> BackupSource | Repos
         convert = f"bitnexus backup --data-dir {location} --repository PATH"
         raise CommandError(f"--until needs a repository: first run `{convert}`", ExitCode.USAGE)
     return source
-
-
-def parse_until(text: str | None) -> int | datetime | None:
-    """Parse `--until` as a block index or a time with an offset. Raises CommandError."""
-    if text is None:
-        return None
-    if re.fullmatch(r"[0-9]{1,18}", text):
-        return int(text)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        moment = None
-    if moment is None or moment.tzinfo is None:
-        detail = "is neither a block index nor a time with an offset, such as 2026-03-01T12:00:00Z"
-        raise CommandError(f"--until: {text!r} {detail}", ExitCode.USAGE)
-    return moment
 
 
 def open_postgres(dsn: str) -> PostgresSource:
@@ -275,6 +259,22 @@ def restoring_chain(
         index_dir.rename(path.with_name(INDEX_DIRECTORY))
     chain_dir.rename(path)
     shutil.rmtree(kept)
+
+
+def _parse_until(text: str | None) -> int | datetime | None:
+    """Parse `--until` as a block index or a time with an offset. Raises CommandError."""
+    if text is None:
+        return None
+    if re.fullmatch(r"[0-9]{1,18}", text):
+        return int(text)
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        moment = None
+    if moment is None or moment.tzinfo is None:
+        detail = "is neither a block index nor a time with an offset, such as 2026-03-01T12:00:00Z"
+        raise CommandError(f"--until: {text!r} {detail}", ExitCode.USAGE)
+    return moment
 
 
 def _continues(source: Source, chain_dir: Path) -> bool:

@@ -19,7 +19,7 @@ from bitnexus.cluster.offline.postgres_tail import (
     loss_in_postgres,
 )
 from bitnexus.cluster.offline.repository_tail import RepositoryTail
-from bitnexus.cluster.offline.tail import Span
+from bitnexus.cluster.offline.tail import Fork, Span, Tail
 from bitnexus.cluster.output import counted, warn
 from bitnexus.node.process.errors import CommandError, ExitCode, postgres_errors
 from bitnexus.node.recovery.repository.errors import (
@@ -27,14 +27,12 @@ from bitnexus.node.recovery.repository.errors import (
     RepositoryError,
     RepositoryUnavailableError,
 )
-from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.node.recovery.repository.repository import Repository, open_repository
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bitnexus.cluster.offline.tail import Fork, Tail
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.recovery.repository.repository import Repository
 
 _FORKED: Final = (
     "The history has forked, so discard neither branch (docs/forced-recovery.md#a-forked-history)"

@@ -16,8 +16,8 @@ from bitnexus.cluster.offline.restore import (
     restore_errors,
 )
 from bitnexus.cluster.recovery.copies import unreadable_repository
-from bitnexus.cluster.recovery.procedure import RecoveryRequest, run_recovery
-from bitnexus.consensus.membership.members import genesis_of
+from bitnexus.cluster.recovery.procedure import RecoveryRequest, RecoveryResult, run_recovery
+from bitnexus.consensus.membership.members import Genesis, genesis_of
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.repository.errors import RepositoryUnavailableError
 from bitnexus.node.recovery.repository.repository import open_repository
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.new.machines import Machine
     from bitnexus.cluster.offline.repository_source import RepositorySource
-    from bitnexus.cluster.recovery.procedure import RecoveryResult
-    from bitnexus.consensus.membership.members import Genesis
 
 
 def restore_cluster(

@@ -30,14 +30,14 @@ from bitnexus.cluster.offline.restore import (
 )
 from bitnexus.cluster.offline.tail import Tail
 from bitnexus.cluster.output import progress_bar, warn
-from bitnexus.cluster.recovery.copies import compare_copies
+from bitnexus.cluster.recovery.copies import Copies, compare_copies
 from bitnexus.cluster.recovery.tokens import RecoveredTokens, keep_revocations, plan_tokens
-from bitnexus.consensus.membership.members import genesis_block
-from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, load_config
-from bitnexus.node.keys.identity import load_identity, mark_used
+from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
+from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, NodeConfig, load_config
+from bitnexus.node.keys.identity import Identity, load_identity, mark_used
 from bitnexus.node.peers.disk_ids import DISK_IDS_FILE
 from bitnexus.node.process.errors import CommandError, ExitCode
-from bitnexus.node.recovery.bootstrap import load_bootstrap, remembers
+from bitnexus.node.recovery.bootstrap import Bootstrap, load_bootstrap, remembers
 from bitnexus.node.recovery.repository.errors import NotInRepositoryError
 from bitnexus.node.recovery.startup_repair.at_start import SUSPECT_FILE
 from bitnexus.node.system.files.damaged_blocks import load_damaged
@@ -58,12 +58,7 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.offline.force_recovery import RecoveryPlan
     from bitnexus.cluster.offline.restore import Source
-    from bitnexus.cluster.recovery.copies import Copies
     from bitnexus.consensus.block import Block
-    from bitnexus.consensus.membership.members import Genesis, Member
-    from bitnexus.node.config import NodeConfig
-    from bitnexus.node.keys.identity import Identity
-    from bitnexus.node.recovery.bootstrap import Bootstrap
 
 
 @dataclass(frozen=True, slots=True)

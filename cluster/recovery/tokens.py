@@ -13,7 +13,7 @@ from bitnexus.cluster.offline.stored_tokens import read_tokens
 from bitnexus.cluster.output import warn
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import block_tokens, revocations
-from bitnexus.node.keys.chain_tokens import entry_of
+from bitnexus.node.keys.chain_tokens import TokenRecord, entry_of
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.system.files.text import TextFileError, read_text
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.cluster.offline.tail import Tail
-    from bitnexus.node.keys.chain_tokens import TokenRecord
     from bitnexus.storage.chain.store import ChainStore
 
 

@@ -199,6 +199,15 @@ def command_error(error: BaseException) -> CommandError:
 
 
 @contextmanager
+def exit_on(*kinds: type[Exception], code: ExitCode, prefix: str = "") -> Iterator[None]:
+    """Convert these errors to a CommandError whose message is `prefix` and the error's text."""
+    try:
+        yield
+    except kinds as error:
+        raise CommandError(f"{prefix}{error}", code) from error
+
+
+@contextmanager
 def known_errors(*, includes_os_errors: bool = False) -> Iterator[None]:
     """Convert expected errors to CommandError.
 

@@ -6,7 +6,7 @@ import datetime as dt
 import sys
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.cluster.output import print_note
+from bitnexus.cluster.output import confirm, print_note
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -36,7 +36,5 @@ def question_dates(days: Iterable[str | None]) -> None:
     if not (sys.stdin and sys.stdin.isatty() and sys.stderr.isatty()):
         print_note(text)
         return
-    sys.stderr.write(f"{text[0].upper()}{text[1:]}. Use it anyway? [y/N] ")
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+    if not confirm(f"{text[0].upper()}{text[1:]}. Use it anyway?"):
         raise CommandError(f"nothing was recorded, because {text}", ExitCode.USAGE)

@@ -12,7 +12,7 @@ from bitnexus.cluster.bookkeeping.imports.errors import TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_table
 from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions, file_options
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
-from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped
+from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, staged_record
 from bitnexus.cluster.cli.import_input import Pipe, open_input
 from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport, reading
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bitnexus.cluster.bookkeeping.imports.entries import Fault
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
     from bitnexus.cluster.cli.import_options import ReadRequest
 
 

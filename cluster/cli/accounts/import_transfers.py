@@ -18,11 +18,12 @@ import typer
 from bitnexus.cluster.bookkeeping.imports.accounts import NO_CURRENCY, ImportAccounts
 from bitnexus.cluster.bookkeeping.imports.balances import exact_sum
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
 from bitnexus.cluster.bookkeeping.imports.formats import open_table
 from bitnexus.cluster.bookkeeping.imports.former import misdated_rows
 from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, may_use_id
-from bitnexus.cluster.bookkeeping.imports.lookups import read_rights
+from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
 from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy
 from bitnexus.cluster.bookkeeping.imports.options import (
     CONSTANT,
@@ -33,7 +34,7 @@ from bitnexus.cluster.bookkeeping.imports.options import (
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
 from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
-from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped
+from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.totals import Totals
 from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
 from bitnexus.cluster.bookkeeping.imports.transfer_recording import TransferRecorder
@@ -66,7 +67,7 @@ from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.amounts import EXACT
-from bitnexus.node.protocol.input.account_requests import encode_transfer
+from bitnexus.node.protocol.input.account_requests import NewTransfer, encode_transfer
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.protocol.shapes import NewTransaction
@@ -74,13 +75,9 @@ from bitnexus.node.protocol.shapes import NewTransaction
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
-    from bitnexus.cluster.bookkeeping.imports.lookups import Rights
     from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
-    from bitnexus.cluster.bookkeeping.imports.tables import Table
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Transfer
-    from bitnexus.node.protocol.input.account_requests import NewTransfer
 
 _SHOWN_ACCOUNTS: Final = 10
 _SHOWN_ROWS: Final = 3

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each, read_rights
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
-from bitnexus.cluster.cli.import_report import SHOWN_FAULTS
-from bitnexus.cluster.output import counted, progress_bar, warn, write_json
+from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport
+from bitnexus.cluster.output import confirm, counted, progress_bar, warn, write_json
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.process.errors import CommandError, ExitCode
-from bitnexus.node.protocol.account_types import DeclinedError
+from bitnexus.node.protocol.account_types import Account, DeclinedError
 from bitnexus.node.protocol.amounts import EXACT
 from bitnexus.node.protocol.input.signing import keyed_signers
 
@@ -24,10 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from bitnexus.cluster.cli.import_options import TransfersRequest
-    from bitnexus.cluster.cli.import_report import ImportReport
     from bitnexus.cluster.cli.write_options import SigningOptions
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.account_types import Account
 
 _MEMO: Final = "Import undone"
 _SHOWN_TRANSFERS: Final = 6
@@ -58,9 +56,7 @@ def undo_import(
         return
     if imported.targets and not request.yes:
         sys.stdout.flush()
-        sys.stderr.write(f"Reverse {counted(len(imported.targets), 'transfer')}? [y/N] ")
-        sys.stderr.flush()
-        if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        if not confirm(f"Reverse {counted(len(imported.targets), 'transfer')}?"):
             raise CommandError("nothing was reversed. Enter y, or pass --yes", ExitCode.USAGE)
     try:
         nodes.call(undo.reverse)

@@ -28,7 +28,7 @@ from bitnexus.cluster.bookkeeping.reconcile.items import (
     units,
 )
 from bitnexus.cluster.bookkeeping.reconcile.previous import carry, read_report, with_carried
-from bitnexus.cluster.bookkeeping.reconcile.report import LOOKBACK_DAYS, reconcile
+from bitnexus.cluster.bookkeeping.reconcile.report import LOOKBACK_DAYS, Report, reconcile
 from bitnexus.cluster.cli.accounts.import_reading import read_statement
 from bitnexus.cluster.cli.accounts.reconcile_output import ReportWriter
 from bitnexus.cluster.cli.accounts.statement import SUFFIXES, OutputOption, check_days
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bookkeeping.reconcile.candidates import Decisions
     from bitnexus.cluster.bookkeeping.reconcile.items import Books, Item
     from bitnexus.cluster.bookkeeping.reconcile.previous import Carried, SavedReport
-    from bitnexus.cluster.bookkeeping.reconcile.report import Report
     from bitnexus.node.client.ledger import LedgerClient
 
 _AMOUNT: Final = re.compile(r"[+-]?[0-9]{1,38}(\.[0-9]{1,38})?")

@@ -22,7 +22,7 @@ from bitnexus.cluster.relay.webhooks import (
     parse_url,
 )
 from bitnexus.node.client.errors import PositionError
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.system.aio.hangup import on_hangup
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError, DirectoryLock
 
@@ -59,20 +59,16 @@ def relay_command(
     secret, and BITNEXUS_WEBHOOK_PROXY to the URL of an outgoing proxy if you need one. The relay
     prints its lag every 10 seconds.
     """
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix="URL "):
         target = parse_url(url)
-    except ValueError as error:
-        raise CommandError(f"URL {error}", ExitCode.USAGE) from None
     try:
         secrets = parse_secrets(os.environ.get(SECRET_VARIABLE, ""))
     except ValueError as error:
         hint = "Create one with: echo whsec_$(openssl rand -base64 32)"
         raise CommandError(f"{SECRET_VARIABLE} {error}. {hint}", ExitCode.USAGE) from None
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"{PROXY_VARIABLE} "):
         proxy_url = os.environ.get(PROXY_VARIABLE)
         proxy = parse_url(proxy_url, "http://proxy.example:3128") if proxy_url else None
-    except ValueError as error:
-        raise CommandError(f"{PROXY_VARIABLE} {error}", ExitCode.USAGE) from None
 
     async def work(ledger: LedgerClient) -> None:
         async with aclosing(WebhookSender(target, secrets, warn, proxy)) as sender:

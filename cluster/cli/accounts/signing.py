@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Final
@@ -15,10 +14,10 @@ from bitnexus.cluster.cli.accounts.periods import print_lock
 from bitnexus.cluster.cli.accounts.transfers import print_recorded
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.ledger_values import print_receipt
-from bitnexus.cluster.cli.node_options import JsonOption, with_options
+from bitnexus.cluster.cli.node_options import JsonOption, NewFileOption, with_options
 from bitnexus.cluster.cli.write_options import SigningOptions, print_prepared, read_signer
 from bitnexus.cluster.files import naming, reading, write_new
-from bitnexus.cluster.output import print_result
+from bitnexus.cluster.output import confirm, print_result
 from bitnexus.node.client.environment import pinned_cluster_id
 from bitnexus.node.client.prepared import Prepared
 from bitnexus.node.process.errors import CommandError, ExitCode
@@ -87,11 +86,8 @@ def sign_prepared(
     if pinned is not None and pinned.lower() != prepared.cluster_id:
         detail = f"{file} was prepared for cluster {prepared.cluster_id}, not for {pinned!r}"
         raise CommandError(f"{detail}. Nothing was signed", ExitCode.OTHER_CLUSTER)
-    if not yes:
-        sys.stderr.write(f"{prepared.describe()}\nSign this with key {signer.public_key}? [y/N] ")
-        sys.stderr.flush()
-        if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
-            raise CommandError("nothing was signed. Enter y, or pass --yes", ExitCode.USAGE)
+    if not yes and not confirm(f"{prepared.describe()}\nSign this with key {signer.public_key}?"):
+        raise CommandError("nothing was signed. Enter y, or pass --yes", ExitCode.USAGE)
     prepared = prepared.sign(signer)
     with naming(file):
         write_atomically(file, prepared.to_json())
@@ -102,9 +98,7 @@ def sign_prepared(
 def merge_prepared(
     files: PreparedFiles,
     *,
-    output: Annotated[
-        Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
-    ],
+    output: NewFileOption,
     as_json: JsonOption = False,
 ) -> None:
     """Combine the signatures of copies that were signed separately. Needs no network."""

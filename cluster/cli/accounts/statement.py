@@ -29,8 +29,8 @@ from bitnexus.cluster.cli.ledger_values import MAX_PAGE, has_account
 from bitnexus.cluster.cli.node_options import ClientOptions, FilterOptions, with_options
 from bitnexus.cluster.cli.trust_options import TrustOptions
 from bitnexus.cluster.output import TextTable, counted, print_line, print_note
-from bitnexus.node.process.errors import CommandError, ExitCode
-from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
+from bitnexus.node.protocol.account_types import Statement, StatementRow, encode_exact
 from bitnexus.node.protocol.input.times import parse_moment, parse_zone, time_text
 from bitnexus.node.system.printable import printable
 
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
     from bitnexus.node.proofs.statements import ProvedStatement
-    from bitnexus.node.protocol.account_types import Statement, StatementRow
     from bitnexus.node.protocol.shapes import HistoryItem
 
 Format = Literal["table", "csv", "xlsx"]
@@ -87,16 +86,14 @@ class StatementOptions(FilterOptions):
     @property
     def zone(self) -> dt.tzinfo:
         """The value of `--time-zone`. Raises CommandError if it is invalid."""
-        try:
+        with exit_on(ValueError, code=ExitCode.USAGE, prefix="--time-zone "):
             return parse_zone(self.time_zone)
-        except ValueError as error:
-            raise CommandError(f"--time-zone {error}", ExitCode.USAGE) from None
 
     def period(self, *, needs_day: bool = False) -> tuple[str | None, str | None]:
         """Return `--from` and `--to` as booking dates, or as recording times in UTC."""
         if self.zone is dt.UTC and not needs_day:
             return self.first, self.last
-        try:
+        with exit_on(ValueError, OverflowError, code=ExitCode.USAGE, prefix="--from or --to: "):
             first, last = (
                 None if text is None else parse_moment(text, needs_day=needs_day, zone=self.zone)
                 for text in (self.first, self.last)
@@ -106,8 +103,6 @@ class StatementOptions(FilterOptions):
             if needs_day:
                 return self.first, self.last
             return first and time_text(first.first_us), last and time_text(last.end_us - 1)
-        except (ValueError, OverflowError) as error:
-            raise CommandError(f"--from or --to: {error}", ExitCode.USAGE) from None
 
 
 @with_options(timeout=30.0)
@@ -378,11 +373,8 @@ def writing_workbook(stream: BinaryIO) -> Iterator[tuple[Workbook, list[Sheet]]]
     )
 
     sheets: list[Sheet] = []
-    try:
-        with new_workbook(stream) as book:
-            yield book, sheets
-    except WorkbookLimitError as error:
-        raise CommandError(str(error), ExitCode.USAGE) from error
+    with exit_on(WorkbookLimitError, code=ExitCode.USAGE), new_workbook(stream) as book:
+        yield book, sheets
     if inexact := sum(one.inexact for one in sheets):
         print_note(
             f"wrote {counted(inexact, 'amount')} as text, which sums ignore, because a "
@@ -414,8 +406,6 @@ def new_output(output: Path | None) -> Iterator[BinaryIO]:
 def check_days(options: dict[str, str | None]) -> None:
     """Raise CommandError for the first option whose value is not a day."""
     for option, text in options.items():
-        try:
+        with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"{option}: "):
             if text is not None:
                 parse_moment(text, needs_day=True)
-        except ValueError as error:
-            raise CommandError(f"{option}: {error}", ExitCode.USAGE) from None

@@ -25,7 +25,7 @@ from bitnexus.cluster.cli.accounts.statement import (
 )
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.output import counted, print_line, print_table, warn, write_json
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.protocol.input.account_patterns import AccountPattern
 
 if TYPE_CHECKING:
@@ -180,10 +180,8 @@ async def _write_totals(
 async def _pages(
     ledger: LedgerClient, prefix: str, wanted: ReportOptions
 ) -> AsyncIterator[TreePage]:
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix="--match: "):
         pattern = AccountPattern.parse(wanted.match)
-    except ValueError as error:
-        raise CommandError(f"--match: {error}", ExitCode.USAGE) from None
     _check_period(wanted)
     async for page in ledger.account_tree(
         pattern.narrow(prefix),

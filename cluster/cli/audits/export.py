@@ -11,7 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from bitnexus.cluster.calls import open_client
-from bitnexus.cluster.cli.node_options import JsonOption, TimeoutOption, node_urls, with_options
+from bitnexus.cluster.cli.node_options import (
+    JsonOption,
+    NewFileOption,
+    TimeoutOption,
+    node_urls,
+    with_options,
+)
 from bitnexus.cluster.files import require_text_suffix
 from bitnexus.cluster.offline.audit import rebuild_block
 from bitnexus.cluster.offline.backup import chain_in, committed_index, is_backup, warn_of_duplicate
@@ -19,7 +25,7 @@ from bitnexus.cluster.offline.export import ExportError, StoredSource, What, exp
 from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.cluster.offline.freshness import wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
-from bitnexus.consensus.block import InvalidBlockError, check_content
+from bitnexus.consensus.block import Block, InvalidBlockError, check_content
 from bitnexus.node.client.errors import LedgerClientError, UnavailableError
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.config import ConfigError, load_config
@@ -29,7 +35,6 @@ from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, er
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from bitnexus.consensus.block import Block
     from bitnexus.node.protocol.shapes import BlockDetail
 
 _AHEAD: Final = 16
@@ -92,9 +97,7 @@ class ExportOptions:
     what: Annotated[
         Literal["blocks", "transactions"], typer.Option(help="The record type to export.")
     ] = "transactions"
-    output: Annotated[
-        Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
-    ]
+    output: NewFileOption
     resume: Annotated[
         bool, typer.Option("--resume", help="Continue an earlier export to the same file.")
     ] = False

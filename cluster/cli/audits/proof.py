@@ -40,13 +40,13 @@ from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head, latest_head
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.payments import verify_payment
 from bitnexus.node.proofs.shapes import DECISION_FORMATS, STATEMENT_FORMATS
 from bitnexus.node.proofs.signed_head import MAX_NOTE_BYTES
-from bitnexus.node.proofs.statements import verify_statement
+from bitnexus.node.proofs.statements import ProvedStatement, verify_statement
 from bitnexus.node.proofs.verify import MAX_PROOF_BYTES, ProofError, format_of, verify_proof
 from bitnexus.node.protocol.public_keys import to_public_key
 from bitnexus.node.system.files.text import decode_text
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from bitnexus.cluster.cli.proof_report import OnEntry
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.proofs.policy import Policy
-    from bitnexus.node.proofs.statements import ProvedStatement
     from bitnexus.node.proofs.verify import ProvedTransaction
 
 _GET: Final = "get"
@@ -139,7 +138,7 @@ class PaymentOptions:
     ) -> None:
         """Verify the payment and print it. Raises ProofError, or CommandError for a bad --paid."""
         assert self.paid is not None
-        try:
+        with exit_on(InvalidTransactionError, code=ExitCode.USAGE, prefix="--paid: "):
             proved = verify_payment(
                 raw,
                 *self.paid,
@@ -149,8 +148,6 @@ class PaymentOptions:
                 policy=policy,
                 signed_by=keys,
             )
-        except InvalidTransactionError as error:
-            raise CommandError(f"--paid: {error}", ExitCode.USAGE) from None
         account, amount, currency = self.paid
         conclusion = (
             f"The proof is valid: {account} received {amount} {currency}. It cannot show a later "
@@ -368,10 +365,8 @@ def _required_keys(given: list[str], *, is_statement: bool) -> list[bytes]:
     if given and is_statement:
         detail = "--signed-by applies to the proof of one request, not to a statement or a balance"
         raise CommandError(detail, ExitCode.USAGE)
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix="--signed-by "):
         return [to_public_key(key_or_file(one, "--signed-by")) for one in given]
-    except ValueError as error:
-        raise CommandError(f"--signed-by {error}", ExitCode.USAGE) from None
 
 
 def _facts(proved: ProvedTransaction) -> list[tuple[str, object]]:
@@ -453,12 +448,10 @@ def head_verify(
     known, policy = trust.read()
     with reading(file, "is not a signed head: "), file.open("rb") as opened:
         note = decode_text(opened.read(MAX_NOTE_BYTES + 1))
-    try:
+    with exit_on(KeptHeadError, code=ExitCode.VERIFY_FAILED, prefix=f"{file}: "):
         kept, latest = nodes.call(
             lambda ledger: check_kept_head(ledger, note, cluster_id=known, policy=policy)
         )
-    except KeptHeadError as error:
-        raise CommandError(f"{file}: {error}", ExitCode.VERIFY_FAILED) from error
     if nodes.as_json:
         write_json({"ok": True, "kept": kept.facts, "latest": latest.facts | trust_fields(latest)})
         return

@@ -36,7 +36,7 @@ from bitnexus.cluster.offline.backup import (
     is_backup,
     open_to_read,
 )
-from bitnexus.cluster.offline.chain_builder import ChainRefusedError
+from bitnexus.cluster.offline.chain_builder import ChainEnd, ChainRefusedError
 from bitnexus.cluster.offline.repository_source import audit_repository, contents_of
 from bitnexus.cluster.offline.restore import open_backup
 from bitnexus.cluster.output import counted, print_line, print_table, progress_bar, write_json
@@ -51,7 +51,13 @@ from bitnexus.node.config import (
 )
 from bitnexus.node.index.jobs import confirm_index
 from bitnexus.node.index.stored import open_index, read_secret
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, postgres_errors
+from bitnexus.node.process.errors import (
+    CommandError,
+    ExitCode,
+    cleaning_up,
+    exit_on,
+    postgres_errors,
+)
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.recovery.repository.writer import newest_block
 from bitnexus.node.system.allocator import keep_freed_memory
@@ -67,7 +73,6 @@ from bitnexus.storage.errors import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.cluster.offline.chain_builder import ChainEnd
     from bitnexus.consensus.membership.members import Genesis
 
 _NUMBERS: Final = "blocks transactions"
@@ -316,10 +321,8 @@ def _verify_index(chain: ChainStore, data_dir: Path) -> VerifyResult:
         total = index.applied_index + 1
         confirm = partial(confirm_index, chain.path, index.path, read_secret(data_dir))
         steps = audit_index(chain, index, confirm=confirm)
-        try:
+        with exit_on(DamagedBlockError, DamagedStoreError, code=ExitCode.VERIFY_FAILED):
             return walk("index", nothing.where, steps, total=total)
-        except (DamagedBlockError, DamagedStoreError) as error:
-            raise CommandError(str(error), ExitCode.VERIFY_FAILED) from error
 
 
 async def _verify_postgres(chain: ChainStore, dsn: str) -> VerifyResult:

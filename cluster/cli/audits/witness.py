@@ -22,7 +22,7 @@ from bitnexus.node.api.http import listener
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.config import LOCK_FILE, dump_toml, join_address, load_config, split_address
 from bitnexus.node.keys.identity import create_key, load_identity
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.proofs.cosignatures import VerifierKey, parse_vkey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import ED25519, HeadError, origin_of
 from bitnexus.node.proofs.witness.client import shared_signer
@@ -81,10 +81,8 @@ def init(
             directory, contents=(KEY_FILE, SETTINGS_FILE), last=SETTINGS_FILE
         ) as staged,
     ):
-        try:
+        with exit_on(ValueError, code=ExitCode.USAGE, prefix="--name: "):
             key = VerifierKey(name, create_key(staged / KEY_FILE).public_key)
-        except ValueError as error:
-            raise CommandError(f"--name: {error}", ExitCode.USAGE) from error
         write_new(staged / SETTINGS_FILE, dump_toml(settings))
     print_result({"vkey": str(key)}, str(key), as_json=as_json)
 
@@ -99,15 +97,11 @@ def run(
     as_json: JsonOption = False,
 ) -> None:
     """Serve the C2SP tlog-witness protocol until SIGTERM or Ctrl-C."""
-    try:
+    with exit_on(ValueError, code=ExitCode.USAGE, prefix="--listen: "):
         host, port = split_address(listen, least_port=0)
-    except ValueError as error:
-        raise CommandError(f"--listen: {error}", ExitCode.USAGE) from error
     Witness(directory)  # report a wrong directory before a lock file is created in it
-    try:
+    with exit_on(listener.ListenError, code=ExitCode.PORT_IN_USE):
         bound = listener.listen("HTTP", host, port)
-    except listener.ListenError as error:
-        raise CommandError(str(error), ExitCode.PORT_IN_USE) from error
     with bound, naming(directory, code=ExitCode.DISK_FAILED), DirectoryLock(directory / LOCK_FILE):
         sync_directory(directory)  # a killed process may have left its last rename unsynced
         configure_log()
@@ -216,10 +210,8 @@ def _log_keys(texts: list[str] | None, genesis: Path | None) -> list[VerifierKey
                 raise CommandError(f"--log-key: {detail}", ExitCode.USAGE)
             keys.append(VerifierKey(origin, bytes.fromhex(bare), ED25519))
             continue
-        try:
+        with exit_on(ValueError, code=ExitCode.USAGE, prefix=f"--log-key: {text!r} "):
             keys.append(parse_vkey(text, ED25519))
-        except ValueError as error:
-            raise CommandError(f"--log-key: {text!r} {error}", ExitCode.USAGE) from error
     if not keys:
         raise CommandError("specify the cluster's keys with --genesis or --log-key", ExitCode.USAGE)
     return list(dict.fromkeys(keys))

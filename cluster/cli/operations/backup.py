@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -26,16 +26,16 @@ from bitnexus.cluster.offline.freshness import wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
 from bitnexus.node.api.serializers import time_text
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
-from bitnexus.node.recovery.repository.check import RepositoryCheck
-from bitnexus.node.recovery.repository.repository import open_repository
+from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck
+from bitnexus.node.recovery.repository.repository import Repository, open_repository
 from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.node.system.files.staged import require_empty_directory
 
 if TYPE_CHECKING:
     from bitnexus.consensus.block import Block
-    from bitnexus.node.recovery.repository.check import CheckResult
-    from bitnexus.node.recovery.repository.repository import Repository
     from bitnexus.storage.chain.store import ChainStore
+
+_STALE: Final = "the backup may lack transactions after {}, because {}"
 
 
 def backup_command(
@@ -93,8 +93,7 @@ def back_up(data_dir: Path, output: Path, *, as_json: bool) -> None:
         raise CommandError(f"the chain failed verification: {error}", ExitCode.CORRUPT) from error
     size_bytes = sum(file.bytes for file in manifest.files)
     held = f"{counted(manifest.transactions, 'transaction')}, {counted(size_bytes, 'byte')}"
-    warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
-    if warning:
+    if warning := stale and _STALE.format(sealed, stale):
         warn(warning)
     document = {"folder": str(output.absolute()), "manifest": manifest}
     print_result(
@@ -127,8 +126,7 @@ def back_up_to_repository(data_dir: Path, location: str, *, as_json: bool) -> No
         check = _check(repository, chain, data_dir, last=last, through=through)
         recovery_key = check_recovery_key(chain)
     sealed = time_text(last.timestamp_us)
-    warning = stale and f"the backup may lack transactions after {sealed}, because {stale}"
-    if warning:
+    if warning := stale and _STALE.format(sealed, stale):
         warn(warning)
     document = {"repository": location, "cluster_id": cluster_id.hex()}
     head = {"through": last.index, "hash": last.hash.hex(), "last_block_time": sealed}

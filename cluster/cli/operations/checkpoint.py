@@ -9,7 +9,12 @@ from typing import Annotated
 import typer
 
 from bitnexus.cluster.cli.group import OneLineGroup
-from bitnexus.cluster.cli.new_node import DataDirOptions, JoinOption, print_created
+from bitnexus.cluster.cli.new_node import (
+    DataDirOptions,
+    ExpectedIdOption,
+    JoinOption,
+    print_created,
+)
 from bitnexus.cluster.cli.node_options import JsonOption, node_urls, with_options
 from bitnexus.cluster.new.node import NewNode, make_restored_node
 from bitnexus.cluster.offline.restore import open_postgres
@@ -88,9 +93,7 @@ def checkpoint_restore(
     ],
     options: DataDirOptions,
     join: JoinOption = None,
-    cluster_id: Annotated[
-        str | None, typer.Option(metavar="HEX", help="The expected cluster id.")
-    ] = None,
+    cluster_id: ExpectedIdOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Create a new node's data directory from PostgreSQL, verifying every block.

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import ClientOptions, with_options
+from bitnexus.cluster.cli.node_options import ClientOptions, Value, with_options
 from bitnexus.cluster.cli.operations.token_options import (
     AnyIdOption,
     BookingDaysOption,
@@ -19,14 +19,12 @@ from bitnexus.cluster.cli.operations.token_options import (
 from bitnexus.cluster.output import print_result, print_table, warn, write_json
 from bitnexus.node.client.environment import TOKEN_VARIABLE
 from bitnexus.node.process.errors import CommandError, ExitCode
-from bitnexus.node.protocol.token_types import DIGEST_PREFIX
+from bitnexus.node.protocol.token_types import DIGEST_PREFIX, ApiToken, TokenEvent
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from bitnexus.cluster.cli.node_options import Value
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.token_types import ApiToken, TokenEvent
 
 
 @with_options()

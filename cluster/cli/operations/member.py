@@ -19,7 +19,7 @@ from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.operations.member_state import change_unless, committed_status
-from bitnexus.cluster.members import POLL_S, add_learner, leaders_view, read_member
+from bitnexus.cluster.members import POLL_S, add_learner, leaders_view, read_member, to_member
 from bitnexus.cluster.output import (
     print_line,
     print_result,
@@ -28,7 +28,7 @@ from bitnexus.cluster.output import (
     warn,
     write_json,
 )
-from bitnexus.consensus.membership.members import GenesisError, Member, check_members
+from bitnexus.consensus.membership.members import GenesisError, check_members
 from bitnexus.consensus.membership.rules import ChangeRefusal
 from bitnexus.node.client.errors import (
     ChangeRefusedError,
@@ -498,17 +498,13 @@ def _check_newcomer(new: NewMember, listed: Cluster | MemberList, old: str) -> N
 
 def _check_valid(new: NewMember, staying: Sequence[MemberState]) -> None:
     """Raise CommandError if the new member is invalid or conflicts with a remaining member."""
-    key = bytes.fromhex(new.public_key)
-    others = [
-        Member(one.name, bytes.fromhex(one.public_key), one.peer, one.http) for one in staying
-    ]
-    member = Member(new.name, key, new.peer, new.http)
+    member, others = to_member(new), list(map(to_member, staying))
     try:
         check_members([*others, member])
     except GenesisError as error:
         what = f"{new.name} cannot be added: {error.path.rpartition('.')[2]}: {error.detail}"
         raise CommandError(what, ExitCode.INPUT) from error
-    if not crypto_core_ed25519_is_valid_point(key):
+    if not crypto_core_ed25519_is_valid_point(member.public_key):
         what = f"{new.name} cannot be added: public_key: is not an Ed25519 public key"
         raise CommandError(what, ExitCode.INPUT)
     for one in others:

@@ -11,6 +11,7 @@ import time
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from bitnexus.cluster.cli.operations.status import take_snapshot
+from bitnexus.cluster.members import POLL_S
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
-_POLL_S: Final = 0.2
 _SNAPSHOT_TIMEOUT_S: Final = 8.0
 """Limits the delay that a dead member causes, which is a quarter of this time."""
 
@@ -64,4 +64,4 @@ async def committed_status(nodes: ClientOptions) -> Cluster:
         if time.monotonic() >= deadline_s:
             detail = f"cannot check whether the change is needed, because {cause}"
             raise CommandError(f"{detail}. Run `bitnexus status`", ExitCode.UNREACHABLE)
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(POLL_S)

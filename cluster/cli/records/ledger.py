@@ -31,6 +31,7 @@ from bitnexus.cluster.output import (
     print_line,
     print_lines,
     print_note,
+    print_result,
     print_table,
     write_json,
 )
@@ -329,10 +330,7 @@ def users(
 
     async def work(ledger: LedgerClient) -> None:
         async for name in ledger.users(prefix, page_size=MAX_PAGE):
-            if nodes.as_json:
-                write_json({"user_id": name})
-            else:
-                print_line(name)
+            print_result({"user_id": name}, name, as_json=nodes.as_json)
 
     nodes.call(work)
 

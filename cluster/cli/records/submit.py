@@ -59,7 +59,7 @@ from bitnexus.cluster.cli.import_report import (
     try_ledger,
     unchecked,
 )
-from bitnexus.cluster.cli.node_options import node_urls
+from bitnexus.cluster.cli.node_options import ClientOptions, node_urls
 from bitnexus.cluster.files import open_scratch_file
 from bitnexus.cluster.output import counted, print_line, progress_bar, write_json
 from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES
@@ -84,7 +84,6 @@ if TYPE_CHECKING:
 
     from bitnexus.cluster.cli.import_options import ImportRequest
     from bitnexus.cluster.cli.import_table import TableImport
-    from bitnexus.cluster.cli.node_options import ClientOptions
 
     Step = tuple[list[Entry], bool]
     """A batch, and whether it must be sent alone, after all earlier batches have receipts."""

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from bitnexus.cluster.cli.node_options import JsonOption, TimeoutOption, node_urls
+from bitnexus.cluster.cli.node_options import JsonOption, OneNodeOption, TimeoutOption, node_urls
 from bitnexus.cluster.offline.adoption import adopt
 from bitnexus.cluster.output import counted, print_result
 from bitnexus.node.config import load_config
-
-if TYPE_CHECKING:
-    pass
 
 
 def adopt_command(
@@ -23,10 +20,7 @@ def adopt_command(
         Path,
         typer.Option("--from", help="The data directory to empty, on the same mount."),
     ],
-    node: Annotated[
-        str,
-        typer.Option("--node", metavar="URL", help="The HTTP address of a node of the cluster."),
-    ],
+    node: OneNodeOption,
     save_tail: Annotated[
         Path | None,
         typer.Option(

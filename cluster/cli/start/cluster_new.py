@@ -37,21 +37,20 @@ from bitnexus.cluster.new.directories import (
     start_commands,
 )
 from bitnexus.cluster.new.joining import RequestedNode, place_node
-from bitnexus.cluster.new.machines import check_name, checked_host, plan_machines
+from bitnexus.cluster.new.machines import Machine, check_name, checked_host, plan_machines
 from bitnexus.cluster.new.node import NewNode, cluster_id, refuse_taken
 from bitnexus.cluster.new.settings import INDIRECT_PREFIXES, inherited_settings
 from bitnexus.cluster.new.tokens import access_for_new_node
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_line, print_result, warn, write_json
 from bitnexus.node.config import NODE_FILE, is_loopback, split_bucket
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, exit_on
 from bitnexus.node.recovery.bootstrap import MEMBER_FILE
 from bitnexus.storage.postgres.connection import ConnectionStringError, parameters_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from bitnexus.cluster.new.machines import Machine
     from bitnexus.consensus.membership.members import Member
 
 
@@ -425,10 +424,8 @@ def check_postgres(dsn: str | None) -> None:
     """Raise CommandError if the value of `--postgres` is malformed."""
     if dsn is None or dsn.startswith(INDIRECT_PREFIXES):
         return
-    try:
+    with exit_on(ConnectionStringError, code=ExitCode.USAGE, prefix="--postgres: "):
         parameters_of(dsn)
-    except ConnectionStringError as error:
-        raise CommandError(f"--postgres: {error}", ExitCode.USAGE) from error
 
 
 def _node_document(directory: Path, machine: Machine) -> dict[str, object]:

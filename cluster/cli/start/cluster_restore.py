@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from bitnexus.cluster.cli.new_node import SETTINGS_NOT_RESTORED
+from bitnexus.cluster.cli.new_node import SETTINGS_NOT_RESTORED, ExpectedIdOption
 from bitnexus.cluster.cli.node_options import LOCATION, JsonOption, UntilOption, with_options
 from bitnexus.cluster.cli.start.cluster_new import (
     HttpPortOption,
@@ -30,16 +30,13 @@ from bitnexus.cluster.cli.start.recover import (
     recovery_document,
 )
 from bitnexus.cluster.new.directories import copy_host
-from bitnexus.cluster.new.machines import plan_machines
+from bitnexus.cluster.new.machines import Machine, plan_machines
 from bitnexus.cluster.new.node import cluster_id
 from bitnexus.cluster.output import print_line, write_json
 from bitnexus.cluster.recovery.lost_cluster import restore_cluster
 from bitnexus.cluster.recovery.procedure import RecoveryRequest, load_recovery_key
 from bitnexus.node.config import is_loopback
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
-
-if TYPE_CHECKING:
-    from bitnexus.cluster.new.machines import Machine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,9 +56,7 @@ class RestoredCluster:
     name: Annotated[str, typer.Option(help="The node's name.")] = "node1"
     peer_port: PeerPortOption = "7001"
     http_port: HttpPortOption = "8001"
-    cluster_id: Annotated[
-        str | None, typer.Option(metavar="HEX", help="The expected cluster id.")
-    ] = None
+    cluster_id: ExpectedIdOption = None
     until: UntilOption = None
     backup_repository: Annotated[
         str | None,

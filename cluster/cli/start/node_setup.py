@@ -17,6 +17,8 @@ from bitnexus.cluster.cli.new_node import (
 from bitnexus.cluster.cli.node_options import (
     FromBackupOption,
     JsonOption,
+    NewFileOption,
+    OneNodeOption,
     ReadReplicaOption,
     UntilOption,
     node_urls,
@@ -126,9 +128,7 @@ def genesis_command(
     cluster: Annotated[
         str, typer.Option(help="The cluster's name: 1 to 63 characters from a-z, 0-9 and -.")
     ],
-    output: Annotated[
-        Path, typer.Option("--output", "-o", help="The file to write. Never overwritten.")
-    ] = Path("genesis.json"),
+    output: NewFileOption = Path("genesis.json"),
     as_json: JsonOption = False,
 ) -> None:
     """Create the genesis file of a new cluster. Copy it into each node's data directory."""
@@ -148,10 +148,7 @@ def rejoin_command(
     data_dir: Annotated[
         Path, typer.Option(help="The data directory of the node that was offline.")
     ],
-    node: Annotated[
-        str,
-        typer.Option("--node", metavar="URL", help="The HTTP address of a node of the cluster."),
-    ],
+    node: OneNodeOption,
     as_json: JsonOption = False,
 ) -> None:
     """Refresh a node's member list if the members' addresses changed while it was offline."""

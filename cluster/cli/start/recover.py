@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from bitnexus.cluster.offline.tail import Span
+
 InsistOption = Annotated[
     bool,
     typer.Option(

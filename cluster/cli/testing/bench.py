@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -22,7 +22,7 @@ from bitnexus.cluster.bench.figures import (
     write_result,
 )
 from bitnexus.cluster.bench.many_accounts import measure_many_accounts
-from bitnexus.cluster.bench.plan import make_plan
+from bitnexus.cluster.bench.plan import Plan, make_plan
 from bitnexus.cluster.bench.ratios import compare
 from bitnexus.cluster.bench.report import (
     comparison_rows,
@@ -38,13 +38,10 @@ from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption
 from bitnexus.cluster.local.process import raise_file_limit
 from bitnexus.cluster.output import write_json
-from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up, exit_on
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from bitnexus.cluster.bench.figures import Result
-    from bitnexus.cluster.bench.plan import Plan
 
 bench_app = typer.Typer(cls=OneLineGroup, invoke_without_command=True)
 
@@ -77,6 +74,7 @@ PicturesOption = Annotated[
     Path | None,
     typer.Option(metavar="DIR", file_okay=False, help="Write SVG charts to this directory."),
 ]
+_report = partial(typer.echo, err=True)
 
 
 @bench_app.callback(invoke_without_command=True)
@@ -112,7 +110,7 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show saved results of `bitnexus bench` or `bitnexus bench growth`."""
-    with _reading():
+    with exit_on(BenchError, code=ExitCode.INPUT):
         result = read_any(file)
     _finish(result, output=None, pictures=pictures, as_json=as_json)
 
@@ -129,7 +127,7 @@ def compare_command(
     as_json: JsonOption = False,
 ) -> None:
     """Compare two result files and show the factor by which each measurement changed."""
-    with _reading():
+    with exit_on(BenchError, code=ExitCode.INPUT):
         results = read_result(before), read_result(after)
     if as_json:
         write_json(comparison_rows(compare(*results)))
@@ -164,18 +162,14 @@ def growth(
         raise CommandError(
             f"--transactions: {transactions} is not a multiple of {BATCH}", ExitCode.USAGE
         )
-    try:
-        with tempfile.TemporaryDirectory(prefix="bitnexus-growth-") as directory:
-            found = asyncio.run(
-                measure_growth(
-                    Path(directory),
-                    transactions,
-                    time_ordered=time_ordered,
-                    report=lambda line: typer.echo(line, err=True),
-                )
-            )
-    except (BenchError, OSError) as error:
-        raise CommandError(str(error), ExitCode.FAILED) from error
+    with (
+        exit_on(BenchError, OSError, code=ExitCode.FAILED),
+        tempfile.TemporaryDirectory(prefix="bitnexus-growth-") as directory,
+    ):
+        run = measure_growth(
+            Path(directory), transactions, time_ordered=time_ordered, report=_report
+        )
+        found = asyncio.run(run)
     _finish(found, output=output, pictures=None, as_json=as_json)
 
 
@@ -209,26 +203,16 @@ def accounts(
         accounts=count,
         transfers=transfers,
         baseline=baseline,
-        report=lambda line: typer.echo(line, err=True),
+        report=_report,
     )
-    try:
+    with exit_on(BenchError, OSError, code=ExitCode.FAILED):
         found = asyncio.run(run)
-    except (BenchError, OSError) as error:
-        raise CommandError(str(error), ExitCode.FAILED) from error
     _finish(found, output=output, pictures=None, as_json=as_json)
 
 
 def _measure(plan: Plan) -> Result:
     raise_file_limit()  # nodes inherit the limit, which caps their client connections
-    return asyncio.run(measure(plan, report=lambda line: typer.echo(line, err=True)))
-
-
-@contextmanager
-def _reading() -> Iterator[None]:
-    try:
-        yield
-    except BenchError as error:
-        raise CommandError(str(error), ExitCode.INPUT) from error
+    return asyncio.run(measure(plan, report=_report))
 
 
 def _finish(
@@ -241,11 +225,9 @@ def _finish(
         print_growth(result)
     else:
         print_result(result)
-    try:
+    with exit_on(BenchError, code=ExitCode.FAILED):
         if output is not None:
             write_result(result, output)
         drawn = [] if pictures is None else write_pictures(result, pictures)
-    except BenchError as error:
-        raise CommandError(str(error), ExitCode.FAILED) from error
     for path in drawn:
-        typer.echo(f"wrote {path}", err=True)
+        _report(f"wrote {path}")

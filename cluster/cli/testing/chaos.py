@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, get_args
 import msgspec
 import typer
 import uvloop
-from rich.console import Console, Group
+from rich.console import Console, Group, RenderableType
 from rich.live import Live
 from rich.progress_bar import ProgressBar
 from rich.table import Table
@@ -28,7 +28,7 @@ from rich.text import Text
 from bitnexus.cluster.chaos import disk, netns
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader, Outcome
 from bitnexus.cluster.chaos.joined import faults_at
-from bitnexus.cluster.chaos.judge import judge
+from bitnexus.cluster.chaos.judge import Verdict, judge
 from bitnexus.cluster.chaos.kinds import POSTGRES_FAULTS, PRELOAD_FAULTS, FaultKind
 from bitnexus.cluster.chaos.report import write_report
 from bitnexus.cluster.chaos.run import Network, Run, RunOptions
@@ -55,14 +55,11 @@ from bitnexus.cluster.cli.node_options import JsonOption, with_options
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs
 from bitnexus.cluster.local.process import catch_signals, raise_file_limit
 from bitnexus.cluster.output import print_result, print_table, write_json
-from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
 from bitnexus.node.system.files.staged import names_in
 
 if TYPE_CHECKING:
-    from rich.console import RenderableType
-
     from bitnexus.cluster.chaos.journal import Journal
-    from bitnexus.cluster.chaos.judge import Verdict
 
 
 REPORT_FILE: Final = "report.html"
@@ -191,13 +188,11 @@ def run_command(*, options: ChaosOptions) -> None:
         join=options.join,
         network=network,
     )
-    try:
+    with exit_on(HistoryError, code=ExitCode.FAILED):
         breaches, was_stopped = uvloop.run(_run(run_options, is_quiet=options.as_json))
         verdict = judge(HistoryReader(out / "history.jsonl"))
         page = write_report(verdict, gather(HistoryReader(out / "history.jsonl")))
         (out / REPORT_FILE).write_text(page, encoding="utf-8")
-    except HistoryError as error:
-        raise CommandError(str(error), ExitCode.FAILED) from error
     _print_result(verdict, breaches, out, as_json=options.as_json)
     raise typer.Exit(ExitCode.INTERRUPTED if was_stopped else _exit_code(verdict))
 
@@ -256,10 +251,8 @@ def report(history: HistoryArgument, *, output: ReportOption, as_json: JsonOptio
 
 
 def _judge(history: Path) -> Verdict:
-    try:
+    with exit_on(HistoryError, code=ExitCode.INPUT):
         return judge(HistoryReader(history))
-    except HistoryError as error:
-        raise CommandError(str(error), ExitCode.INPUT) from error
 
 
 def _exit_code(verdict: Verdict) -> ExitCode:

@@ -14,6 +14,7 @@ import pytest
 from bitnexus.cluster.cli.operations.status import StatusSnapshot, take_snapshot
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
+from bitnexus.consensus.membership.members import Member
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.outcomes import (
@@ -36,10 +37,7 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
     node.verdict = HealthSummary(VerdictState.HEALTHY, "All 2 nodes in step")
     async with guarded(tmp_path) as (refusing, _):
         there = f"0.0.0.0:{refusing.port}"  # a wildcard address, which the command must replace
-        other = msgspec.structs.replace(
-            node.member, name="node2", public_key=bytes(32), peer="h:1", http=there
-        )
-        node.membership = Membership((node.member, other))
+        node.membership = Membership((node.member, Member("node2", bytes(32), "h:1", there)))
         server = HttpServer(node, "127.0.0.1", 0)
         await server.start()
         try:
@@ -59,10 +57,7 @@ async def test_refused_connection_is_not_shown_as_a_timeout():
     with socket.socket() as closed, serving(node) as (url,):
         closed.bind(("127.0.0.1", 0))
         there = f"127.0.0.1:{closed.getsockname()[1]}"
-        other = msgspec.structs.replace(
-            node.member, name="node2", public_key=bytes(32), peer="h:1", http=there
-        )
-        node.membership = Membership((node.member, other))
+        node.membership = Membership((node.member, Member("node2", bytes(32), "h:1", there)))
         row = (await take_snapshot([url, f"http://{there}"], timeout_s=4)).rows()[1]
     assert ("unreachable", f"connection refused at http://{there}") == (row[1], row[-1])
 
@@ -91,10 +86,7 @@ async def test_expired_certificate_is_not_shown_as_silent(tmp_path, monkeypatch)
         guarded(tmp_path, tmp_path / "expired.pem") as (expired, _),
     ):
         node, there = valid._node, f"127.0.0.1:{expired.port}"
-        other = msgspec.structs.replace(
-            node.member, name="node2", public_key=bytes(32), peer="h:1", http=there
-        )
-        node.membership = Membership((node.member, other))
+        node.membership = Membership((node.member, Member("node2", bytes(32), "h:1", there)))
         row = (await take_snapshot([valid.url, expired.url], timeout_s=20)).rows()[1]
     assert ("node2", "bad certificate") == row[:2]
     assert "certificate has expired; renew the certificate" in row[-1]
