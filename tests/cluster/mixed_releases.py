@@ -1,16 +1,17 @@
 """A cluster whose nodes run different releases."""
 
 import asyncio
-import sys
+from contextlib import asynccontextmanager
 from hashlib import sha256
+from pathlib import Path
 
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node import VERSION
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
+from tests.support.local_cluster import local_cluster
+from tests.support.node_process import PYTHON, NodeProcess
 
-NEW = (sys.executable, "-P")
+NEW = PYTHON
 DEADLINE_S = 60.0
 
 
@@ -34,19 +35,35 @@ async def bitnexus(python, *arguments):
     return await run(python, "-m", "bitnexus.cluster", *arguments)
 
 
+@asynccontextmanager
+async def running_client(python, name, *arguments):
+    """Run a script of this directory, which sends requests until it reads a line.
+
+    Yield a list with its first line of output. The remaining output is appended at the end.
+    """
+    command, pipe = (*python, Path(__file__).with_name(name), *arguments), asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
+    try:
+        output = [await process.stdout.readline()]
+        yield output
+        rest, _ = await asyncio.wait_for(process.communicate(b"\n"), DEADLINE_S)
+        assert 0 == process.returncode, f"a request failed in {command}"
+        output.append(rest)
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.communicate()
+
+
 class Releases:
     """A local cluster in which each node runs the old or the new release."""
 
     def __init__(self, base, dsn, *, old, version):
         self.base, self.old, self.version = base, old, version
         self.reports = []
-        options = ClusterOptions(
-            data_dir=base / "data",
-            shape=Shape(nodes=3, http_port=0),
-            postgres=dsn,
-            command=self._command,
+        self.cluster = local_cluster(
+            base / "data", postgres=dsn, command=self._command, report=self.reports.append
         )
-        self.cluster = LocalCluster(options, report=self.reports.append)
 
     def _command(self, data_dir):
         self._link(data_dir.name, self.old)
@@ -91,9 +108,9 @@ def checksums(data_dir):
 
 async def check_old_release_refuses(releases, data_dir):
     before = checksums(data_dir)
-    code, output = await run(releases.old, "-m", "bitnexus.node", "--data-dir", data_dir)
-    assert 7 == code, output
-    assert "format version 4" in output
+    with NodeProcess(data_dir, python=releases.old) as node:
+        assert 7 == await asyncio.to_thread(node.process.wait, DEADLINE_S)
+        assert "format version 4" in node.log.read_text()
     assert before == checksums(data_dir)
 
 

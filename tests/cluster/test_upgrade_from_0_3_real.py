@@ -1,11 +1,9 @@
 """A cluster of release 0.3.0 with accounts is upgraded, downgraded, upgraded and switched."""
 
-import asyncio
 import json
 import subprocess
 import sysconfig
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import pytest
 
@@ -18,6 +16,7 @@ from tests.cluster.mixed_releases import (
     bitnexus,
     check_old_release_refuses,
     check_switch_is_refused,
+    running_client,
     verify,
 )
 from tests.cluster.run_old_payer import CUSTOMERS, keyed_orders
@@ -45,20 +44,11 @@ def old(tmp_path_factory):
 @asynccontextmanager
 async def old_payer(releases):
     """Run `run_old_payer.py`. Yield its first report, which gets the key `last` at the end."""
-    program = Path(__file__).with_name("run_old_payer.py")
-    arguments = (*releases.old, program, releases.base / "vault.pem", *releases.cluster.urls)
-    pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(*arguments, stdin=pipe, stdout=pipe)
-    try:
-        report = json.loads(await process.stdout.readline())
+    arguments = (releases.base / "vault.pem", *releases.cluster.urls)
+    async with running_client(releases.old, "run_old_payer.py", *arguments) as output:
+        report = json.loads(output[0])
         yield report
-        output, _ = await asyncio.wait_for(process.communicate(b"\n"), DEADLINE_S)
-        assert 0 == process.returncode, "a request of the old client failed"
-        report["last"] = json.loads(output)
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.communicate()
+    report["last"] = json.loads(output[1])
 
 
 async def use_new_rules(ledger, report):

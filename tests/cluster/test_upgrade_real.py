@@ -19,8 +19,11 @@ from tests.cluster.mixed_releases import (
     check_old_release_refuses,
     check_switch_is_refused,
     run,
+    verify,
 )
 from tests.node.real_nodes import free_ports
+from tests.support.local_cluster import alarms
+from tests.support.node_process import NodeProcess
 from tests.support.releases import unpack_old_release
 from tests.support.waiting import until
 
@@ -90,20 +93,11 @@ async def check_old_joiner(releases):
     ):
         code, output = await bitnexus(python, *command)
         assert 0 == code, output
-    node = await asyncio.create_subprocess_exec(
-        *releases.old, "-m", "bitnexus.node", "--data-dir", place, stderr=asyncio.subprocess.DEVNULL
-    )
-    try:
+    with NodeProcess(place, python=releases.old):
+        raised = await until(lambda: alarms(url, "FORMAT"))
+        assert "node4 accepts only chain format 1" in raised[0]
         async with LedgerClient(url) as ledger:
-
-            async def alarms():
-                return [one for one in (await ledger.cluster()).alarms if one.startswith("FORMAT")]
-
-            assert "node4 accepts only chain format 1" in (await until(alarms))[0]
             assert "learner" == (await ledger.members()).members[-1].role
-    finally:
-        node.terminate()
-        await node.wait()
 
 
 @pytest.mark.timeout(600)
@@ -130,5 +124,4 @@ async def test_upgrade_from_0_2_under_load(tmp_path, database):
         await check_old_joiner(releases)
         data_dir = cluster.data_dirs["node1"]
     await check_old_release_refuses(releases, data_dir)
-    code, output = await bitnexus(NEW, "verify", "--data-dir", data_dir, "--postgres", database)
-    assert 0 == code, output
+    await verify(NEW, data_dir, "--postgres", database)

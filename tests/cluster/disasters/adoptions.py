@@ -5,14 +5,14 @@ import os
 import re
 import shlex
 import shutil
-import signal
 from random import Random
 from unittest.mock import patch
 from uuid import UUID
 
-from tests.cluster.disasters.machines import CommandFailedError, ViolationError, script, wait
+from tests.cluster.disasters.machines import CommandFailedError, ViolationError, script
 from tests.cluster.disasters.procedures import SITE_LOSS
 from tests.node.crashing import crash
+from tests.support.waiting import block_until
 
 TWISTS = ("lost volume", "retired voter", "running donor", "standbys", "standby ahead")
 _STEPS = (
@@ -31,7 +31,7 @@ def strike(run):
     if [one["role"] != "learner" for one in members] != [True] * 3:
         raise ViolationError(f"the cluster does not have three voters: {members}")
     for heir in heirs:
-        wait(lambda heir=heir: heir.metric("audit_pending_blocks") == 0, "the audit")
+        block_until(lambda heir=heir: heir.metric("audit_pending_blocks") == 0)
         if run.scenario.twist != "standby ahead" and not any(heir.directory.glob("index/inher*")):
             raise ViolationError("the node has rebuilt its adopted index")
     run.voters[0].stop()  # every commit now needs an adopted index
@@ -42,7 +42,7 @@ def strike(run):
 def _lose_voter(run):
     first, lost, _ = run.voters
     with run.ledger.traffic(first):
-        lost.signal(signal.SIGKILL)
+        lost.kill()
     run.ledger.must_pay(first)
     if run.scenario.twist != "retired voter":
         donor = first if run.scenario.twist == "running donor" else lost
@@ -67,7 +67,7 @@ def _lose_site(run):
     for machine in (one for one in (standby, *heirs) if one.is_running):
         run._wait_for("applied_index", machine)
     for voter in run.voters:
-        voter.signal(signal.SIGKILL)
+        voter.kill()
     if run.scenario.twist == "standby ahead":
         (site.base / "volume").unlink()
         (site.base / "unmounted").rename(site.base / "volume")

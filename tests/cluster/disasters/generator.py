@@ -26,9 +26,10 @@ from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
 from tests.cluster.disasters import adoptions
 from tests.cluster.disasters.ledger import Ledger
-from tests.cluster.disasters.machines import CommandFailedError, Site, ViolationError, script, wait
+from tests.cluster.disasters.machines import CommandFailedError, Site, ViolationError, script
 from tests.cluster.disasters.mistakes import MISTAKES, Mistake
 from tests.cluster.disasters.procedures import RECOVERED, SITE_LOSS, Operator
+from tests.support.waiting import block_until
 
 TWISTS = {
     "standby": (None, "database lost"),
@@ -90,7 +91,7 @@ def run(scenario, base, *, server=None, python_path=None):
     with closing(Site(base, server=server, python_path=python_path)) as site:
         try:
             Run(scenario, site).play()
-        except (ViolationError, CommandFailedError) as error:
+        except (AssertionError, CommandFailedError) as error:
             error.add_note("\n".join([str(scenario), *site.trace, f"The logs are in {base}"]))
             raise
 
@@ -151,7 +152,7 @@ class Run:
             voter.snapshot(voter.directory.with_suffix(".snapshot"))
 
     def _wait_for(self, metric, machine):
-        wait(lambda: machine.metric(metric) >= self.ledger.last_index, metric)
+        block_until(lambda: machine.metric(metric) >= self.ledger.last_index)
 
     # The disasters
 
@@ -208,7 +209,7 @@ class Run:
             volume.rename(volume.with_name("unmounted"))
         self.operator.start(voters)
         if "late mount" in twist:
-            wait(lambda: voters[0].request("/readyz").is_success, "the rolled-back cluster")
+            block_until(lambda: voters[0].request("/readyz").is_success)
             self.elect()
             own |= self._pay_more() if "payments" in twist else set()
             volume.with_name("unmounted").rename(volume)
@@ -222,7 +223,7 @@ class Run:
 
     def strike_clone(self):
         (voter,), clone = self.voters, self.site.machine("10.0.0.9")
-        wait(lambda: voter.request("/readyz").is_success, "production")
+        block_until(lambda: voter.request("/readyz").is_success)
         self.pay()
         self.back_up()
         voter.snapshot(clone.directory)
@@ -254,11 +255,11 @@ class Run:
                 raise ViolationError("the node closed the only copy of its deleted chain")
             return re.search(r"/proc/\d+/fd/\d+", voter.log.read_text())
 
-        path = wait(rescue_path, "the path of the deleted chain")[0]
+        path = block_until(rescue_path)[0]
         for pid in voter.children():  # the index process fails now at the latest
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        wait(lambda: rescue_path() and _STAYS.search(voter.log.read_text()), "the node's failure")
+        block_until(lambda: rescue_path() and _STAYS.search(voter.log.read_text()))
         self.operator.rescue(voter, path)
         return set(self.ledger.acknowledged)
 
@@ -268,7 +269,7 @@ class Run:
             self.back_up()
         with self.ledger.traffic(self.voters[0]) if self.scenario.has_traffic else nullcontext():
             for voter in self.voters:
-                voter.signal(signal.SIGKILL)
+                voter.kill()
         if self.scenario.twist == "database lost":
             self.site.dsn = None
             for machine in self.site.machines.values():
@@ -298,14 +299,14 @@ class Run:
 
         self.ledger.must_pay(node)
         first = self.ledger.last_index + 3
-        wait(has_compared, "a comparison with the repository")
+        block_until(has_compared)
         self.ledger.must_pay(node)
         self.operator.replace_copies(self.voters)
 
     def _end_halt(self, *, has_forked):
         """Wait for ROLLEDBACK, check its advice, and follow it."""
         voters = self.voters
-        halted = wait(lambda: [one for one in voters if one.alarm("ROLLEDBACK")], "ROLLEDBACK")
+        halted = block_until(lambda: [one for one in voters if one.alarm("ROLLEDBACK")])
         alarm = halted[0].alarm("ROLLEDBACK")
         if has_forked and "history has forked" not in alarm:
             raise ViolationError(f"the alarm advises discarding acknowledged payments: {alarm}")
@@ -328,7 +329,7 @@ class Run:
         os.mkfifo(segment) if is_reboot else segment.symlink_to(segment)
         with subprocess.Popen(["bash", "-c", f"exec {command}"], cwd=site.cwd, env=site.env) as one:
             if is_reboot:
-                wait(lambda: any(site.base.glob("*.partial/resumable/*/chain")), "the restore")
+                block_until(lambda: any(site.base.glob("*.partial/resumable/*/chain")))
                 one.terminate()
                 # A writer releases the download, which then finds an empty segment.
                 with segment.open("r+b", buffering=0):
@@ -353,7 +354,7 @@ def main(arguments):
                 base = Path(tempfile.mkdtemp(prefix=f"disaster-{seed}-"))
                 try:
                     run(draw(seed), base, server=server)
-                except (ViolationError, CommandFailedError):
+                except (AssertionError, CommandFailedError):
                     traceback.print_exc()
                     failed.append(seed)
                 else:

@@ -9,7 +9,8 @@ from bitnexus.consensus.block import transaction_id
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.storage.chain.store import ChainStore
-from tests.cluster.disasters.machines import ViolationError, wait
+from tests.cluster.disasters.machines import ViolationError
+from tests.support.waiting import block_until
 
 _LEDGER = "/api/v1/ledger"
 _HOLD_S = 10
@@ -24,7 +25,7 @@ class Ledger:
     def open_accounts(self, machine):
         for name in ("bank", "shop"):
             body = {"account": name, "currency": "JPY", "floor": None, "id": f"open-{name}"}
-            wait(lambda body=body: self._write(machine, "accounts", body), "the accounts")
+            block_until(lambda body=body: self._write(machine, "accounts", body))
 
     def pay(self, machine, name=None, *, token=None):
         """Send a new payment, or the payment `name` again. Return True if it is acknowledged."""
@@ -45,13 +46,13 @@ class Ledger:
                 raise ViolationError(f"the ledger has halted without a loss: {alarm}")
             return self.pay(machine, name, token=token)
 
-        wait(attempt, f"the payment {name}")
+        block_until(attempt)
 
     def place_hold(self, machine):
         """Place a hold that becomes overdue soon after the disaster."""
         body = {"id": "hold", "from": "bank", "to": "shop", "amount": "1", "currency": "JPY"}
         body["hold_s"] = _HOLD_S
-        self.last_index = wait(lambda: self._write(machine, "transfers", body), "the hold")["index"]
+        self.last_index = block_until(lambda: self._write(machine, "transfers", body))["index"]
 
     def has_hold_expired(self, machine):
         return machine.request(f"{_LEDGER}/transfers/hold").json().get("status") == "expired"
@@ -68,7 +69,7 @@ class Ledger:
         thread = threading.Thread(target=pay)
         thread.start()
         try:
-            wait(lambda: len(self.acknowledged) >= enough, "the traffic")
+            block_until(lambda: len(self.acknowledged) >= enough)
             yield
         finally:
             done.set()
@@ -91,7 +92,7 @@ class Ledger:
 
     def check_kept(self, machine, held):
         """Require every payment that a readable copy held before the recovery."""
-        wait(lambda: self._balance(machine) is not None, "a read of the recovered ledger")
+        block_until(lambda: self._balance(machine) is not None)
         lost = [
             name
             for name in sorted(held)
@@ -105,7 +106,7 @@ class Ledger:
         for name in list(self.sent.values()):
             self.must_pay(machine, name, token=token)
         self.must_pay(machine, token=token)
-        if len(self.sent) != (balance := wait(lambda: self._balance(machine), "the balance")):
+        if len(self.sent) != (balance := block_until(lambda: self._balance(machine))):
             raise ViolationError(f"{len(self.sent)} ids were paid, but the shop has {balance}")
 
     def _write(self, machine, path, body, token=None):

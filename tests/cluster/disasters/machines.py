@@ -12,8 +12,6 @@ import signal
 import ssl
 import subprocess
 import sys
-import time
-import tomllib
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -21,11 +19,10 @@ import httpx
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.bench.stage import parse_metrics
 from bitnexus.cluster.local.directory import free_ports
-from bitnexus.node.config import dump_toml
 from tests.support.manual import examples
+from tests.support.node_process import NodeProcess, configure
 
 DEADLINE_S = 120
 _ADDRESS = r"10\.0\.[01]\.\d"
@@ -37,7 +34,7 @@ _SETTINGS = {
 }
 
 
-class ViolationError(Exception):
+class ViolationError(AssertionError):
     """The product broke a rule of recoveries."""
 
 
@@ -47,69 +44,30 @@ class CommandFailedError(Exception):
         self.code, self.text = done.returncode, done.stderr
 
 
-def wait(condition, what):
-    """Return the first true result of `condition`."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not (result := condition()):
-        if time.monotonic() > deadline_s:
-            raise ViolationError(f"timed out waiting for {what}")
-        time.sleep(0.1)
-    return result
-
-
 def script(page, heading):
     """Return the shell blocks between a heading of the manual and the next heading."""
     return [one.replace("\\\n", "") for one in examples(page, "sh", heading)]
 
 
-class Machine:
+class Machine(NodeProcess):
     """A machine with one data directory, which may run a node."""
 
     def __init__(self, site, directory, ports):
-        self.site, self.directory, self.log = site, directory, directory.with_suffix(".log")
+        super().__init__(directory)
+        self.site, self.desk = site, site.desk
         self.peer_port, self.http_port = ports
         self.url = f"https://127.0.0.1:{self.http_port}"
-        self.process, self.desk = None, site.desk
 
     def configure(self, **settings):
-        file = self.directory / "node.toml"
-        file.write_text(dump_toml(tomllib.loads(file.read_text()) | settings))
+        configure(self.directory, **settings)
 
     def install(self, source):
         shutil.copytree(source, self.directory)
         self.configure(**_SETTINGS)
 
     def start(self):
-        command = sys.executable, "-P", "-m", "bitnexus.node", "--data-dir", self.directory
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, env=self.site.env, stdout=log, stderr=log)
-
-    def wait_listening(self):
-        wait(lambda: not self.is_running or self.request("/livez"), f"the node of {self.log}")
-        if not self.is_running:
-            raise ViolationError(f"the node exited: {self.log.read_text()[-500:]}")
-
-    @property
-    def is_running(self):
-        return self.process is not None and self.process.poll() is None
-
-    def stop(self):
-        if self.is_running:
-            self.process.terminate()
-            self.process.wait()
-
-    def signal(self, number):
-        """Signal the node and its children, as a power failure or a frozen machine would."""
-        if self.is_running:
-            self.process.send_signal(signal.SIGSTOP)  # it must not start another child
-            for pid in reversed(with_children([self.process.pid])):
-                with suppress(ProcessLookupError):
-                    os.kill(pid, number)
-            if number == signal.SIGKILL:
-                self.process.wait()
-
-    def children(self):
-        return with_children([self.process.pid])[1:]
+        self.env = self.site.env
+        super().start()
 
     def snapshot(self, target):
         """Copy the directory at one instant, while the node runs."""
@@ -168,7 +126,9 @@ class Site:
 
     def close(self):
         for machine in self.machines.values():
-            machine.signal(signal.SIGKILL)
+            machine.kill()
+            if sys.exception():  # the generator also runs without pytest's capturing
+                machine.close()
         self.resources.close()
 
     def machine(self, address):

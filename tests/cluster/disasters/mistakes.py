@@ -5,14 +5,14 @@ the alarms, which must leave exactly one site that accepts payments.
 """
 
 import re
-import signal
 import threading
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from tests.cluster.disasters.machines import CommandFailedError, ViolationError, wait
+from tests.cluster.disasters.machines import CommandFailedError, ViolationError
 from tests.cluster.disasters.procedures import RECOVERED
 from tests.slow_database import slow_database
+from tests.support.waiting import block_until
 
 _PLAN, _RECOVERY = "node recover|cluster restore", "--yes|cluster restore"
 _START = "systemctl start|install-service"
@@ -125,8 +125,8 @@ class Mistake:
     def elect_elsewhere(self):
         self.start_others()
         other = self.others[0]
-        wait(lambda: other.request("/readyz").is_success, "the old site")
-        wait(lambda: other.metric("backup_index") >= other.metric("applied_index"), "its backup")
+        block_until(lambda: other.request("/readyz").is_success)
+        block_until(lambda: other.metric("backup_index") >= other.metric("applied_index"))
         self.is_other_ready = True
 
     def fail_after_alarm(self):
@@ -136,7 +136,7 @@ class Mistake:
     def expire_and_fail(self):
         self.start_others()
         other = self.others[0]
-        wait(lambda: self.ledger.has_hold_expired(other), "the expiry")
+        block_until(lambda: self.ledger.has_hold_expired(other))
         self.ledger.last_index = other.metric("applied_index")
         self.run.back_up(other)
         self._fail_others()
@@ -167,7 +167,7 @@ class Mistake:
 
     def _fail_others(self):
         for machine in self.others:
-            machine.signal(signal.SIGKILL)
+            machine.kill()
 
     # The alarms
 
@@ -199,7 +199,7 @@ class Mistake:
 
     def _require(self, node, condition, violation):
         limit = node.metric("backup_errors_total") + _COMPARISONS
-        wait(lambda: condition() or node.metric("backup_errors_total") > limit, "an alarm")
+        block_until(lambda: condition() or node.metric("backup_errors_total") > limit)
         if not condition():
             raise ViolationError(violation)
 
@@ -217,7 +217,7 @@ class Mistake:
             raise ViolationError(f"the node pays despite its alarm: {alarm}")
         node.stop()
         if other.is_running:
-            wait(lambda: self._has_other_halted() or self.ledger.pay(other), "the other site")
+            block_until(lambda: self._has_other_halted() or self.ledger.pay(other))
             if self._has_other_halted():
                 raise ViolationError(f"both sites have halted: {alarm}")
             return self._keep_others(node)
@@ -251,10 +251,7 @@ class Mistake:
             has_branch = "another branch" in (node.alarm("BACKUP") or "")
             return has_branch or node.alarm((_BRANCH, "PostgreSQL differs"))
 
-        wait(
-            lambda: has_failed() or min(map(node.metric, ends)) >= self.ledger.last_index,
-            "the copies",
-        )
+        block_until(lambda: has_failed() or min(map(node.metric, ends)) >= self.ledger.last_index)
         return not has_failed()
 
 

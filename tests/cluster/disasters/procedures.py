@@ -6,7 +6,8 @@ import shutil
 from functools import partial
 from uuid import UUID
 
-from tests.cluster.disasters.machines import CommandFailedError, ViolationError, script, wait
+from tests.cluster.disasters.machines import CommandFailedError, ViolationError, script
+from tests.support.waiting import block_until
 
 SITE_LOSS, FORCED = "site-loss.md", "forced-recovery.md"
 RECOVERED = "10.0.1.1"
@@ -149,7 +150,7 @@ class Operator:
         """Pin the clients, and record the payments of abandoned branches again."""
         site = self.site
         if site.machines.get(RECOVERED) is machine:
-            wait(lambda: machine.request("/readyz").is_success, "the recovered node")
+            block_until(lambda: machine.request("/readyz").is_success)
             site.follow(SITE_LOSS, "Connect")
             pin = site.env["BITNEXUS_INCARNATION"]
             if not re.fullmatch("[0-9a-f]{64}", pin):

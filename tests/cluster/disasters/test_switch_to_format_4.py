@@ -1,7 +1,6 @@
 """A secured cluster of 0.8.0 is upgraded, downgraded, upgraded and switched, under load."""
 
 import json
-import signal
 from contextlib import closing, contextmanager
 from itertools import count
 from threading import Event, Thread
@@ -14,9 +13,10 @@ from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.identifiers import id_to_bytes
 from bitnexus.storage.chain.store import ChainStore
 from tests.cluster.disasters.ledger import Ledger
-from tests.cluster.disasters.machines import CommandFailedError, Site, wait
+from tests.cluster.disasters.machines import CommandFailedError, Site
 from tests.cluster.disasters.procedures import Operator
 from tests.support.releases import unpack_old_release
+from tests.support.waiting import block_until
 
 NEW = ""
 
@@ -51,7 +51,7 @@ class Tills:
         def tills():
             return {self.senders[one] for one in self._ledger.acknowledged.copy() - before}
 
-        wait(lambda: len(tills()) == len(self._tokens), "a payment of each till")
+        block_until(lambda: len(tills()) == len(self._tokens))
 
     def _pay(self, number, done):
         for payment in count():
@@ -85,7 +85,7 @@ def lead(voters, leader):
                 voter.request("/api/v1/cluster/transfer-leadership", {"to": seen["node"]})
         return seen["leader"] == seen["node"]
 
-    wait(is_leader, "the transfer of leadership")
+    block_until(is_leader)
 
 
 def fails(site, command):
@@ -133,7 +133,7 @@ def test_every_payment_after_the_switch_has_its_author(tmp_path, tmp_path_factor
             restart(site, NEW, third)
             lead(voters, first)
             assert {"chain_format": 4} == first.request("/api/v1/cluster/upgrade", {"to": 4}).json()
-            first.signal(signal.SIGKILL)
+            first.kill()
             tills.wait_for_payments()
             restart(site, NEW, first)
             tills.wait_for_payments()

@@ -7,10 +7,11 @@ import pytest
 from bitnexus.node import VERSION
 from bitnexus.node.system.files.recovery_marker import MARKER_FILE
 from tests.cluster.disasters.ledger import Ledger
-from tests.cluster.disasters.machines import Site, wait
+from tests.cluster.disasters.machines import Site
 from tests.cluster.disasters.procedures import Operator
 from tests.programs import require_program
 from tests.support.releases import unpack_old_release
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.postgres, pytest.mark.thorough]
 
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.postgres, pytest.mark.thorough]
 def pay_and_copy(ledger, machine):
     ledger.must_pay(machine)
     for metric in ("backup_index", "checkpointed_index"):
-        wait(lambda metric=metric: machine.metric(metric) >= ledger.last_index, metric)
+        block_until(lambda metric=metric: machine.metric(metric) >= ledger.last_index)
 
 
 @pytest.mark.timeout(600)
@@ -72,14 +73,14 @@ def test_an_unused_recovery_survives_an_upgrade_a_downgrade_and_an_upgrade(
         if case != "pending":
             operator.start([lost])
             ledger.must_pay(lost)
-            wait(lambda: lost.metric("backup_index") >= ledger.last_index, "the backup")
+            block_until(lambda: lost.metric("backup_index") >= ledger.last_index)
             lost.stop()
 
         def restart(python_path):
             standby.stop()
             site.env["PYTHONPATH"] = str(python_path)
             operator.start([standby])
-            wait(lambda: standby.request("/readyz").is_success, "the recovered node")
+            block_until(lambda: standby.request("/readyz").is_success)
 
         if case == "active":  # it takes over before it finds the old site's payment
             settings = (file := standby.directory / "node.toml").read_text()
@@ -92,13 +93,13 @@ def test_an_unused_recovery_survives_an_upgrade_a_downgrade_and_an_upgrade(
         for python_path in (old / "tools/src", ""):
             restart(python_path)
             if case == "active":
-                wait(lambda: standby.alarm("SPLITBRAIN"), "SPLITBRAIN")
+                block_until(lambda: standby.alarm("SPLITBRAIN"))
         assert (case == "active") == ("active" in (standby.directory / MARKER_FILE).read_text())
         if case != "active":
             (tmp_path / "unmounted").rename(volume)
         if case == "pending and outdated":
-            wait(lambda: standby.alarm("ROLLEDBACK"), "ROLLEDBACK")
+            block_until(lambda: standby.alarm("ROLLEDBACK"))
             return
         if case == "pending":
-            wait(lambda: any(site.repository.glob("recoveries/*.json")), "the evidence")
+            block_until(lambda: any(site.repository.glob("recoveries/*.json")))
         ledger.must_pay(standby)

@@ -5,10 +5,11 @@ from contextlib import closing
 import pytest
 
 from tests.cluster.disasters.ledger import Ledger
-from tests.cluster.disasters.machines import Site, wait
+from tests.cluster.disasters.machines import Site
 from tests.cluster.disasters.procedures import Operator
 from tests.programs import require_program
 from tests.support.releases import unpack_old_release
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.thorough
 
@@ -31,7 +32,7 @@ def test_a_revoked_token_stays_revoked(tmp_path, tmp_path_factory):
         def issue(name):
             site.shell(f"bitnexus token new {name} --may read {targets} --json > new.json")
             site.shell("export ISSUED=$(jq -r .token new.json)")
-            wait(lambda: {200} == statuses(site.env["ISSUED"]), f"the token {name}")
+            block_until(lambda: {200} == statuses(site.env["ISSUED"]))
             return site.env["ISSUED"]
 
         def roll(python_path):

@@ -1,0 +1,33 @@
+"""Node processes under the supervisor of `bitnexus up`, without TLS or tokens, for async tests."""
+
+import re
+
+import httpx
+
+from bitnexus import LedgerClient
+from bitnexus.cluster.local.directory import Shape
+from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
+from tests.support.node_process import NODE, PYTHON
+from tests.support.waiting import TIMEOUT_S
+
+
+def local_cluster(data_dir, *, nodes=3, python=PYTHON, node1=None, report=print, **options):
+    """Return a cluster on free ports. `node1` is a script that replaces the first node."""
+
+    def command(directory):
+        program = (*PYTHON, node1) if node1 and directory.name == "node1" else (*python, *NODE)
+        return [*map(str, program), "--data-dir", str(directory)]
+
+    options = {"shape": Shape(nodes=nodes, http_port=0), "command": command} | options
+    return LocalCluster(ClusterOptions(data_dir=data_dir, **options), report=report)
+
+
+async def metric(url, name):
+    async with httpx.AsyncClient(trust_env=False, timeout=TIMEOUT_S) as http:
+        text = (await http.get(f"{url}/metrics")).text
+    return float(re.search(rf"(?m)^bitnexus_{name}(?:{{.*}})? (\S+)", text)[1])
+
+
+async def alarms(url, code):
+    async with LedgerClient(url) as ledger:
+        return [one for one in (await ledger.cluster()).alarms if one.startswith(code)]
