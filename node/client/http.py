@@ -73,6 +73,8 @@ class Origin(NamedTuple):
     """The path prefix under which a reverse proxy serves the API."""
     user: str | None
     """`name:password` for HTTP Basic authentication at a proxy."""
+    pool: str = ""
+    """Requests share connections only if they name the same pool."""
 
     @property
     def header(self) -> str:
@@ -93,7 +95,7 @@ def quote_invalid_url(url: str) -> str:
 
 
 @lru_cache(maxsize=256)
-def origin_of(url: str) -> Origin:
+def origin_of(url: str, pool: str = "") -> Origin:
     """Parse a node's base URL. Raises ValueError unless it is a valid HTTP or HTTPS URL."""
     shown = quote_invalid_url(url)
     if not url.isprintable() or " " in url:
@@ -111,7 +113,7 @@ def origin_of(url: str) -> Origin:
     name = urllib_parse.unquote(parts.username or "")
     user = f"{name}:{urllib_parse.unquote(parts.password or '')}" if name else None
     path = urllib_parse.quote(parts.path.rstrip("/"), safe=_SAFE_IN_PATH)
-    return Origin(parts.scheme, host, port or _DEFAULT_PORTS[parts.scheme], path, user)
+    return Origin(parts.scheme, host, port or _DEFAULT_PORTS[parts.scheme], path, user, pool)
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -309,6 +311,7 @@ class HttpClient:
         parameters: Mapping[str, str],
         headers: Mapping[str, str] | None = None,
         body: bytes | None = None,
+        pool: str = "",
         connect_s: float,
         block_s: float = 0.0,
         on_connected: Callable[[], None] = lambda: None,
@@ -323,7 +326,7 @@ class HttpClient:
         The connection is reused only if `is_expected` accepts the response. `on_received` gets the
         size of each part of the body.
         """
-        origin, target = origin_of(url), _target(path, parameters)
+        origin, target = origin_of(url, pool), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
         connection = await self._acquire(url, origin, connect_s)
         is_sound = is_superseded = False

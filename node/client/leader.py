@@ -8,7 +8,8 @@ tries the leader for one window, and stays there if the leader is faster. A clie
 no such trials, because a busy leader is always a little faster than the followers that relieve it.
 
 Every node accepts every write, so the search runs in the background and never delays or fails a
-call. It uses only `GET /api/v1/cluster`, which nodes of every version serve.
+call. It uses only `GET /api/v1/cluster`, which nodes of every version serve. A write starts no
+search if its response has `LEADER_HEADER`, because the search would choose the same node.
 """
 
 from __future__ import annotations
@@ -88,6 +89,10 @@ class LeaderFinder:
         self._alarm_check: asyncio.Task[_Status | None] | None = None
         self._alarm_check_due = 0.0
 
+    def is_searching(self) -> bool:
+        """Return True while a search runs, or a trial is being prepared."""
+        return self._search is not None and not self._search.done()
+
     def is_due(self) -> bool:
         """Return True if a write should start a search."""
         return self._may_search() and monotonic() >= self._due
@@ -98,6 +103,10 @@ class LeaderFinder:
             self._due = monotonic() + CHECK_INTERVAL_S
             self._baseline, self._trial_due = None, self._due + CHECK_INTERVAL_S
             self._search = asyncio.ensure_future(self._find())
+
+    def note_write_at_leader(self) -> None:
+        """Record, in any thread, that a response had `LEADER_HEADER`. A writer makes no trials."""
+        self._baseline, self._trial_due = None, monotonic() + 2 * CHECK_INTERVAL_S
 
     def note_response(self, node: int, took_s: float) -> LatencyWindow | None:
         """Record a latency, in any thread. Return a window that must be passed to `judge`."""
@@ -162,7 +171,7 @@ class LeaderFinder:
             await asyncio.wait(tasks)
 
     def _may_search(self) -> bool:
-        return self._nodes.count > 1 and (self._search is None or self._search.done())
+        return self._nodes.count > 1 and not self.is_searching()
 
     async def _start_trial(self, slow: LatencyWindow) -> None:
         """Move to the leader. If the slow node is the leader, move to the former node."""

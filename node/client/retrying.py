@@ -46,6 +46,7 @@ from bitnexus.node.protocol.problem_kinds import (
     CLUSTER_ID_HEADER,
     INCARNATION_HEADER,
     INCARNATIONS_HEADER,
+    LEADER_HEADER,
     TYPE_PREFIX,
     ProblemKind,
 )
@@ -128,9 +129,12 @@ class Request(msgspec.Struct, frozen=True):
     progress: Progress | None = None
     backoff: int = 1
     """The factor for the connect timeout."""
+    pool: str = ""
+    """See `Origin.pool`."""
 
 
 _READ_CLUSTER: Final = Request("GET", "/api/v1/cluster")
+_POLL_CLUSTER: Final = msgspec.structs.replace(_READ_CLUSTER, pool="search")
 
 
 class _ClusterIdentity(msgspec.Struct):
@@ -310,7 +314,9 @@ class HttpNodes(NodePicker):
         finally:
             if slots is not None:
                 slots.release()
-        if is_write and self._leader.is_due():
+        if is_write and LEADER_HEADER in response.headers:
+            self._leader.note_write_at_leader()
+        elif is_write and self._leader.is_due():
             await self.enter_loop()
             self._leader.note_write()
         return response
@@ -424,7 +430,14 @@ class HttpNodes(NodePicker):
         return response
 
     async def _read_status(self, node: int) -> Response:
-        return await self.attempt(self.urls[node], _READ_CLUSTER, _STATUS_TIMEOUT_S)
+        """Request a node's status. A search leaves the current node's connections to the calls.
+
+        The next call would otherwise wait for a TLS handshake, which is slow at a busy node. A
+        connection that a search opens to another node is ready for the calls that move there.
+        """
+        is_poll = node == self.current and self._leader.is_searching()
+        request = _POLL_CLUSTER if is_poll else _READ_CLUSTER
+        return await self.attempt(self.urls[node], request, _STATUS_TIMEOUT_S)
 
     async def _check_cluster(self, url: str, attempt_s: float, backoff: int = 1) -> None:
         """Compare a node's identity with the pin. Raises ConnectError to skip the node."""
@@ -488,6 +501,7 @@ class HttpNodes(NodePicker):
             parameters=parameters,
             headers=headers,
             body=request.body,
+            pool=request.pool,
             connect_s=_connect_s(request, attempt_s),
             block_s=min(MAX_BLOCKING_S, self.silence_s, attempt_s),
             on_connected=lambda: self._require_current(url, incarnation, ConnectError),

@@ -22,6 +22,8 @@ INCARNATION_HEADER: Final = "bitnexus-incarnation"
 """The request header for the expected incarnation. A node rejects the request on a mismatch."""
 INCARNATIONS_HEADER: Final = "bitnexus-incarnations"
 """The header of that rejection. It lists the node's incarnations, starting with the cluster id."""
+LEADER_HEADER: Final = "bitnexus-leader"
+"""Marks the response to a POST at a leader that lists no `write_nodes`. It can be a second old."""
 
 
 class ProblemKind(StrEnum):

@@ -6,12 +6,15 @@ from email.utils import formatdate
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.node.protocol.problem_kinds import LEADER_HEADER
+
 if TYPE_CHECKING:
     from bitnexus.node.api.reply import Reply
 
 CLOSE: Final = b"connection: close\r\n"
 KEEP_ALIVE: Final = b"connection: keep-alive\r\n"
 """The header sent to HTTP/1.0 clients, whose connections close by default."""
+LEADER: Final = f"{LEADER_HEADER}: true\r\n".encode("ascii")
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _CACHE_CONTROL: Final = b"cache-control"

@@ -61,6 +61,8 @@ async def test_writes_follow_a_change_of_leader_and_its_list_of_nodes(tmp_path, 
         ledger = await stack.enter_async_context(LedgerClient([one.url for one in servers]))
 
         async def status_after_a_write():
+            for server in servers:
+                server.check_timeouts(0)  # updates the leader header
             await ledger.record_transaction(user_id="ada", kind="note", payload=1)
             await ledger._nodes._leader._search
             return await ledger.cluster()
@@ -68,6 +70,9 @@ async def test_writes_follow_a_change_of_leader_and_its_list_of_nodes(tmp_path, 
         assert "follower" == (await ledger.cluster()).role
         before = await status_after_a_write()
         assert "leader" == before.role
+        search = ledger._nodes._leader._search
+        await status_after_a_write()
+        assert search is ledger._nodes._leader._search
         await ledger.transfer_leadership()
         after = await status_after_a_write()
         assert "leader" == after.role

@@ -60,6 +60,24 @@ def test_a_writer_stays_on_a_slower_follower_only_while_the_leader_lists_it(clus
     assert LEADER == cluster.client.current
 
 
+def test_no_write_waits_for_a_handshake_because_of_a_search(cluster):
+    cluster.play()
+    cluster.handshake_s = 0.4
+    results = [cluster.play(sent_bytes=2) for _ in range(800)]
+    assert pytest.approx(0.005) == max(one["took_s"] for one in results)
+    assert [LEADER] == results[-1]["received"]
+
+
+def test_a_writer_polls_only_after_a_response_without_the_leader_header(cluster):
+    cluster.sends_leader_header = True
+    cluster.nodes[LEADER] = {"latencies_s": [0.1]}  # a reader would start trials
+    cluster.play(for_s=1, sent_bytes=2)
+    cluster.polls = 0
+    cluster.play(for_s=30, sent_bytes=2)
+    assert 0 == cluster.polls
+    assert 1 == cluster.play(leader=1, for_s=0.3, sent_bytes=2)["received"][-1]
+
+
 def test_a_connect_timeout_gives_the_next_attempt_more_time(cluster):
     cluster.handshake_s = 3
     assert [] == cluster.play()["errors"]

@@ -40,6 +40,7 @@ class Cluster:
         self.counters = [count() for _ in self.nodes]
         self.leader, self.write_nodes, self.received, self.open = LEADER, [], [], set()
         self.link, self.bytes_per_s, self.handshake_s = asyncio.Lock(), None, 0
+        self.sends_leader_header, self.polls = False, 0
         urls = [f"http://{node}" for node in range(addresses)]
         self.client = HttpNodes(urls, attempt_timeout_s=5)
         self.client.silence_s = SILENCE_S
@@ -126,11 +127,15 @@ class Stream:
             latencies_s = state.get("latencies_s", [0.005])
             took_s = latencies_s[next(cluster.counters[node]) % len(latencies_s)]
             body = state.get("problem", {"memo": " " * state.get("response_bytes", 0)})
+        else:
+            cluster.polls += 1
         await cluster.carry(len(self.request))
         await asyncio.sleep(FOREVER_S if state.get("is_frozen") else took_s)
         cluster.open.discard(self)
         content, status = json.dumps(body).encode(), body.get("status", 200)
         head = b"HTTP/1.1 %d X\r\nx-request-id: node\r\nX-Request-Id: proxy" % status
+        if cluster.sends_leader_header and node == cluster.leader and not cluster.write_nodes:
+            head += b"\r\nBitNexus-Leader: true"
         return b"%b\r\ncontent-length: %d\r\n\r\n%b" % (head, len(content), content)
 
     def is_quiet(self):
