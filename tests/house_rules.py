@@ -78,6 +78,11 @@ IMPURE_CALLS: Final = frozenset(
 )
 """Calls whose result depends on the time, the process or the machine."""
 
+ALARMS: Final = "consensus/alarms.py"
+ALARM_CODES: Final = frozenset(re.findall(r'(\w+) = "\1"', (ROOT / ALARMS).read_text()))
+NO_ALARM_CODE: Final = re.compile(r"`\w+`|alarm \w+|COPY |FORMAT BINARY|(BEGIN|END)[ -]\w+")
+"""Help texts that refer to an alarm, and the same words in SQL and in PEM files."""
+
 UNFINISHED: Final = re.compile(r"\b(" + "|".join(["TO" + "DO", "FIX" + "ME", "X" + "XX"]) + r")\b")
 SUPPRESSION: Final = re.compile(
     r"#\s*(noqa|type:\s*ignore|pragma:\s*no\s+(?:cover|branch)|fmt:\s*\w+)"
@@ -333,6 +338,24 @@ def bare_suppressions(source: Source) -> list[str]:
         if len(reason) < MIN_REASON_LETTERS:
             breaches.append(source.at(token.start[0], f"no reason beside `{found[0].strip()}`"))
     return breaches
+
+
+def spelled_alarm_codes(source: Source) -> list[str]:
+    """Only ALARMS spells an alarm code in a string, apart from docstrings and NO_ALARM_CODE."""
+    if source.layer not in LAYERS or source.path == ALARMS:
+        return []
+    exempt = {
+        node.value
+        for node in source.nodes
+        if isinstance(node, ast.Expr) or (isinstance(node, ast.keyword) and node.arg == "metavar")
+    }
+    return [
+        source.at(node.lineno, f"use AlarmCode.{word}")
+        for node in source.nodes
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in exempt
+        for word in re.findall(r"\w+", NO_ALARM_CODE.sub("", node.value))
+        if word in ALARM_CODES
+    ]
 
 
 def unfinished_work(path: str, text: str) -> list[str]:

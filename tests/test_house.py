@@ -54,6 +54,7 @@ RULES: list[Callable[[Source], list[str]]] = [
     house_rules.lengths,
     house_rules.broad_catches,
     house_rules.bare_suppressions,
+    house_rules.spelled_alarm_codes,
 ]
 
 
@@ -189,6 +190,8 @@ def test_every_imported_library_is_a_requirement() -> None:
 
 
 PLANTED = [
+    ("node/api/a.py", "halt(f'CORRUPT: {error}')", "use AlarmCode.CORRUPT"),
+    ("tools/a.py", "text.startswith('COPY')", "use AlarmCode.COPY"),
     (
         "node/api/a.py",
         "import bitnexus.cluster.local.supervisor",

@@ -17,6 +17,7 @@ import typer.main
 
 import bitnexus.testing
 from bitnexus.cluster.cli.app import app
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.openapi import make_document
@@ -243,13 +244,8 @@ def _names() -> Iterator[str]:
 
 
 def alarm_codes() -> set[str]:
-    """Return the codes that start a message as `CODE: `, literally or through a constant."""
-    files = [file for layer in ("storage", "node") for file in (ROOT / layer).rglob("*.py")]
-    source = "".join(file.read_text(encoding="utf-8") for file in files)
-    constants = re.findall(r'(?m)^(\w+): Final = "([A-Z]+)"', source)
-    codes = {code for name, code in constants if f'"{{{name}}}: ' in source}
-    codes.update(re.findall(r'"([A-Z]{2,}): ', source))
-    return codes - {"WARNING"}  # a line of `proof verify`
+    """Return the codes that the metrics report."""
+    return {code.metric_label for code in AlarmCode} - {AlarmCode.OTHER}
 
 
 if __name__ == "__main__":

@@ -32,6 +32,7 @@ from bitnexus.cluster.offline.tail import Tail
 from bitnexus.cluster.output import progress_bar, warn
 from bitnexus.cluster.recovery.copies import Copies, compare_copies
 from bitnexus.cluster.recovery.tokens import RecoveredTokens, keep_revocations, plan_tokens
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.config import INDEX_DIRECTORY, LOCK_FILE, NodeConfig, load_config
 from bitnexus.node.keys.identity import Identity, load_identity, mark_used
@@ -221,7 +222,7 @@ def _check_alarms(data_dir: Path, *, defers: bool) -> None:
     """Warn about the node's saved alarms, and refuse to trust a chain that may be damaged."""
     for alarm in load_alarms(data_dir):
         warn(f"this recovery keeps the node's own chain, although it reported {alarm}")
-    for file in (data_dir / ALARMS_DIRECTORY / "CORRUPT", data_dir / SUSPECT_FILE):
+    for file in (data_dir / ALARMS_DIRECTORY / AlarmCode.CORRUPT, data_dir / SUSPECT_FILE):
         if defers and file.exists():
             raise RecoveryRefusedError(
                 f"--defer-audit would trust a chain that may be damaged, because {file} exists. "
@@ -339,9 +340,9 @@ def _warn_of_damage(chain: ChainStore, data_dir: Path) -> None:
                 check_signed(chain.block(index))
     except DamagedBlockError as error:
         warn(
-            f"this node reported DAMAGED, and --defer-audit keeps the damage: {error}. After the "
-            "recovery, only the backup repository or PostgreSQL can repair it. If neither has "
-            "that block, recover another node"
+            f"this node reported {AlarmCode.DAMAGED}, and --defer-audit keeps the damage: {error}. "
+            "After the recovery, only the backup repository or PostgreSQL can repair it. If "
+            "neither has that block, recover another node"
         )
 
 

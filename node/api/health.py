@@ -18,6 +18,7 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector, CollectorRegistry
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node import VERSION
 from bitnexus.node.api.metric_help import METRIC_HELP
 from bitnexus.node.api.problems import ProblemKind, problem_reply, retryable_problem
@@ -38,14 +39,6 @@ if TYPE_CHECKING:
 _OK: Final = 200
 _PREFIX: Final = "bitnexus_"
 _COUNTER_SUFFIX: Final = "_total"
-ALARM_CODES: Final = (
-    *("ACCESS", "BACKUP", "CERTIFICATE", "CLOCK", "CLOCKBEHIND", "CLOCKSTEP", "COPY", "CORRUPT"),
-    *("DAMAGED", "DATEINDEX", "DISKFAULT", "DISKFILLS", "FORMAT", "INDEXAHEAD", "LEADERLESS"),
-    *("NOSPACE", "PENDING", "REJECTED", "REMOVED", "ROLLEDBACK", "SILENT", "SLOWCPU", "SLOWDISK"),
-    *("SPLITBRAIN", "STALLED", "SUPERSEDED", "WITNESS"),
-)
-"""The labels of `alarm_active`. The list is fixed, because some alarms quote other programs."""
-_NO_CODE: Final = "OTHER"
 READY_PARAMETERS: Final = (
     ChoiceParam("voter", ("false", "true"), "`true` also requires that the node is a voter"),
 )
@@ -75,15 +68,15 @@ class _ValueCollector(Collector):
 class _AlarmCollector(Collector):
     """Exposes the number of active alarms with each code."""
 
-    def __init__(self, alarms: Sequence[str]) -> None:
-        codes = (alarm.partition(":")[0] for alarm in alarms)
-        self._counts = Counter(code if code in ALARM_CODES else _NO_CODE for code in codes)
+    def __init__(self, alarms: Sequence[Alarm]) -> None:
+        self._counts = Counter({code.metric_label: 0 for code in AlarmCode})
+        self._counts.update(alarm.code.metric_label for alarm in alarms)
 
     def collect(self) -> Iterator[Metric]:
         """Yield one gauge with a sample for every code, so that no series appears or vanishes."""
         active = GaugeMetricFamily(*_described("alarm_active"), labels=["code"])
-        for code in (*ALARM_CODES, _NO_CODE):
-            active.add_metric([code], self._counts[code])
+        for label, count in self._counts.items():
+            active.add_metric([label], count)
         yield active
 
 
@@ -136,7 +129,7 @@ def read_metrics(api: ApiContext, _request: ApiRequest) -> Reply:
         "http_pages_refused_total": api.pages.refused + api.barriers.refused,
     }
     registry.register(_ValueCollector(numbers, api.counts))
-    registry.register(_AlarmCollector(api.node.alarms))
+    registry.register(_AlarmCollector(api.node.active_alarms))
     registry.register(_HistogramCollector(api.node))
     return Reply(_OK, generate_latest(registry), CONTENT_TYPE_LATEST.encode("ascii"))
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
+from bitnexus.consensus.alarms import SLOW_CODES, Alarm
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.errors import ClusterMismatchError
 from bitnexus.node.client.http import RequestError
@@ -61,7 +62,7 @@ class _Status(msgspec.Struct):
     alarms: tuple[str, ...] = ()
 
     def is_slow(self) -> bool:
-        return any(alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in self.alarms)
+        return any(Alarm.parse(text).code in SLOW_CODES for text in self.alarms)
 
 
 class LeaderFinder:

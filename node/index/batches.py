@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.storage.chain.rows import count_of
 from bitnexus.storage.errors import (
     DamagedBlockError,
@@ -97,7 +98,7 @@ def apply_through(chain: BlockSource, index: IndexWriter, target: int, *, report
         try:
             index.apply(blocks)
         except NoSpaceError as error:
-            report("full", applied, f"NOSPACE for the index: {error}")
+            report("full", applied, f"{AlarmCode.INDEX_NOSPACE}: {error}")
             return
         except DuplicateTransactionError as error:
             report("mistaken", applied, str(error))

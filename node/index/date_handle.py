@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.index import date_process
 from bitnexus.node.index.date_messages import Advance, Response
@@ -71,12 +72,13 @@ class DateIndexer:
         return self._state.last_index if self._is_needed else self._replica.applied_index
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The alarm for an index that cannot advance, or None."""
         problem = self._problem
         if self._calls and time.monotonic() > self._calls[0][0] + MAX_RETRY_S:
             problem = "the date index process does not respond"
-        return f"DATEINDEX: reads by booking date may be slow: {problem}" if problem else None
+        detail = f"reads by booking date may be slow: {problem}"
+        return AlarmCode.DATEINDEX.alarm(detail) if problem else None
 
     @property
     def metrics(self) -> dict[str, int]:

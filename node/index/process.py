@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from bitnexus.node.index.batches import (
     BatchReader,
@@ -185,8 +186,8 @@ def _open_matching_index(
 
 def _save_mismatch(path: Path, why: str) -> None:
     """Save an alarm before the index is deleted, because only committed blocks are indexed."""
-    alarm = (
-        f"INDEXAHEAD: the index had a committed block that the chain lacked ({why}). The chain was "
+    alarm = AlarmCode.INDEXAHEAD.alarm(
+        f"the index had a committed block that the chain lacked ({why}). The chain was "
         "probably restored from an older copy. Replace this node, or recover the cluster from its "
         "backup (docs/forced-recovery.md#a-rolled-back-cluster)"
     )

@@ -13,6 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.block import InvalidBlockError, check_content, check_signature, decode_block
 from bitnexus.consensus.messages import RepairRequest
 from bitnexus.consensus.ready import NEVER_US
@@ -94,17 +95,19 @@ class BlockRepair:
         """The sorted indexes of the damaged blocks that no member could supply."""
         return sorted(index for index, one in self._damaged.items() if one.rounds)
 
-    def alarm(self, asked: Sequence[str]) -> str | None:
+    def alarm(self, asked: Sequence[str]) -> Alarm | None:
         """Return the DAMAGED alarm, or None. `asked` names the possible sources of a copy."""
         missed = self.missed
         if missed:
-            return (
-                f"DAMAGED: no intact copy of {_names(missed)} was found on this node or any "
+            return AlarmCode.DAMAGED.alarm(
+                f"no intact copy of {_names(missed)} was found on this node or any "
                 f"reachable source (asked: {', '.join(asked) or 'no other member'}). The chain is "
                 "not truncated and the node keeps retrying. Start any sources that are down"
             )
         if self._damaged:
-            return f"DAMAGED: this node cannot read {_names(self.damaged)}. Repair is in progress"
+            return AlarmCode.DAMAGED.alarm(
+                f"this node cannot read {_names(self.damaged)}. Repair is in progress"
+            )
         return None
 
     def note(self, index: int, what: str) -> bool:

@@ -27,10 +27,6 @@ if TYPE_CHECKING:
 
     from bitnexus.consensus.membership.members import Member
 
-SUPERSEDED: Final = "SUPERSEDED"
-"""The code of the alarm of a node that a later recovery has stopped."""
-SPLIT_BRAIN: Final = "SPLITBRAIN"
-"""The code of the alarm of a node that is in service while another history responds."""
 HISTORY_PATH: Final = "/api/v1/cluster/history"
 MAX_HISTORY_BYTES: Final = 4 << 20
 """The size limit of a response. It allows for more than a thousand membership changes."""

@@ -11,6 +11,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from bitnexus.consensus.alarms import SLOW_CODES, Alarm
 from bitnexus.consensus.messages import Message
 from bitnexus.node.protocol.outcomes import Settings  # noqa: TC001 - msgspec reads the annotation
 
@@ -40,7 +41,7 @@ class Report(Message, frozen=True):
     disk_total_bytes: Count
     shortage: str
     """The sender's NOSPACE alarm if it is rejecting transactions, else an empty string."""
-    alarms: tuple[str, ...]
+    alarms: tuple[Alarm, ...]
     """The sender's alarms about itself, excluding its alarms about other members."""
     version: str
     disk_id: str = ""
@@ -68,7 +69,7 @@ class Report(Message, frozen=True):
     @property
     def is_healthy(self) -> bool:
         """True if the sender has free space, and no stalled or slow resource."""
-        is_slow = any(alarm.startswith(("SLOWDISK", "SLOWCPU")) for alarm in self.alarms)
+        is_slow = any(alarm.code in SLOW_CODES for alarm in self.alarms)
         return not (self.shortage or self.stalls or is_slow)
 
 
@@ -78,12 +79,14 @@ _LONG_HEADER: Final = 3
 """The size of a msgpack array's header, for up to 15 elements and for more."""
 _REPORT: Final = b"\xa6Report"
 """The msgpack-encoded report tag. Checking it first avoids decoding other messages twice."""
-_decoder: Final = msgspec.msgpack.Decoder(Report)
+_decoder: Final = msgspec.msgpack.Decoder(
+    Report, dec_hook=lambda _type, text: Alarm.parse(msgspec.convert(text, str))
+)
 
 
 def encode_report(report: Report, *, receiver_version: str = "") -> bytes:
     """Encode a report, truncating its alarms to the limits, and its fields for version 0.2."""
-    alarms = tuple(alarm[:MAX_TEXT] for alarm in report.alarms[:MAX_ALARMS])
+    alarms = tuple(str(alarm)[:MAX_TEXT] for alarm in report.alarms[:MAX_ALARMS])
     fields = msgspec.structs.astuple(msgspec.structs.replace(report, alarms=alarms))
     if receiver_version.startswith("0.2."):
         fields = fields[:_MAX_FIELDS_FOR_0_2]

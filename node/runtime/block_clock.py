@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.runtime.time_base import SavedTimeBase, TimeBase
 from bitnexus.node.system.files.staged import write_atomically
@@ -55,13 +56,13 @@ class BlockClock:
         return max(0, round(self._base.step_us / _SECOND_US))
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The CLOCKSTEP alarm while a forward step is pending."""
         if not self.step_s:
             return None
         left_s = max(0, self._base.grace_left_us(_boot_us()) // _SECOND_US)
-        return (
-            f"CLOCKSTEP: the system clock stepped forward by {self.step_s} s. This node keeps the "
+        return AlarmCode.CLOCKSTEP.alarm(
+            f"the system clock stepped forward by {self.step_s} s. This node keeps the "
             f"previous time for another {left_s} s, so that holds do not expire early. If the new "
             "time is wrong, fix the clock now. If it is right, wait or run "
             "`bitnexus cluster confirm-clock`"
@@ -80,7 +81,7 @@ class BlockClock:
         logged_s = 0
         while True:
             if self.step_s and not logged_s:
-                _log.error("clock_stepped", reason=self.alarm)
+                _log.error("clock_stepped", reason=str(self.alarm))
             elif logged_s and not self.step_s:
                 _log.info("clock_step_ended", step_s=logged_s)
             logged_s = self.step_s

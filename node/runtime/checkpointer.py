@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NoReturn, Protocol
 
 import psycopg
 
+from bitnexus.consensus.alarms import Alarm
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import DamagedBlockError, StorageError
 from bitnexus.storage.postgres.checkpoint import (
@@ -93,7 +94,7 @@ class Checkpointer:
         self.errors = 0
         self.last_error: str | None = None
         """The last error, cleared by the next success."""
-        self.alarm: str | None = None
+        self.alarm: Alarm | None = None
         """An error that needs an operator, such as unexpected database contents."""
         self._dsn = dsn
         self._source = source
@@ -241,10 +242,10 @@ class Checkpointer:
     async def _wait_for_repair(self, error: Exception) -> None:
         """Raise an alarm for an error that needs an operator, and sleep before the retry."""
         text = _one_line(error)
-        if self.alarm != text:
+        if self.alarm != Alarm(text):
             _log.error("checkpoint_alarm", error=text)
         self._note_error(text)
-        self.alarm = text
+        self.alarm = Alarm(text)
         await self._sleep(ALARM_RETRY_S)
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.protocol.outcomes import BackupStatus
 from bitnexus.node.recovery.repository.messages import (
     Checked,
@@ -124,23 +125,23 @@ class ContinuousBackup:
         }
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The BACKUP alarm if the last run failed, or a backup or a check is overdue."""
         status = self.status
         newest = "No backed-up block is known"
         if status.age_s is not None:
             newest = f"The newest backed-up block, {status.index}, is {status.age_s} s old"
         if status.last_error is not None:
-            return f"BACKUP: the last run failed ({status.last_error}). {newest}"
+            return AlarmCode.BACKUP.alarm(f"the last run failed ({status.last_error}). {newest}")
         if status.lag_s > ALARM_INTERVALS * self._config.backup_interval_s + ALARM_MARGIN_S:
-            return (
-                f"BACKUP: a block has waited {status.lag_s} s for its backup. {newest}. Check that "
+            return AlarmCode.BACKUP.alarm(
+                f"a block has waited {status.lag_s} s for its backup. {newest}. Check that "
                 "the leader has the same backup_repository, and the speed of that storage"
             )
         since_s = self._unchecked_since_s
         if since_s is not None and self._clock_s() - since_s > UNCHECKED_S:
-            return (
-                f"BACKUP: the check of {self._location} has been behind for a day, and "
+            return AlarmCode.BACKUP.alarm(
+                f"the check of {self._location} has been behind for a day, and "
                 f"{self._unchecked_blocks} blocks are unchecked. Use faster storage, or run "
                 "`bitnexus verify --backup-of` daily"
             )

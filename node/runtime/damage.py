@@ -23,6 +23,7 @@ from bitnexus.storage.errors import ChainInvariantError, IndexMismatchError
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from bitnexus.consensus.alarms import Alarm
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.member.fetching import BlockFetcher
     from bitnexus.node.runtime.loop import MemberLoop
@@ -99,7 +100,7 @@ class DamageHandler:
         found.add_done_callback(lambda _done: loop.damaged(error))
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The alarm for damaged blocks, or None."""
         if self._fetching is None:
             return None

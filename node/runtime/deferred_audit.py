@@ -13,6 +13,7 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.index.range_audit import RangeReport, audit_range
 from bitnexus.node.index.workers import Workers
 from bitnexus.node.runtime.job_meter import JobMeter
@@ -63,15 +64,15 @@ class DeferredAudit:
         self._delay_cause = ""
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The alarm for an audit that does not advance, or None.
 
         `StallMonitor` would also make the node unready, although the node can still serve.
         """
         if self._advanced_s is None or time.monotonic() < self._advanced_s + STALLED_S:
             return None
-        return (
-            f"STALLED: the audit has made no progress for {STALLED_S} s or more "
+        return AlarmCode.STALLED.alarm(
+            f"the audit has made no progress for {STALLED_S} s or more "
             f"({self._delay_cause or 'its worker process does not respond'}), so blocks "
             f"{self.pending.start} to {self.pending.stop - 1} remain unaudited. Fix the cause or "
             "restart the node. `bitnexus verify` checks the same blocks"

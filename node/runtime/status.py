@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.protocol.outcomes import (
     CheckpointStatus,
     ClusterStatus,
@@ -89,18 +90,18 @@ def _member_status(member: Member, raft: Raft, health: MemberHealth | None) -> M
 
 def alarms_of(
     replica: Replica, repairs: DamageHandler, indexer: Indexer, checkpointer: Checkpointer | None
-) -> tuple[str, ...]:
+) -> tuple[Alarm, ...]:
     """Collect all alarms from the replica, clocks, chain, checkpointer and index."""
     checkpoint = None if checkpointer is None else checkpointer.alarm
     damage = repairs.alarm
     # An index that is waiting for a damaged block would duplicate the damage alarm.
-    waits = indexer.wait_reason if damage is None else None
+    waits = indexer.alarm if damage is None else None
     clocks = clock_alarm(replica.raft)
-    found = (replica.halt_reason, replica.no_space_reason, clocks, damage, checkpoint, waits)
+    found = (replica.halt_reason, replica.no_space_alarm, clocks, damage, checkpoint, waits)
     return (*filter(None, found), *rejection_alarms(replica.raft))
 
 
-def rejection_alarms(raft: Raft) -> list[str]:
+def rejection_alarms(raft: Raft) -> list[Alarm]:
     """Return the alarms about blocks on whose validity the members disagree.
 
     If the majority has committed a block of this node, only the member that rejected it is at odds
@@ -109,21 +110,21 @@ def rejection_alarms(raft: Raft) -> list[str]:
     """
     log = raft.log
     names = {member.public_key: member.name for member in raft.log.roster.latest.members}
-    alarms = [
-        f"REJECTED: {names.get(member, 'a former member')} rejected block {rejection.index} "
+    details = [
+        f"{names.get(member, 'a former member')} rejected block {rejection.index} "
         f"of this node: {rejection.detail}"
         for member, rejection in raft.rejections.received.items()
         if rejection.index > log.commit_index or log.term_at(rejection.index) > rejection.term
     ]
-    alarms += [
-        f"REJECTED: this node rejected block {rejection.index} of "
+    details += [
+        f"this node rejected block {rejection.index} of "
         f"{names.get(leader, 'a former member')}, which was replaced: {rejection.detail}"
         for leader, rejection in raft.rejections.sent.items()
         if rejection.index <= log.commit_index and log.term_at(rejection.index) > rejection.term
     ]
     if (own := raft.rejections.unresolved) is not None:
-        alarms.append(f"REJECTED: this node rejected block {own.block_index}: {own.detail}")
-    return alarms
+        details.append(f"this node rejected block {own.block_index}: {own.detail}")
+    return [AlarmCode.REJECTED.alarm(detail) for detail in details]
 
 
 def checkpoint_metrics(checkpointer: Checkpointer | None) -> dict[str, int]:

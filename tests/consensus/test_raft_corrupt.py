@@ -73,7 +73,7 @@ def test_contradictions_raise_the_alarm(commit, message, text):
     network = network_with([1, 2], commit=commit)
     last = network["a"].log.last_tip
     network.step("a", "b", message)
-    assert f"CORRUPT: {text}" == network["a"].alarm
+    assert f"CORRUPT: {text}" == network["a"].alarm.text
     network.finish_saves()
     assert (last, []) == (network["a"].log.last_tip, network.sent("a"))
     assert (Role.FOLLOWER, None) == (network.role("a"), network["a"].leader)

@@ -188,7 +188,7 @@ def test_contradiction_raises_the_alarm():
     tip = tip_after(None, log_of_terms(3, ())[0])
     other = sealer_of("b", 3, seed="other").seal(tip, term=1, transactions=(), wall_us=0)
     take(network, "c", 1, [other.encode()])
-    assert "CORRUPT: two blocks with index 1 and the same term" == network["c"].alarm
+    assert "CORRUPT: two blocks with index 1 and the same term" == network["c"].alarm.text
     assert log_of_terms(3, (1,))[1].hash == network["c"].log.hash_at(1)
     take(network, "c", 1, encoded(LONG, 1))
     assert (1, 0) == (network["c"].log.last_index, network["c"].log.commit_index)

@@ -10,7 +10,7 @@ import httpx
 import msgspec
 import pytest
 
-from bitnexus.node.api.health import ALARM_CODES
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.metric_help import METRIC_GROUPS
@@ -67,7 +67,7 @@ def test_alerts_name_an_action_and_use_metrics_that_exist():
 
 
 def test_every_alarm_has_a_remedy():
-    assert set(re.findall(r"(?m)^\| `([A-Z]+)` \|", PAGE)) == alarm_codes() == set(ALARM_CODES)
+    assert set(re.findall(r"(?m)^\| `([A-Z]+)` \|", PAGE)) == alarm_codes()
 
 
 def test_every_alert_has_a_severity_and_a_link():
@@ -88,8 +88,8 @@ async def test_metrics_name_each_alarm_and_the_next_expiry_of_a_token(tmp_path, 
     (config,) = cluster_folders(tmp_path, 1)
     config = msgspec.structs.replace(config, access_file=tmp_path / "access.toml")
     async with Node(config) as node:
-        node._parts.core.loop.halt("CORRUPT: for a test")
-        node._parts.halts.saved.append("FATAL: a message from another program")
+        node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("for a test"))
+        node._parts.halts.saved.append(Alarm("FATAL: a message from another program"))
         server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
         await server.start()
         try:

@@ -36,6 +36,7 @@ from bitnexus.cluster.bench.secure_loads import secured
 from bitnexus.cluster.bench.stage import Stage, options_for, running, runs_module, wait_until
 from bitnexus.cluster.bench.timings import Timings
 from bitnexus.cluster.local.supervisor import EMBEDDED
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node import index
 from bitnexus.node.client.errors import LedgerClientError
 from bitnexus.node.client.ledger import LedgerClient
@@ -197,7 +198,7 @@ class _Soak:
             f"{view.node} raised {alarm}"
             for view in views
             for alarm in view.alarms
-            if not alarm.startswith("DISKFILLS:")  # three days of this load would need 160 GB
+            if Alarm.parse(alarm).code is not AlarmCode.DISKFILLS  # three days would need 160 GB
         }
         for alarm in alarms - self._alarms:
             _print(alarm)

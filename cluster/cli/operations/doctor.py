@@ -182,7 +182,7 @@ def _certificate(config: NodeConfig) -> Iterator[CheckResult]:
     now_s, validities = time.time(), read_validities(file)
     alarm = certificate_alarm(file, validities, now_s)
     if alarm is not None:
-        yield CheckResult("certificate", Severity.TROUBLE, alarm)
+        yield CheckResult("certificate", Severity.TROUBLE, alarm.text)
     else:
         left = days_or_hours(min(one.ends_s for one in validities) - now_s)
         yield CheckResult("certificate", Severity.WELL, f"valid for another {left}")

@@ -19,6 +19,7 @@ import typer
 from bitnexus.cluster.calls import open_client
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.output import TextTable, counted, print_line, print_table, write_json
+from bitnexus.consensus.alarms import SAVED_CODES, TWO_HISTORIES_CODES, Alarm
 from bitnexus.node.client.cluster_pin import ClusterPin
 from bitnexus.node.client.errors import (
     AccessError,
@@ -29,7 +30,7 @@ from bitnexus.node.client.errors import (
 from bitnexus.node.client.http import RequestError, hide_passwords, origin_of
 from bitnexus.node.client.retrying import HttpNodes, Request, is_from_node, problem_of
 from bitnexus.node.config import join_address, url_of
-from bitnexus.node.peers.history_probe import SPLIT_BRAIN, SUPERSEDED, fetch_history
+from bitnexus.node.peers.history_probe import fetch_history
 from bitnexus.node.process.errors import (
     CommandError,
     ExitCode,
@@ -39,7 +40,6 @@ from bitnexus.node.process.errors import (
 )
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.protocol.shapes import Verdict
-from bitnexus.node.system.files.saved_alarms import SAVED_CODES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -96,17 +96,15 @@ class StatusSnapshot:
     @property
     def has_two_histories(self) -> bool:
         """True if the nodes run different incarnations, or a node has found another history."""
-        alarms = (alarm for view in self.own.values() for alarm in view.alarms)
-        return len(self.histories) > 1 or any(
-            alarm.startswith((SUPERSEDED, SPLIT_BRAIN)) for alarm in alarms
-        )
+        alarms = (Alarm.parse(text) for view in self.own.values() for text in view.alarms)
+        return len(self.histories) > 1 or any(alarm.code in TWO_HISTORIES_CODES for alarm in alarms)
 
     @property
     def has_corrupt_member(self) -> bool:
         """True if a member reports lost or conflicting blocks, directly or through another node."""
         indirect = (one.alarms or [] for one in self.best.members if one.name not in self.own)
         reports = (*(view.alarms for view in self.own.values()), *indirect)
-        return any(alarm.startswith(SAVED_CODES) for alarms in reports for alarm in alarms)
+        return any(Alarm.parse(text).code in SAVED_CODES for texts in reports for text in texts)
 
     def document(self) -> dict[str, object]:
         """Return the status as a JSON document."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.api.http.tls import tls_context
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.access import changes_between, clients_digest, load_clients, revocations
@@ -90,12 +91,13 @@ class Credentials:
         )
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The ACCESS alarm for unusable files and unsafe file permissions, or None."""
         faults = [one for one in (self._clients.fault, self._tls.fault) if one is not None]
         if faults:
             faults.append("the previous contents stay in effect")
-        return f"ACCESS: {'; '.join(found)}" if (found := (*faults, *self._open_files)) else None
+        faults += self._open_files
+        return AlarmCode.ACCESS.alarm("; ".join(faults)) if faults else None
 
     def refresh(self) -> bool:
         """Reload changed files and drop expired tokens. Return whether the clients changed."""

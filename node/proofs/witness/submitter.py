@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.proofs.cosignatures import verify_cosignatures
 from bitnexus.node.proofs.errors import NotWitnessedError
 from bitnexus.node.proofs.signed_head import HeadError, key_id, parse_head, signature_line
@@ -118,11 +119,13 @@ class WitnessSubmitter:
         return self._witnesses.keys()
 
     @property
-    def alarms(self) -> list[str]:
+    def alarms(self) -> list[Alarm]:
         """One WITNESS alarm for each witness that refuses heads or has lagged for too long."""
         limit_s = ALARM_INTERVALS * self._interval_s + ALARM_MARGIN_S
         return [
-            f"WITNESS: {one.client.key.name} has not cosigned for {self._lag_s(one)} s: {one.error}"
+            AlarmCode.WITNESS.alarm(
+                f"{one.client.key.name} has not cosigned for {self._lag_s(one)} s: {one.error}"
+            )
             for one in self._witnesses.values()
             if one.error is not None and (one.error.is_refusal or self._lag_s(one) > limit_s)
         ]

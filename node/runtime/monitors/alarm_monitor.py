@@ -11,6 +11,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.runtime.monitors.certificate_alarm import CertificateMonitor
 from bitnexus.node.runtime.monitors.clock_alarm import chain_ahead_s, chain_alarm
 
@@ -53,7 +54,7 @@ class AlarmMonitor:
         self._free_bytes = free_bytes
 
     @property
-    def alarms(self) -> tuple[str, ...]:
+    def alarms(self) -> tuple[Alarm, ...]:
         """The active alarms, each with its remedy."""
         found = (
             None if self._certificate is None else self._certificate.alarm(time.time()),
@@ -113,19 +114,19 @@ class CheckpointLagMonitor:
         self.failing_s = 0 if since_s is None else int(now_s - since_s)
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The COPY alarm for a long outage or lag, unless the checkpointer has its own alarm."""
         if self._checkpointer.alarm is not None:
             return None
         if self.failing_s >= OUTAGE_ALARM_S:
-            return (
-                f"COPY: PostgreSQL has been failing for {self.failing_s} s "
+            return AlarmCode.COPY.alarm(
+                f"PostgreSQL has been failing for {self.failing_s} s "
                 f"({self._checkpointer.last_error}). Start or repair the database. Copying "
                 "then resumes automatically"
             )
         if self.lag_s >= LAG_S:
-            return (
-                f"COPY: PostgreSQL is {self.lag_s // _MINUTE_S} min behind the chain. Check the "
+            return AlarmCode.COPY.alarm(
+                f"PostgreSQL is {self.lag_s // _MINUTE_S} min behind the chain. Check the "
                 "database server's disk and load"
             )
         return None
@@ -151,11 +152,11 @@ class DiskFillForecast:
             self.hours_left = int(free_bytes * passed_s / used_bytes / HOUR_S)
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The DISKFILLS alarm if the disk will be full within three days."""
         if not 0 <= self.hours_left < ALARM_HOURS:
             return None
-        return (
-            f"DISKFILLS: at the current growth rate, the disk will be full in {self.hours_left} h "
+        return AlarmCode.DISKFILLS.alarm(
+            f"at the current growth rate, the disk will be full in {self.hours_left} h "
             "and the node will reject transactions. Free up or add disk space"
         )

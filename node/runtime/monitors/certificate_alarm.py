@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ def days_or_hours(seconds: float) -> str:
     return f"{seconds / DAY_S:.0f} days"
 
 
-def certificate_alarm(file: Path, validities: Iterable[Validity], now_s: float) -> str | None:
+def certificate_alarm(file: Path, validities: Iterable[Validity], now_s: float) -> Alarm | None:
     """Return the CERTIFICATE alarm if a certificate has expired or is due for renewal."""
     left_s = min((one.ends_s - now_s for one in validities if now_s >= one.alarm_s), default=None)
     if left_s is None:
@@ -63,8 +64,8 @@ def certificate_alarm(file: Path, validities: Iterable[Validity], now_s: float) 
     when = "has expired, so clients reject this node"
     if left_s > 0:
         when = f"expires in {days_or_hours(left_s)}"
-    return (
-        f"CERTIFICATE: {file} {when}. Renew it with `bitnexus cluster renew` or replace the file. "
+    return AlarmCode.CERTIFICATE.alarm(
+        f"{file} {when}. Renew it with `bitnexus cluster renew` or replace the file. "
         "The node reloads it automatically"
     )
 
@@ -97,6 +98,6 @@ class CertificateMonitor:
             _log.warning("certificate_ends", file=str(self._file), days_left=int(left))
         self._logged = stage
 
-    def alarm(self, now_s: float) -> str | None:
+    def alarm(self, now_s: float) -> Alarm | None:
         """Return the CERTIFICATE alarm, or None."""
         return certificate_alarm(self._file, self._validities, now_s)

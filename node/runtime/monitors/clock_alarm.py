@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.system.log import get_logger
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ CHAIN_AHEAD_S: Final = 5
 """The alarm threshold. It exceeds normal clock skew plus the replication delay of a block."""
 
 
-def clock_alarm(raft: Raft) -> str | None:
+def clock_alarm(raft: Raft) -> Alarm | None:
     """Return the CLOCK alarm, which lists each wrong clock and its offset, or None."""
     wrong = raft.wrong_clocks
     off = [
@@ -29,7 +30,8 @@ def clock_alarm(raft: Raft) -> str | None:
         for member in raft.log.roster.latest.members
         if member.public_key in wrong
     ]
-    return f"CLOCK: wrong system clock: {', '.join(off)}. Check NTP" if off else None
+    detail = f"wrong system clock: {', '.join(off)}. Check NTP"
+    return AlarmCode.CLOCK.alarm(detail) if off else None
 
 
 def chain_ahead_s(raft: Raft, now_s: float) -> int:
@@ -37,13 +39,13 @@ def chain_ahead_s(raft: Raft, now_s: float) -> int:
     return max(0, int(raft.log.last_tip.timestamp_us / _MICROS_PER_SECOND - now_s))
 
 
-def chain_alarm(raft: Raft, now_s: float) -> str | None:
+def chain_alarm(raft: Raft, now_s: float) -> Alarm | None:
     """Return the CLOCKBEHIND alarm if the last block's timestamp is in the future, or None."""
     ahead_s = chain_ahead_s(raft, now_s)
     if ahead_s < CHAIN_AHEAD_S:
         return None
-    return (
-        f"CLOCKBEHIND: the last block's timestamp is {ahead_s} s ahead of this node's clock. "
+    return AlarmCode.CLOCKBEHIND.alarm(
+        f"the last block's timestamp is {ahead_s} s ahead of this node's clock. "
         "Check NTP. If all clocks are correct now, they were ahead when that block was sealed, "
         "and new blocks reuse its timestamp until real time catches up"
     )
@@ -60,5 +62,6 @@ class ClockLog:
         """Log the clocks that have become wrong since the last call."""
         wrong = frozenset(self._raft.wrong_clocks)
         if wrong - self._logged:
-            _log.error("clock_wrong", reason=clock_alarm(self._raft))
+            alarm = clock_alarm(self._raft)
+            _log.error("clock_wrong", reason=alarm and alarm.text)
         self._logged = wrong

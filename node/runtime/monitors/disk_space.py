@@ -16,6 +16,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.config import NODE_FILE, ConfigError, load_config
 from bitnexus.node.runtime.monitors.disk_probe import sync_time_us
 from bitnexus.node.system.log import get_logger
@@ -62,12 +63,12 @@ class ChainDiskSpace:
         """The start time of the check in progress, or None between checks."""
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The alarm for a disk on which the last test write failed."""
         if self._sync_fault is None:
             return None
-        return (
-            f"DISKFAULT: a test write to {self._directory} failed: {self._sync_fault}. "
+        return AlarmCode.DISKFAULT.alarm(
+            f"a test write to {self._directory} failed: {self._sync_fault}. "
             "Check the system log, and repair or replace the disk"
         )
 

@@ -6,7 +6,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from bitnexus.node.system.files.saved_alarms import HALTING_CODES, load_alarms, save_alarm
+from bitnexus.consensus.alarms import HALTING_CODES, Alarm, AlarmCode
+from bitnexus.node.system.files.saved_alarms import load_alarms, save_alarm
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageFailedError, StoreReplacedError
 
@@ -29,22 +30,22 @@ class HaltGuard:
         self._data_dir = data_dir
         self._chain = chain
         self._loop = loop
-        self._unsaved: str | None = None
+        self._unsaved: Alarm | None = None
         self._save_error = ""
         self.saved = load_alarms(data_dir)
         """The alarms that were saved before the start."""
         loop.on_halted = self._note_halt
         for alarm in self.saved:
-            if alarm.startswith(HALTING_CODES):
+            if alarm.code in HALTING_CODES:
                 loop.halt(alarm)
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The alarm for a halt that a restart would forget, or None."""
         if self._unsaved is None:
             return None
-        return (
-            f"DISKFAULT: the alarm {self._unsaved.partition(':')[0]} cannot be saved "
+        return AlarmCode.DISKFAULT.alarm(
+            f"the alarm {self._unsaved.code} cannot be saved "
             f"({self._save_error}), so a restart would forget it. The node retries every second"
         )
 
@@ -68,8 +69,8 @@ class HaltGuard:
             return False
         _log.error("halted_node_keeps_running", error=str(error))
         if lost is not None:
-            self._loop.halt(f"CORRUPT: {lost}")
-            self._note_halt(f"CORRUPT: {lost}")  # the error may have stopped the loop
+            self._loop.halt(alarm := AlarmCode.CORRUPT.alarm(str(lost)))
+            self._note_halt(alarm)  # the error may have stopped the loop
         return True
 
     def _lost_chain(self) -> StoreReplacedError | None:
@@ -80,7 +81,7 @@ class HaltGuard:
             return error
         return None
 
-    def _note_halt(self, alarm: str) -> None:
+    def _note_halt(self, alarm: Alarm) -> None:
         self._unsaved = self._unsaved or alarm
         self._save()
 
@@ -91,7 +92,7 @@ class HaltGuard:
             save_alarm(self._data_dir, self._unsaved)
         except OSError as error:
             if not self._save_error:
-                _log.error("alarm_not_saved", alarm=self._unsaved, error=str(error))
+                _log.error("alarm_not_saved", alarm=self._unsaved.text, error=str(error))
             self._save_error = str(error)
         else:
             self._unsaved = None

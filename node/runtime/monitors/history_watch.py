@@ -14,11 +14,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.block import InvalidBlockError
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
 from bitnexus.node.peers.history_probe import (
-    SPLIT_BRAIN,
-    SUPERSEDED,
     ClusterHistory,
     fetch_history,
     http_address,
@@ -28,21 +27,19 @@ from bitnexus.node.peers.history_probe import (
 )
 from bitnexus.node.proofs.recoveries import OwnHistory, decode_evidence
 from bitnexus.node.proofs.signed_head import is_valid_signature
-from bitnexus.node.protocol.outcomes import MemberState
 from bitnexus.node.recovery.repository.recoveries import RECOVERIES, save_evidence
 from bitnexus.node.system.aio.futures import uninterrupted
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
 
     from bitnexus.consensus.membership.members import Member
     from bitnexus.consensus.messages import MemberId
     from bitnexus.consensus.raft import Raft
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.proofs.recoveries import OtherRecovery
-    from bitnexus.node.protocol.outcomes import MemberHealth
     from bitnexus.node.recovery.bootstrap import Bootstrap
     from bitnexus.storage.chain.contract import Chain
 
@@ -68,8 +65,8 @@ class HistoryMonitor:
         raft: Raft,
         chain: Chain,
         *,
-        halt: Callable[[str], None],
-        health: Callable[[], Mapping[MemberId, MemberHealth]],
+        halt: Callable[[Alarm], None],
+        in_service: Callable[[], set[MemberId]],
         may_publish: Callable[[], bool],
     ) -> None:
         """`halt` stops the node with an alarm. `may_publish` releases its own evidence."""
@@ -82,7 +79,7 @@ class HistoryMonitor:
         self._joined_index = bootstrap.seeds_index
         self._chain = chain
         self._halt = halt
-        self._health = health
+        self._in_service = in_service
         self._incarnation = bootstrap.incarnation(self._roster.incarnations)
         self._own_key = bootstrap.identity.public_key
         self._request_text = request_text(chain.cluster_id)
@@ -103,14 +100,14 @@ class HistoryMonitor:
         return tuple(dict.fromkeys((*self._roster.incarnations, self._incarnation)))
 
     @property
-    def alarm(self) -> str | None:
+    def alarm(self) -> Alarm | None:
         """The SPLITBRAIN alarm if another history responds while this node is in service."""
         if not self._others or self._superseded_by is not None:
             return None
         other = min(self._others.values())
         addresses = ", ".join(sorted(at for at, one in self._others.items() if one == other))
-        return (
-            f"{SPLIT_BRAIN}: this node runs incarnation {self._incarnation.hex()}, but incarnation "
+        return AlarmCode.SPLITBRAIN.alarm(
+            f"this node runs incarnation {self._incarnation.hex()}, but incarnation "
             f"{other} responds at {addresses}. Shut down the nodes of the abandoned history, and "
             "reconcile its transfers (docs/forced-recovery.md#two-histories)"
         )
@@ -242,12 +239,12 @@ class HistoryMonitor:
             if history.incarnations[-1] != self._incarnation.hex():
                 self._others[address] = history.incarnations[-1]
         if self.alarm not in {None, before}:
-            _log.error("other_history_responds", detail=self.alarm)
+            _log.error("other_history_responds", detail=str(self.alarm))
 
     def _addresses(self) -> set[str]:
         """Return the HTTP addresses at which another history may respond."""
         roster = self._roster
-        working = {self._own_key, *(key for key, one in self._health().items() if _works(one))}
+        working = {self._own_key, *self._in_service()}
         last_recovery = max((index for index, _, _ in roster.recoveries), default=None)
         former = roster.former(roster.latest_index).values()
         members = [*roster.latest.members, *(one for one, at in former if at == last_recovery)]
@@ -280,16 +277,12 @@ class HistoryMonitor:
             return False
         self._superseded_by, self._evidence = recovery, recovery.evidence
         self._halt(
-            f"{SUPERSEDED}: this node runs incarnation {self._incarnation.hex()}, but "
-            f"{recovery.member} was recovered at block {recovery.block.index} as incarnation "
-            f"{recovery.block.hash.hex()}. This node accepts no writes. Shut it down, keep its "
-            "data, and reconcile its transfers. If that recovery was a mistake, set "
-            "ignored_recoveries (docs/forced-recovery.md#two-histories)"
+            AlarmCode.SUPERSEDED.alarm(
+                f"this node runs incarnation {self._incarnation.hex()}, but "
+                f"{recovery.member} was recovered at block {recovery.block.index} as incarnation "
+                f"{recovery.block.hash.hex()}. This node accepts no writes. Shut it down, keep its "
+                "data, and reconcile its transfers. If that recovery was a mistake, set "
+                "ignored_recoveries (docs/forced-recovery.md#two-histories)"
+            )
         )
         return True
-
-
-def _works(health: MemberHealth) -> bool:
-    """Return True if a member is in service in this history. A connection does not show that."""
-    is_reporting = health.state in {MemberState.IN_STEP, MemberState.BEHIND}
-    return is_reporting and not any(alarm.startswith(SUPERSEDED) for alarm in health.alarms or ())

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm
 from bitnexus.node.system.log import get_logger
 from bitnexus.storage.lmdb.readers import ReaderWatch
 
@@ -22,7 +23,7 @@ class ReaderAlarms:
     """Periodically checks LMDB environments for long-running readers."""
 
     def __init__(self, *watched: Read) -> None:
-        self.alarms: tuple[str, ...] = ()
+        self.alarms: tuple[Alarm, ...] = ()
         self._watch = ReaderWatch(*watched)
         self._logged: set[int] = set()
 
@@ -33,7 +34,7 @@ class ReaderAlarms:
             if reader.process_id not in self._logged:
                 _log.warning("long reader", process=reader.process_id, path=str(reader.path))
         self._logged = {reader.process_id for reader in readers}
-        self.alarms = tuple(str(reader) for reader in readers)
+        self.alarms = tuple(Alarm(str(reader)) for reader in readers)
 
     async def run(self) -> None:
         """Check at regular intervals until cancelled."""

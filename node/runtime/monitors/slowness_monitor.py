@@ -11,6 +11,7 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.quorum import majority_of
 from bitnexus.node.member.heartbeat_repeater import MAX_STALL_US
@@ -41,11 +42,11 @@ RETRY_S: Final = 10.0
 """The pause after a transfer that did not complete. Each attempt briefly blocks writes."""
 
 _DISK_ALARM: Final = (
-    "SLOWDISK: the disk of {name} is far slower than the disks of the other voters, at {disk_ms} "
+    "the disk of {name} is far slower than the disks of the other voters, at {disk_ms} "
     "ms per write. Check the volume's I/O limits and the system log"
 )
 _PROCESSOR_ALARM: Final = (
-    "SLOWCPU: the event loop of {name} runs {loop_ms} ms late, far later than on the other voters. "
+    "the event loop of {name} runs {loop_ms} ms late, far later than on the other voters. "
     "Check the CPU quota, other processes on the host, swapping and slow disk reads"
 )
 
@@ -63,10 +64,11 @@ def _has_slower_processor(own: Delays, other: Delays) -> bool:
 class _Resource:
     name: str
     is_slower: Callable[[Delays, Delays], bool]
+    code: AlarmCode
     template: str
     slow_s: float = 0.0
     """Rises to `SLOW_S` while the resource is slow, and otherwise falls to 0."""
-    alarm: str | None = None
+    alarm: Alarm | None = None
 
 
 class SlownessMonitor:
@@ -90,8 +92,8 @@ class SlownessMonitor:
         self._reports = reports
         self._transfer = transfer
         self._resources = (
-            _Resource("disk", _has_slower_disk, _DISK_ALARM),
-            _Resource("processor", _has_slower_processor, _PROCESSOR_ALARM),
+            _Resource("disk", _has_slower_disk, AlarmCode.SLOWDISK, _DISK_ALARM),
+            _Resource("processor", _has_slower_processor, AlarmCode.SLOWCPU, _PROCESSOR_ALARM),
         )
         self._now_s = 0.0
         self._term = raft.term
@@ -103,7 +105,7 @@ class SlownessMonitor:
         """If this term ends before this time, a stall beyond the budget has caused the election."""
 
     @property
-    def alarms(self) -> tuple[str, ...]:
+    def alarms(self) -> tuple[Alarm, ...]:
         """One alarm for each slow resource."""
         return tuple(one.alarm for one in self._resources if one.alarm is not None)
 
@@ -172,11 +174,12 @@ class SlownessMonitor:
         resource.slow_s = min(resource.slow_s + passed_s, SLOW_S)
         if resource.slow_s < SLOW_S:
             return
-        alarm = resource.template.format(
+        detail = resource.template.format(
             name=self._name, disk_ms=own.disk_us // 1_000, loop_ms=own.loop_us // 1_000
         )
+        alarm = resource.code.alarm(detail)
         if resource.alarm is None:
-            _log.warning("resource_slow", resource=resource.name, detail=alarm)
+            _log.warning("resource_slow", resource=resource.name, detail=alarm.text)
         resource.alarm = alarm
 
     def _note_normal(self, resource: _Resource, passed_s: float) -> None:

@@ -11,6 +11,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.node.system.log import get_logger
 
@@ -27,12 +28,13 @@ STALL_CHECKS: Final = 10
 TRANSFER_PAUSE_CHECKS: Final = 10
 """The number of checks between leadership transfer attempts. Each attempt briefly blocks writes."""
 
-_ALARMS: Final = {
-    "disk": "DISKFAULT: the disk has not responded for {seconds} s. "
+_CODES: Final = {"disk": AlarmCode.DISKFAULT, "index": AlarmCode.STALLED, "log": AlarmCode.STALLED}
+_DETAILS: Final = {
+    "disk": "the disk has not responded for {seconds} s. "
     "Check the system log, and repair or replace the disk",
-    "index": "STALLED: the index process has made no progress for {seconds} s. "
+    "index": "the index process has made no progress for {seconds} s. "
     "Check the disk, or kill the index process so that the node restarts automatically",
-    "log": "STALLED: a write to the log has been blocked for {seconds} s, and log lines may be "
+    "log": "a write to the log has been blocked for {seconds} s, and log lines may be "
     "dropped. Check the program that reads the node's stderr",
 }
 
@@ -70,9 +72,12 @@ class StallMonitor:
         """The duration of each stall in seconds, by the name of the dependency."""
 
     @property
-    def alarms(self) -> tuple[str, ...]:
+    def alarms(self) -> tuple[Alarm, ...]:
         """One alarm for each stall."""
-        return tuple(_ALARMS[name].format(seconds=seconds) for name, seconds in self.stalls.items())
+        return tuple(
+            _CODES[name].alarm(_DETAILS[name].format(seconds=seconds))
+            for name, seconds in self.stalls.items()
+        )
 
     async def run(self) -> None:
         """Check at regular intervals until cancelled."""

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.transaction import token_records
-from bitnexus.node.peers.history_probe import SPLIT_BRAIN
 from bitnexus.node.recovery.repository.divergence import has_transactions
 from bitnexus.node.recovery.takeover import OLD_MEMBERS, Facts, Finding, Source, decide
 from bitnexus.node.system.files.recovery_marker import (
@@ -50,7 +50,7 @@ class TakeoverMonitor:
         raft: Raft,
         chain: ChainStore,
         *,
-        halt: Callable[[str], None],
+        halt: Callable[[Alarm], None],
         on_decided: Callable[[], None],
     ) -> None:
         """`halt` stops the node with an alarm. `on_decided` runs when a decision changes."""
@@ -73,10 +73,10 @@ class TakeoverMonitor:
         self._decision = decide(self._facts())
         self._started, self._activated = asyncio.Event(), asyncio.Event()
         self._save_error = ""
-        self._fork_alarms: dict[str, str] = {}
+        self._fork_alarms: dict[str, Alarm] = {}
 
     @property
-    def alarms(self) -> dict[str, str]:
+    def alarms(self) -> dict[str, Alarm]:
         """The SPLITBRAIN alarm of each copy with transactions of the old site, and PENDING."""
         pending = self._pending_alarm()
         return self._fork_alarms | ({} if pending is None else {MARKER_FILE: pending})
@@ -149,7 +149,7 @@ class TakeoverMonitor:
         for setting in decision.warns_of:
             if setting not in self._fork_alarms:
                 self._fork_alarms[setting] = _split_brain_alarm(setting, self._branches[setting])
-                _log.error("other_history_in_copy", detail=self._fork_alarms[setting])
+                _log.error("other_history_in_copy", detail=self._fork_alarms[setting].text)
         if decision.may_publish:
             self._activated.set()
         if not decision.must_wait:
@@ -157,9 +157,9 @@ class TakeoverMonitor:
         if decision != before:
             self._on_decided()
         if before.must_wait and (alarm := self._pending_alarm()):
-            _log.warning("recovery_pending", detail=alarm)
+            _log.warning("recovery_pending", detail=alarm.text)
 
-    def _pending_alarm(self) -> str | None:
+    def _pending_alarm(self) -> Alarm | None:
         """Return the PENDING alarm if the checks at the start have left the node pending."""
         if self.must_wait or self.may_publish or self._raft.alarm or self._has_transaction():
             return None
@@ -171,8 +171,8 @@ class TakeoverMonitor:
         cause = f"it cannot save {MARKER_FILE} ({self._save_error})"
         if unread:
             cause = f"the copy at {' and at '.join(unread)} is empty, slow or unreadable"
-        return (
-            f"PENDING: this recovered node has not taken over, because {cause}. It writes no "
+        return AlarmCode.PENDING.alarm(
+            f"this recovered node has not taken over, because {cause}. It writes no "
             "backup, expires no hold and stops no old node. Fix the cause before clients pay, "
             "because the first transaction ends the checks for newer payments of the old site "
             "(docs/forced-recovery.md#pending-and-active)"
@@ -242,20 +242,20 @@ def recovery_index(raft: Raft) -> int:
     return max((index for index, _, _ in raft.log.roster.recoveries), default=0)
 
 
-def _old_site_alarm(address: str) -> str:
-    return (
-        f"ROLLEDBACK: the old site was in service at {address} before this node took over, "
+def _old_site_alarm(address: str) -> Alarm:
+    return AlarmCode.ROLLEDBACK.alarm(
+        f"the old site was in service at {address} before this node took over, "
         "and may have payments that this node lacks. This node has recorded no transaction, and "
         "accepts no writes. If the old site still accepts payments, keep that site, and shut this "
         "node down permanently. To take over without the old site's newer payments, keep all "
-        "clients away from that site, delete alarms/ROLLEDBACK in this node's data directory, and "
-        "restart this node (docs/forced-recovery.md#an-outdated-recovery)"
+        f"clients away from that site, delete alarms/{AlarmCode.ROLLEDBACK} in this node's data "
+        "directory, and restart this node (docs/forced-recovery.md#an-outdated-recovery)"
     )
 
 
-def _outdated_recovery_alarm(setting: str, found: Divergence, incarnation: bytes) -> str:
-    return (
-        f"ROLLEDBACK: the recovery of this node lacks blocks {found.index} to {found.end_index} of "
+def _outdated_recovery_alarm(setting: str, found: Divergence, incarnation: bytes) -> Alarm:
+    return AlarmCode.ROLLEDBACK.alarm(
+        f"the recovery of this node lacks blocks {found.index} to {found.end_index} of "
         f"the copy at {setting}, which another site has recorded. This node has recorded no "
         "transaction since, and accepts no writes. If the other site still accepts payments, keep "
         "that site, and shut this node down permanently. Otherwise stop all nodes of both sites, "
@@ -264,9 +264,9 @@ def _outdated_recovery_alarm(setting: str, found: Divergence, incarnation: bytes
     )
 
 
-def _split_brain_alarm(setting: str, found: Divergence) -> str:
-    return (
-        f"{SPLIT_BRAIN}: the copy at {setting} has transactions of the old site, from block "
+def _split_brain_alarm(setting: str, found: Divergence) -> Alarm:
+    return AlarmCode.SPLITBRAIN.alarm(
+        f"the copy at {setting} has transactions of the old site, from block "
         f"{found.index} on, which this recovered cluster lacks. This node stays in service, and "
         "the old site may accept payments too. Shut down the old nodes. Keep the copy, set "
         f"{setting} to an empty location, and restart this cluster's nodes. Then reconcile "

@@ -7,6 +7,7 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.consensus.alarms import SUSPECT_CODES
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.leadership import RaftConfig
 from bitnexus.consensus.raft import Raft
@@ -176,7 +177,7 @@ class Core:
         """Return True after an internal error, corruption, or a disagreement about a block."""
         alarms = alarms_of(self.replica, self._stores.repairs, self._stores.indexer, None)
         return not isinstance(self._node.failed, IndexerKilledError | None) or any(
-            alarm.startswith(("CORRUPT", "REJECTED")) for alarm in alarms
+            alarm.code in SUSPECT_CODES for alarm in alarms
         )
 
 

@@ -11,11 +11,10 @@ from bitnexus.node.runtime.monitors.rollback_monitor import RollbackMonitor
 from bitnexus.node.runtime.status import CHECKPOINT_POLL_S, AppliedBlocks, checkpoint_metrics
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine
 
     from bitnexus.consensus.messages import MemberId
     from bitnexus.node.config import NodeConfig
-    from bitnexus.node.protocol.outcomes import MemberHealth
     from bitnexus.node.runtime.checkpointer import Checkpointer
     from bitnexus.node.runtime.parts.core import Core
     from bitnexus.storage.chain.store import ChainStore
@@ -29,7 +28,7 @@ class Histories:
         config: NodeConfig,
         chain: ChainStore,
         core: Core,
-        health: Callable[[], Mapping[MemberId, MemberHealth]],
+        in_service: Callable[[], set[MemberId]],
     ) -> None:
         raft, loop = core.raft, core.loop
         self.rollbacks = RollbackMonitor(loop, raft, chain, config)
@@ -40,7 +39,7 @@ class Histories:
             raft,
             chain,
             halt=loop.halt,
-            health=health,
+            in_service=in_service,
             may_publish=lambda: self.takeover.may_publish,
         )
         self.backup: ContinuousBackup | None = None

@@ -83,7 +83,7 @@ class Monitors:
         """Return why requests time out on this node, or an empty string if no cause is known."""
         replica = self._core.replica
         cause = replica.halt_reason or self._watch.leaderless_reason or replica.no_space_reason
-        return cause or "; ".join(self.stalls.alarms)
+        return str(cause) or "; ".join(map(str, self.stalls.alarms))
 
     def _index_progress(self) -> tuple[str, int]:
         """Return the indexer's report count, or its last block if its backlog blocks sealing."""

@@ -9,6 +9,7 @@ from bitnexus.consensus.messages import MemberId
 from bitnexus.node.member.channel import Channel
 
 if TYPE_CHECKING:
+    from bitnexus.consensus.alarms import Alarm
     from bitnexus.node.config import NodeConfig
     from bitnexus.node.runtime.token_registry import TokenState
 
@@ -27,7 +28,7 @@ class Owner(Protocol):
     token_state: TokenState
     arriving: int
     decoding: int
-    credentials_alarm: str | None
+    credentials_alarm: Alarm | None
     access_digest: bytes
     copies_in_bulk: bool
     follows_copy: bool

@@ -15,6 +15,7 @@ import pytest
 
 from bitnexus import Node
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.changes import ChangeError, Membership
 from bitnexus.consensus.membership.members import genesis_of
@@ -174,7 +175,7 @@ REFUSALS = {
     "never started": (16, lambda s: (s.new / "identity.key.unused").unlink()),
     "already has a chain": (16, lambda s: shutil.copytree(s.old / "chain", s.new / "chain")),
     "has no chain": (16, lambda s: shutil.rmtree(s.old / "chain")),
-    "reported CORRUPT": (16, lambda s: save_alarm(s.old, "CORRUPT: two blocks")),
+    "reported CORRUPT": (16, lambda s: save_alarm(s.old, AlarmCode.CORRUPT.alarm("two blocks"))),
     "as damaged": (16, lambda s: (s.old / "chain.suspect").touch()),
     "is linked": (16, linked_chain),
     "real copy": (16, lambda s: os.link(s.old / "index/data.mdb", s.path / "live")),

@@ -6,6 +6,7 @@ import pytest
 
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.world import World, simulate
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.leadership import Leadership, RaftConfig
 from bitnexus.consensus.messages import Heartbeat
 from bitnexus.node.member.heartbeat_repeater import MAX_STALL_US, HeartbeatRepeater
@@ -61,7 +62,7 @@ def test_a_stall_does_not_delay_the_failover_after_another_fault(seed, fault):
     {
         "pause": lambda: leader.pause(60 * SECOND_US),
         "partition": lambda: world.network.cut((leader.number, other) for other in range(3)),
-        "halt": lambda: leader.running.raft.halt("CORRUPT: planted"),
+        "halt": lambda: leader.running.raft.halt(AlarmCode.CORRUPT.alarm("planted")),
         "stop": leader.driver.stop,
     }[fault]()
     assert failover_us(world, leader, FAILOVER_US)

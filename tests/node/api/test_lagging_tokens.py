@@ -8,6 +8,7 @@ import pytest
 
 from bitnexus import LedgerClient
 from bitnexus.cluster.cli.operations.status import take_snapshot
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import Append, BlocksReply, decode_message
 from bitnexus.node.api.http import deferred
@@ -137,7 +138,7 @@ async def enter(state, cluster, patch):
             patch.setattr(node._parts.stores.chain._environment, "reserve_bytes", 10**18)
             await until(lambda: node.no_space_reason)
         case "halted":
-            node._parts.core.loop.halt("CORRUPT: a test")
+            node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("a test"))
         case "starting":
             await cluster.stop(at)
             await cluster.start(at)

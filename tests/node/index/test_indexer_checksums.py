@@ -132,7 +132,7 @@ async def test_enough_transactions_do_not_end_the_pause_after_damage(
     await indexer.start(tmp_path)
     await indexer.catch_up(0)
     indexer.request(1)
-    while not indexer.wait_reason:
+    while not indexer.alarm:
         await indexer._wait_for_report()
     indexer.request(3)
     assert indexer._asked is None

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from nacl.signing import SigningKey
 
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.membership.changes import Change, ChangeKind
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import BlocksReply, BlocksRequest, Forward
@@ -158,7 +159,7 @@ def test_an_alarmed_member_fetches_nothing(network):
     asking = BlockFetcher(follower, {}, 0)
     asking.step(0)
     assert len(asking.take_envelopes()) == 1
-    follower.alarm = "CORRUPT: planted"
+    follower.alarm = AlarmCode.CORRUPT.alarm("planted")
     silent = BlockFetcher(follower, {}, 0)
     assert not silent.step(0)
     assert [] == silent.take_envelopes()

@@ -1,5 +1,6 @@
 """A replica records exactly once across retries, forwarding, failover and restarts."""
 
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.consensus.messages import (
     Append,
@@ -457,7 +458,7 @@ def test_transactions_gather_while_the_pipeline_is_full(network, leader):
 
 def test_alarm_refuses_submits(network, leader):
     """A member with a damaged chain records nothing and reports the reason."""
-    leader.raft.alarm = "CORRUPT: for the test"
+    leader.raft.alarm = AlarmCode.CORRUPT.alarm("for the test")
     outcomes = network.submit(leader, transaction(1))
     assert [RefusalReason.UNAVAILABLE] == refusal_reasons(outcomes)
 

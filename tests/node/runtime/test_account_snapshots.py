@@ -15,6 +15,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.consensus.accounts import table
 from bitnexus.consensus.accounts.results import AccountState, encode_result
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.node.protocol.outcomes import NodeFailedError
 from bitnexus.node.runtime import account_snapshots
 from bitnexus.node.runtime.node import Node
@@ -273,5 +274,5 @@ async def test_a_killed_index_process_leaves_a_usable_snapshot(ledger):
 @pytest.mark.asyncio
 async def test_a_node_that_found_corruption_deletes_its_snapshot(ledger):
     async with Node(ledger.config) as node:
-        node._parts.core.loop.halt("CORRUPT: a test")
+        node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("a test"))
     assert not ledger.file.exists()

@@ -375,7 +375,7 @@ async def test_another_chain_in_the_database_raises_the_alarm(database, more):
     )
     async with running(checkpointer):
         await until(lambda: checkpointer.alarm is not None)
-        assert checkpointer.alarm.startswith("PostgreSQL differs from the chain at block 3: ")
+        assert checkpointer.alarm.text.startswith("PostgreSQL differs from the chain at block 3: ")
         assert (0, False) == (checkpointer.rows, checkpointer.is_writer)
         assert all_of(other) == await compared(database, other)
         with psycopg.connect(database) as connection:
@@ -392,7 +392,7 @@ async def test_another_cluster_in_the_database_raises_the_alarm(database, chain)
     await copy_all(first)
     async with running(second):
         await until(lambda: second.alarm is not None)
-    assert second.alarm.startswith("the database belongs to cluster ")
+    assert second.alarm.text.startswith("the database belongs to cluster ")
     assert all_of(chain) == await compared(database, chain)
 
 
@@ -437,7 +437,7 @@ async def test_refusal_by_the_database_raises_the_alarm(database, chain):
     checkpointer = make_checkpointer(f"{database} user=reader", chain)
     async with running(checkpointer):
         await until(lambda: checkpointer.alarm is not None)
-    assert "permission denied" in checkpointer.alarm
+    assert "permission denied" in checkpointer.alarm.text
 
 
 @pytest.mark.asyncio

@@ -30,7 +30,7 @@ async def test_blocks_that_were_lost_raise_the_alarm_at_once(database, own):
         await until(lambda: checkpointer.checkpointed_index == 3)
         await chain.commit(blocks=1 - own)
         await until(lambda: checkpointer.alarm is not None)
-    assert (checkpointer.alarm or "").startswith("PostgreSQL differs from the chain at block 3: ")
+    assert checkpointer.alarm.text.startswith("PostgreSQL differs from the chain at block 3: ")
     assert 0 == checkpointer.rows
     assert all_of(lost) == await compared(database, lost)
 

@@ -98,5 +98,4 @@ async def test_a_statement_pooler_is_refused_with_its_remedy(database, chain):
         checkpointer = make_checkpointer(dsn, chain)
         async with running(checkpointer):
             await until(lambda: checkpointer.errors > 0)
-    assert "Set `pool_mode = transaction`" in (checkpointer.alarm or checkpointer.last_error)
-    assert checkpointer.alarm is not None
+    assert "Set `pool_mode = transaction`" in checkpointer.alarm.text

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 from structlog.testing import capture_logs
 
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.node.config import ConfigError
 from bitnexus.node.index.process_handle import IndexerFailedError
 from bitnexus.node.keys.identity import IdentityError
@@ -138,7 +139,7 @@ async def test_alarm_is_saved_when_the_disk_allows_it(tmp_path, monkeypatch, ret
     async with Node(config) as node:
         await record(node)
         (config.data_dir / "alarms").touch()
-        node._parts.core.loop.halt("CORRUPT: two blocks differ")
+        node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("two blocks differ"))
         await until(lambda: "DISKFAULT" in codes(node))
         node.fail(IndexerFailedError("a restart would forget the alarm"))
         assert None is node.failed

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
 from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, BodyDecodeLimiter
 from bitnexus.node.config import ConfigError
@@ -148,7 +149,7 @@ async def test_halted_node_logs_the_reason_once_and_is_not_ready(tmp_path):
         await node.read_barrier(timeout_s=5)
         assert (None, True) == (node.obstacle, node.ready)
         with capture_logs() as logs:
-            node._parts.core.raft.alarm = "CORRUPT: planted"
+            node._parts.core.raft.alarm = AlarmCode.CORRUPT.alarm("planted")
             assert ("CORRUPT: planted", False) == (node.obstacle, node.ready)
             await spin_until(lambda: bool(logs))
             for _ in range(3):

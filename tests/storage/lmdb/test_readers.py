@@ -89,7 +89,7 @@ def test_live_reader_is_reported_until_it_ends(environment):
         beginning = (
             f"process {process.pid} has kept a read transaction on {environment.path} open for 15 s"
         )
-        assert alarms.alarms[0].startswith(beginning)
+        assert alarms.alarms[0].text.startswith(beginning)
     alarms.look(101.0 + LONG_S)
     assert () == alarms.alarms
     assert write_many(environment) <= grown + (1 << 20)

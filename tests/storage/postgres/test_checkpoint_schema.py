@@ -380,7 +380,7 @@ async def test_append_only_role_gets_an_alarm_if_the_tables_are_missing(database
     async with as_node(database) as dsn:
         with psycopg.connect(database, autocommit=True) as owner:
             owner.execute("DROP SCHEMA bitnexus CASCADE")
-        alarm = (await copy_all(dsn, chain)).alarm
+        alarm = (await copy_all(dsn, chain)).alarm.text
         assert alarm.startswith("the tables are absent, and this role may not create version 2")
         assert "`bitnexus checkpoint prepare`" in alarm
 

@@ -72,11 +72,11 @@ def test_an_invalid_update_keeps_the_previous_credentials(tmp_path):
     assert not credentials.refresh()
     file.write_text("[shop]\n")
     assert (False, known) == (credentials.refresh(), credentials.clients)
-    assert "shop.token: is missing" in credentials.alarm
+    assert "shop.token: is missing" in credentials.alarm.text
     assert not credentials.refresh()
     file.unlink()
     assert not credentials.refresh()
-    assert "no such file" in credentials.alarm
+    assert "no such file" in credentials.alarm.text
     write_clients(file, {"new": frozenset({Right.READ})})
     assert credentials.refresh()
     assert credentials.alarm is None
@@ -109,7 +109,7 @@ def test_a_file_that_could_not_be_read_is_read_again(tmp_path, monkeypatch):
     with monkeypatch.context() as patched:
         patched.setattr("pathlib.Path.read_bytes", Mock(side_effect=OSError(24, "Too many files")))
         assert not credentials.refresh()
-        assert "Too many files" in (credentials.alarm or "")
+        assert "Too many files" in credentials.alarm.text
     assert credentials.refresh()
     assert (1, None) == (len(credentials.clients or {}), credentials.alarm)
 
@@ -123,8 +123,9 @@ def test_an_access_file_that_everybody_can_write_is_not_used(tmp_path):
     write_clients(file, {"mallory": frozenset({Right.ADMINISTER})})
     file.chmod(0o646)
     assert (False, known) == (credentials.refresh(), credentials.clients)
-    assert "grant themselves access: run chmod o-w on it; the previous contents" in (
-        credentials.alarm or ""
+    assert (
+        "grant themselves access: run chmod o-w on it; the previous contents"
+        in credentials.alarm.text
     )
     with pytest.raises(ConfigError, match="is world-writable"):
         Credentials(config_for(tmp_path, access_file=file))
@@ -148,7 +149,7 @@ def test_readable_secrets_raise_an_alarm_but_are_used(tmp_path):
         f"{string}: other users can read the connection string in it: run chmod 600",
         f"{node_file}: other users can change",
     ):
-        assert words in (credentials.alarm or "")
+        assert words in credentials.alarm.text
     for file in (key, string, node_file):
         file.chmod(0o600)
     credentials.refresh()
@@ -169,7 +170,7 @@ def test_a_readable_configuration_raises_an_alarm_only_with_a_password(tmp_path,
     """The rest of the file is not secret."""
     (tmp_path / "node.toml").touch()
     (tmp_path / "node.toml").chmod(0o644)
-    alarm = Credentials(config_for(tmp_path, postgres_dsn=dsn)).alarm or ""
+    alarm = str(Credentials(config_for(tmp_path, postgres_dsn=dsn)).alarm)
     assert is_told == ("node.toml: other users can read the password in it" in alarm)
 
 
@@ -187,7 +188,7 @@ def test_a_group_that_was_chosen_for_a_file_may_read_it(tmp_path):
     os.chown(file, 1234, 100)
     file.chmod(0o664)
     credentials = Credentials(config_for(tmp_path, access_file=file))
-    assert "its group can grant itself access: run chmod g-w" in (credentials.alarm or "")
+    assert "its group can grant itself access: run chmod g-w" in credentials.alarm.text
 
 
 def test_a_file_that_keeps_its_size_and_time_is_read_again(tmp_path):
@@ -218,7 +219,7 @@ def test_bad_certificate_does_not_prevent_a_revocation(tmp_path, monkeypatch):
     write_clients(access, {"new": frozenset({Right.READ})})
     assert credentials.refresh()
     assert (1, before) == (len(credentials.clients or {}), credentials.tls)
-    assert "http.pem: tls_certificate: No such file" in (credentials.alarm or "")
+    assert "http.pem: tls_certificate: No such file" in credentials.alarm.text
 
 
 @pytest.mark.asyncio
@@ -232,7 +233,7 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(tmp_path):
         first = await certificate_of(server, CERTIFICATE)
         file.write_text("")
         server._renew()
-        assert "http.pem" in (server._node.credentials_alarm or "")
+        assert "http.pem" in server._node.credentials_alarm.text
         assert first == await certificate_of(server, CERTIFICATE)
         shutil.copyfile(renewed, file)
         server._renew()

@@ -155,7 +155,7 @@ async def test_refusal_or_invalid_response_raises_the_alarm_and_is_not_served(li
     }[case]
     await member.submit(3)
     (alarm,) = member.submitter.alarms
-    assert alarm.startswith("WITNESS: first has not cosigned")
+    assert alarm.text.startswith("WITNESS: first has not cosigned")
     with pytest.raises(NotWitnessedError):
         await member.witnessed()
 
@@ -167,9 +167,9 @@ async def test_node_with_another_history_leaves_evidence_at_the_witness(link):
     await deceived.submit(6)
     assert not link.witness.fork_file(ORIGIN).exists()
     await deceived.submit(6, after_s=100)
-    assert "cosigned 8 blocks, but this node has only 6" in deceived.submitter.alarms[0]
+    assert "cosigned 8 blocks, but this node has only 6" in deceived.submitter.alarms[0].text
     await deceived.submit(12, after_s=60)
-    assert "a different history" in deceived.submitter.alarms[0]
+    assert "a different history" in deceived.submitter.alarms[0].text
     heads = parse_fork(link.witness.fork_file(ORIGIN).read_bytes())
     assert [root_of_leaves(TRUE[:8]), root_of_leaves(FORKED[:8])] == [h.head.root for h in heads]
 
@@ -185,14 +185,14 @@ async def test_conflict_at_the_same_size_is_reported_as_a_fork(link, monkeypatch
     await Member(link).submit(8)
     deceived = Member(link, leaves=FORKED)
     await deceived.submit(8)
-    assert "a different history" in deceived.submitter.alarms[0]
+    assert "a different history" in deceived.submitter.alarms[0].text
 
 
 @pytest.mark.asyncio
 async def test_conflict_without_a_size_is_no_fork_if_the_sizes_differ(link):
     member, link.response = Member(link), (409, "")
     await member.submit(8)
-    assert member.submitter.alarms[0].endswith("status 409, ''")
+    assert member.submitter.alarms[0].text.endswith("status 409, ''")
 
 
 @pytest.mark.asyncio

@@ -62,7 +62,7 @@ async def test_a_follower_only_reads_and_writes_once_it_leads(node_at, member_ch
     assert BackupStatus(5, 240, 5, 240, None) == await member.at(240)
     assert None is member.backup.alarm
     await member.at(241)
-    assert "BACKUP: a block has waited 241 s" in member.backup.alarm
+    assert "BACKUP: a block has waited 241 s" in member.backup.alarm.text
     member.is_leader = True
     assert (10, None) == ((await member.at(242)).index, member.backup.alarm)
 
@@ -71,7 +71,7 @@ async def test_a_failure_raises_the_alarm_until_a_retry_succeeds(node_at, member
     mount = tmp_path / "mount"
     member = Member(node_at(30), member_chain, mount / "repository", is_leader=True)
     await member.at(0)
-    assert f"failed ({mount}/repository: the parent directory does not" in member.backup.alarm
+    assert f"failed ({mount}/repository: the parent directory does not" in member.backup.alarm.text
     assert 1 == member.backup.metrics["backup_failing"]
     mount.mkdir()
     assert (10, None) == ((await member.at(RETRY_S)).index, member.backup.alarm)
@@ -93,7 +93,10 @@ async def test_a_missing_volume_raises_the_alarm_and_keeps_the_age(
     mount.rename(tmp_path / "unmounted")
     member.is_leader = is_leader
     await member.at(60)
-    assert "Mount or create it). The newest backed-up block, 5, is 60 s old" in member.backup.alarm
+    assert (
+        "Mount or create it). The newest backed-up block, 5, is 60 s old"
+        in member.backup.alarm.text
+    )
 
 
 async def test_a_run_that_hangs_is_killed(node_at, member_chain, tmp_path, monkeypatch):
@@ -147,8 +150,8 @@ async def test_damage_raises_the_alarm_until_its_remedy_is_applied(node_at, memb
     for _restart in range(2):
         member = Member(node, member_chain, location, is_leader=True)
         await member.at(0)
-        assert f"block 6: {segment_name(6)} cannot be decoded" in member.backup.alarm
-        assert "Move that object out of the repository" in member.backup.alarm
+        assert f"block 6: {segment_name(6)} cannot be decoded" in member.backup.alarm.text
+        assert "Move that object out of the repository" in member.backup.alarm.text
     (location / segment_name(6)).rename(tmp_path / "kept")
     await member.at(RETRY_S)
     assert None is member.backup.alarm
@@ -170,7 +173,7 @@ async def test_a_check_that_is_behind_runs_often_and_raises_the_alarm_after_a_da
     await member.at(86_400)
     assert (7, None) == (member.backup.metrics["backup_unchecked_blocks"], member.backup.alarm)
     member.now_s += 1
-    assert "behind for a day, and 7 blocks are unchecked" in member.backup.alarm
+    assert "behind for a day, and 7 blocks are unchecked" in member.backup.alarm.text
     let_runs_report(Checked(0, 0, has_due_work=False))
     await member.at(86_400 + RETRY_S)
     assert None is member.backup.alarm

@@ -56,7 +56,7 @@ def test_short_lived_certificate_raises_the_alarm_only_after_a_missed_renewal(
         watch.check(datetime.now(UTC).timestamp())
     fresh, renewing, late = (watch.alarm(watch.ends_s - days * DAY_S / n) for n in (1, 3, 5))
     assert ([], None, None) == (lines, fresh, renewing)
-    assert f"expires in {left}." in late
+    assert f"expires in {left}." in late.text
 
 
 def test_a_renewed_certificate_ends_the_alarm(tmp_path):

@@ -17,11 +17,11 @@ def test_wrong_clock_raises_an_alarm_and_is_logged_once():
     network.elect("a")
     network.run(SECOND_US)
     raft = network["a"]
-    replica = SimpleNamespace(raft=raft, halt_reason=None, no_space_reason="")
-    sound = SimpleNamespace(alarm=None, wait_reason=None)
+    replica = SimpleNamespace(raft=raft, halt_reason=None, no_space_alarm=None)
+    sound = SimpleNamespace(alarm=None)
 
     def alarms():
-        return alarms_of(replica, sound, sound, None)
+        return tuple(map(str, alarms_of(replica, sound, sound, None)))
 
     text = "CLOCK: wrong system clock: b is 3600 s ahead, c is 2 s behind. Check NTP"
     assert (text,) == alarms()

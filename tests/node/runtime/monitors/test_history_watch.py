@@ -35,7 +35,7 @@ async def test_new_member_is_not_stopped_by_a_recovery_that_it_has_not_saved_yet
         disk,
         may_publish=lambda: True,
         halt=alarms.append,
-        health=dict,
+        in_service=set,
     )
     await monitor.check_files()
     assert [] == alarms
@@ -44,4 +44,4 @@ async def test_new_member_is_not_stopped_by_a_recovery_that_it_has_not_saved_yet
     if is_superseded:
         save_evidence(tmp_path, OwnHistory(disk).superseded_by(joined.recovered().evidence))
     await monitor.check_files()
-    assert ["SUPERSEDED"] * is_superseded == [alarm.partition(":")[0] for alarm in alarms]
+    assert ["SUPERSEDED"] * is_superseded == [alarm.code for alarm in alarms]

@@ -31,7 +31,7 @@ def test_silent_member_is_named_and_raises_an_alarm():
     stage.pass_time(37, c=REPORT)
     assert "degraded: node2 silent for 40 s" == stage.words
     (alarm,) = stage.watch.alarms
-    assert alarm.startswith("SILENT: no response from node2 for 40 s")
+    assert alarm.text.startswith("SILENT: no response from node2 for 40 s")
     stage.pass_time(1, b=REPORT, c=REPORT)
     assert ("healthy: All 3 nodes in sync", ()) == (stage.words, stage.watch.alarms)
 
@@ -53,8 +53,8 @@ def test_different_access_file_raises_an_alarm_until_it_is_copied():
     with capture_logs() as logs:
         stage.pass_time(5, b=old, c=REPORT)
     assert ["access_files_differ"] == [line["event"] for line in logs]
-    assert "differs from the copy on node2, so" in stage.watch.access_alarm
-    assert "token copy --copy-to" in stage.watch.access_alarm
+    assert "differs from the copy on node2, so" in stage.watch.access_alarm.text
+    assert "token copy --copy-to" in stage.watch.access_alarm.text
     stage.pass_time(2, b=new, c=REPORT)
     assert stage.watch.access_alarm is None
 
@@ -75,7 +75,7 @@ def test_verdict_without_a_leader_reports_whether_a_majority_is_reachable():
     assert ("down: No leader for 5 s", ()) == (stage.words, stage.watch.alarms)
     stage.pass_time(5)
     assert "down: No majority is reachable from this node" == stage.words
-    assert stage.watch.alarms[-1].startswith("LEADERLESS: there has been no leader for 10 s")
+    assert stage.watch.alarms[-1].text.startswith("LEADERLESS: there has been no leader for 10 s")
 
 
 def test_member_that_lacks_blocks_older_than_a_second_is_behind():
@@ -138,7 +138,7 @@ def test_the_core_and_older_members_drop_a_report():
 def test_a_report_has_its_tag_where_version_0_2_expects_it():
     stage = Stage()
     stage.own = msgspec.structs.replace(REPORT, settings={"backup_interval_s": 5})
-    old, new = (msgspec.structs.replace(REPORT, version=one) for one in ("0.2.0", "0.3.0"))
+    old, new = (msgspec.structs.replace(REPORT, version=one) for one in ("0.2.0", "0.10.0"))
     stage.pass_time(2, b=old, c=new)
     sent = dict(stage.sent)
     assert b"\xa6Report" == sent[B][1:8]
@@ -156,7 +156,7 @@ def test_message_that_is_no_report_is_left_to_the_core():
 def test_a_report_stays_small():
     raw = encode_report(msgspec.structs.replace(REPORT, alarms=("x" * 10_000,) * 100))
     report = decode_report(raw)
-    assert [500] * MAX_ALARMS == [len(alarm) for alarm in report.alarms]
+    assert [500] * MAX_ALARMS == [len(alarm.text) for alarm in report.alarms]
 
 
 def report(**fields):
@@ -168,6 +168,9 @@ def report(**fields):
     [
         ("CORRUPT: block 4 differs", "node2 is CORRUPT"),
         ("NOSPACE: 0 bytes are free", "node2 has a full disk"),
+        ("NOSPACE for the index: 0 bytes are free", "node2 has a full disk"),
+        ("STALLEDNET: a longer code of a later release", "node2 has a stalled index or log"),
+        ("UNKNOWN: not CORRUPT", "node2 is 9 blocks behind"),
         ("STALLED: the index process", "node2 has a stalled index or log"),
         ("SLOWDISK: the disk of node2", "node2 has a slow disk"),
         ("SLOWCPU: the event loop of node2", "node2 has a slow processor"),
@@ -199,7 +202,7 @@ def test_node_that_waits_to_be_added_does_not_report_a_lost_quorum():
     assert stage.words.startswith("down: This node has not joined the cluster yet")
     assert "`bitnexus member add`" in stage.watch.leaderless_reason
     (alarm,) = stage.watch.alarms
-    assert alarm.startswith("LEADERLESS: this node has not joined")
+    assert alarm.text.startswith("LEADERLESS: this node has not joined")
     assert [] == logs
     stage.raft.log.roster.former = lambda _: {stage.raft.member: None}  # removed, uncommitted
     assert "has not joined" not in stage.words
@@ -259,7 +262,7 @@ def test_reports_of_a_clone_do_not_hide_a_silent_member(connected, after_s):
     assert f"degraded: node2 silent for {after_s} s" == stage.words
     stage.pass_time(10 - after_s, b=DEAF, c=ECHOING)
     (alarm,) = stage.watch.alarms
-    assert alarm.startswith("SILENT: no response from node2 for 10 s")
+    assert alarm.text.startswith("SILENT: no response from node2 for 10 s")
     # Without this echo, two members would stay silent for each other after a partition.
     assert decode_report(dict(stage.sent)[B]).echo_us
     stage.pass_time(1, b=ECHOING, c=ECHOING)

@@ -43,7 +43,7 @@ class Host:
     voters = property(lambda self: self.cluster.voters)
     term = property(lambda self: len(self.cluster.handovers))
     leadership = property(lambda self: self.cluster.leader == self.member or None)
-    codes = property(lambda self: [alarm.split(":")[0] for alarm in self.monitor.alarms])
+    codes = property(lambda self: [alarm.code for alarm in self.monitor.alarms])
 
     @property
     def state(self):
@@ -123,7 +123,7 @@ def test_slow_leader_hands_over_within_13_s_and_names_the_resource(fault, code, 
     cluster = Cluster(fault, seed=seed)
     assert (0, [[], [], []]) == cluster.run(6)
     assert (1, [[code], [], []]) == cluster.run(7)
-    assert " of node0 " in cluster.hosts[0].monitor.alarms[0]
+    assert " of node0 " in cluster.hosts[0].monitor.alarms[0].text
     cluster.hosts[0].fault = {}
     assert (1, [[], [], []]) == cluster.run(16)
 

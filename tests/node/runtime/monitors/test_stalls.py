@@ -50,7 +50,9 @@ def test_transfer_skips_a_refused_member_and_pauses_between_attempts():
     for _ in range(1 + STALL_CHECKS + stall_monitor.TRANSFER_PAUSE_CHECKS):
         monitor.check()
     assert ["c", "c"] == targets
-    assert monitor.alarms[0].startswith("STALLED: the index process has made no progress for 20 s")
+    assert monitor.alarms[0].text.startswith(
+        "STALLED: the index process has made no progress for 20 s"
+    )
 
 
 @pytest.fixture
