@@ -14,7 +14,6 @@ from typer._click.globals import get_current_context
 
 from bitnexus.cluster.output import write_json
 from bitnexus.node.client.environment import NODES_VARIABLE, environment_urls, split_urls
-from bitnexus.node.client.errors import RejectedError
 from bitnexus.node.client.http import origin_of, quote_invalid_url
 from bitnexus.node.process.errors import CommandError, ExitCode, command_error
 from bitnexus.node.protocol.account_types import DeclinedError
@@ -142,6 +141,7 @@ class ClientOptions:
         """Run `work` with a client for these nodes, and return its result."""
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.cluster.calls import call
+        from bitnexus.node.client.errors import RejectedError
 
         async def run(ledger: LedgerClient) -> Value:
             try:
