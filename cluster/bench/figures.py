@@ -61,6 +61,7 @@ class Workload(StrEnum):
     BALANCES_8 = "balances, 8 workers"
     PAGES_8 = "pages of old entries, 8 workers"
     APPLICATION = "payments of an application that also reads"
+    FOLLOWER_PAGES = "payments of an application that reads pages at followers"
     MIXED = "batches, half submits and half transfers"
     TRANSFER_STALL = "stall of the event loop under batched transfers"
     SIGNED_STALL = "stall of the event loop under batched signed transfers"

@@ -49,12 +49,13 @@ MIXES: Final = {
         steps=("pay", "balance", "balance", "page", "balance", "pay", "balance"),
     ),
 }
-READ_PAGES: Final = frozenset(one for one, mix in MIXES.items() if "page" in mix.steps)
-"""The workloads that need the dormant wallets."""
 SECURE_LOADS: Final = MIXES | {
     Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
     Workload.PAYMENTS_SPREAD: MIXES[Workload.PAYMENTS_32],
+    Workload.FOLLOWER_PAGES: MIXES[Workload.APPLICATION]._replace(pages_at_followers=True),
 }
+READ_PAGES: Final = frozenset(one for one, mix in SECURE_LOADS.items() if "page" in mix.steps)
+"""The workloads that need the dormant wallets."""
 SPREAD_HOSTS: Final = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 """Workers spread only over nodes with different addresses, as on separate machines."""
 _SHORT_TURN_S: Final = 0.2
