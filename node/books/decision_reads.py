@@ -20,6 +20,7 @@ from bitnexus.node.books.account_views import (
 )
 from bitnexus.node.books.read_budget import charge
 from bitnexus.node.protocol.outcomes import NodeReceipt
+from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import MAX_POSITION, Place, id_of
 from bitnexus.storage.index.subjects import (
     ACCOUNT,
@@ -124,9 +125,15 @@ class DecisionReader:
 
     async def read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Placed]:
         """Yield the decisions at the places, and check that each belongs to its subject, if any."""
-        places = list(subjects)
+        places, step = list(subjects), STEP_ROWS
         while places:
-            rows = await self.queries.rows_at(places[:STEP_ROWS], READ_AHEAD_BYTES)
+            try:
+                rows = await self.queries.rows_at(places[:step], READ_AHEAD_BYTES)
+            except DamagedBlockError:
+                if len(places[:step]) == 1:
+                    raise
+                step = 1  # the caller may stop before the damaged row
+                continue
             del places[: len(rows)]
             for place, row in rows.items():
                 await charge(0 if row is None else len(row.transaction))
@@ -135,6 +142,7 @@ class DecisionReader:
                     what = f"the index lists {place} for {describe(subject)}, which is not there"
                     raise self.queries.index_mismatch(what)
                 yield place, found
+            del rows  # before the next rows are read
 
 
 def decode_row(place: Place, row: StoredRow) -> Recorded | None:

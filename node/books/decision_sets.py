@@ -7,7 +7,8 @@ reversed capture adds one trip per set.
 
 Reading ahead never changes a response. A decision counts towards the `ReadBudget` when a row uses
 it, so a page ends where it would end if each row were read separately. Its cursor therefore
-discloses nothing about the related decisions of rows that the reader may not see.
+discloses nothing about the related decisions of rows that the reader may not see. Likewise, a
+damaged block fails a page only if the page uses a decision of that block.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from bitnexus.node.books.decision_reads import (
     place_of,
 )
 from bitnexus.node.books.read_budget import ENTRY_BYTES, charge, charged_bytes, refund_to
+from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import TRANSFER
 
@@ -75,28 +77,34 @@ async def in_sets(
 
     The first set has at most the `expected` number of decisions. No set reads beyond `budget`.
     """
+    damage = None
     async with aclosing(listed):
-        while True:
+        while damage is None:
             items: list[tuple[_Key, _Row, int]] = []
             rows: list[Recorded] = []
             start = before = charged_bytes()
             expected, left_bytes = min(expected, STEP_ROWS), SET_BYTES
-            async for key, row in listed:
-                items.append((key, row, charged_bytes() - before))
-                before = charged_bytes()
-                if row is not None:
-                    rows.append(row)
-                    left_bytes -= SET_BYTES if row.size_bytes > _LARGE_BYTES else row.size_bytes
-                if len(rows) == expected or left_bytes <= 0 or (budget and budget.is_spent):
-                    break
-            if not items:
+            try:
+                async for key, row in listed:
+                    items.append((key, row, charged_bytes() - before))
+                    before = charged_bytes()
+                    if row is not None:
+                        rows.append(row)
+                        left_bytes -= SET_BYTES if row.size_bytes > _LARGE_BYTES else row.size_bytes
+                    if len(rows) == expected or left_bytes <= 0 or (budget and budget.is_spent):
+                        break
+            except DamagedBlockError as error:
+                damage = error
+            if not items and damage is None:
                 return
             refund_to(start)
             related = DecisionSet(reader, rows)
             for key, row, cost_bytes in items:
                 await charge(cost_bytes)
                 yield key, row, related
+            related.clear()  # the caller keeps its reference while the next set is read
             expected *= _GROWTH
+    raise damage
 
 
 async def in_blocks(blocks: Iterable[Block]) -> AsyncGenerator[tuple[Place, Recorded]]:
@@ -131,6 +139,10 @@ class DecisionSet:
         self._searched_ids: set[bytes] = set()
         self._located: dict[_FollowUps, list[Place]] = {}
         self._add(rows)
+
+    def clear(self) -> None:
+        """Free the decisions of a set whose rows are done."""
+        self.rows, self._by_place, self._by_id, self._peers = (), {}, {}, {}
 
     async def source(self, decision: Decision) -> Recorded | None:
         """Return a follow-up's original, or the decision whose metadata an update has kept.
@@ -284,8 +296,13 @@ class DecisionSet:
         unread = [place for place in dict.fromkeys(places) if place not in self._by_place]
         if not unread or self._left_bytes <= 0:
             return
+        try:
+            rows = await self._reader.queries.rows_at(unread, self._left_bytes)
+        except DamagedBlockError:
+            self._left_bytes = 0  # a row that needs the block reads it again, and fails
+            return
         found, start = [], charged_bytes()
-        for place, row in (await self._reader.queries.rows_at(unread, self._left_bytes)).items():
+        for place, row in rows.items():
             if row is None or self._left_bytes <= 0:
                 break
             self._left_bytes -= len(row.transaction)

@@ -8,9 +8,10 @@ import pytest_asyncio
 
 from bitnexus import DeclinedError
 from bitnexus.node.api.http.jobs import AccountBatch
-from bitnexus.node.books import account_reads, decision_sets, read_budget
+from bitnexus.node.books import account_reads, decision_reads, decision_sets, read_budget
 from bitnexus.node.books.account_reads import EntryQuery
-from bitnexus.storage.errors import IndexMismatchError
+from bitnexus.node.books.disk_waits import DiskWaits
+from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import TRANSFER
 from tests.node.books import mixed_history
@@ -52,7 +53,8 @@ async def fill_in_phases(node):
 
 @pytest.fixture
 def trips(monkeypatch):
-    """Collect the functions that reads and events run on a thread."""
+    """Collect the functions that reads and events run on a thread if the disk is cold."""
+    monkeypatch.setattr(DiskWaits, "is_cold", True)
     calls, to_thread = [], asyncio.to_thread
 
     def counted(work, *arguments, **options):
@@ -98,6 +100,48 @@ async def test_reading_ahead_changes_no_row_and_no_cursor(books, monkeypatch, pa
     monkeypatch.setattr(decision_sets, "STEP_ROWS", 1)
     monkeypatch.setattr(decision_sets, "READ_AHEAD_BYTES", 0)
     assert await mixed_history.bodies(books, path, **options) == in_sets
+
+
+@pytest.mark.parametrize(("path", "query"), [*mixed_history.lists()], ids=str)
+async def test_damage_that_is_only_read_ahead_fails_no_page(books, monkeypatch, path, query):
+    """Read a page row by row, and then damage every block that it has not read."""
+    queries, needed, damaged = books.node.books._queries, [], set()
+    table, bodies = queries._table, queries.bodies
+    monkeypatch.setattr(read_budget, "SEARCHED_BYTES", 90_000 if path == "activity" else 6_000)
+    monkeypatch.setattr(account_reads, "PAGE_BYTES", 6_000)
+    options = {"token": "shop" if "shop" in path else "ada", "limit": 40, **query}
+
+    def checked_table(index):
+        needed.append(index)
+        if index in damaged:
+            raise DamagedBlockError(index, "a flipped bit")
+        return table(index)
+
+    monkeypatch.setattr(queries, "_table", checked_table)
+    monkeypatch.setattr(queries, "_on_fault", lambda _: None)
+    with monkeypatch.context() as singly:
+        singly.setattr(decision_sets, "STEP_ROWS", 1)
+        singly.setattr(decision_sets, "READ_AHEAD_BYTES", 0)
+        singly.setattr(decision_reads, "READ_AHEAD_BYTES", 0)
+        singly.setattr(queries, "bodies", lambda indexes, **_: bodies(indexes, max_bytes=0))
+        expected = await books.read(path, **options)
+    last_needed = needed[-1]
+    damaged.update(set(range(books.node.applied_index + 1)).difference(needed))
+    assert expected == await books.read(path, **options)
+    damaged.add(last_needed)
+    assert (await books.get(path, **options)).is_server_error
+
+
+@pytest.mark.parametrize(
+    ("order", "expected"), [("asc", [30, 19, 34, 22]), ("desc", [20, 34, 19, 32])]
+)
+async def test_a_statement_by_date_ends_its_pages_as_0_9_0_does(
+    books, monkeypatch, order, expected
+):
+    monkeypatch.setattr(account_reads, "PAGE_BYTES", 20_000)
+    monkeypatch.setattr(account_reads, "_BATCH_BYTES", 8_000)
+    pages = await mixed_history.bodies(books, f"accounts/{PAYER}/statement", order=order)
+    assert expected == [page.count(b'"recorded"') for page in pages]
 
 
 @pytest.mark.parametrize("place", [None, Place(9, 0), Place(9, 500), Place(0, 0)], ids=str)

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import lmdb
 import msgspec
@@ -10,6 +11,7 @@ import pytest
 
 from bitnexus.consensus.block import encode_transaction, transaction_id
 from bitnexus.node.books import queries as reading
+from bitnexus.node.books.disk_waits import DiskWaits
 from bitnexus.node.books.queries import QueryService, rows_of
 from bitnexus.node.protocol.outcomes import (
     HistoryRow,
@@ -153,9 +155,28 @@ def test_no_look_up_waits_for_a_whole_page(tmp_path, disk, monkeypatch):
         return tables
 
     monkeypatch.setattr(Environment, "read", read_counted)
+    monkeypatch.setattr(DiskWaits, "is_cold", True)
     with read_disk(tmp_path, []) as reads:
         assert expected_answers(disk) == ask_all(reads, disk)
     assert {1} == set(looked_up)
+
+
+def test_rows_leave_the_event_loop_after_the_first_page_fault(tmp_path, disk, monkeypatch):
+    stored_row, on_loop = ChainStore.stored_row, []
+
+    def observed(*arguments):
+        on_loop.append(threading.current_thread() is threading.main_thread())
+        return stored_row(*arguments)
+
+    def usage(_):
+        return SimpleNamespace(ru_majflt=len(on_loop) // 3, ru_inblock=0, ru_nvcsw=0)
+
+    monkeypatch.setattr(ChainStore, "stored_row", observed)
+    monkeypatch.setattr("resource.getrusage", usage)
+    monkeypatch.setattr("bitnexus.node.books.disk_waits.monotonic", lambda: 0)
+    with read_disk(tmp_path, []) as reads:
+        assert expected_answers(disk) == ask_all(reads, disk)
+    assert ([True] * 3, {False}) == (on_loop[:3], set(on_loop[3:]))
 
 
 def test_many_rows_of_one_block_are_read_with_the_whole_block(tmp_path, disk, monkeypatch):
