@@ -65,7 +65,7 @@ class MemoryNode(Node):
         lookup = Lookup(index, recent)
         limits = QueueLimits(self.config.queue_transactions, self.config.queue_bytes)
         replica = Replica(raft=raft, recent=recent, lookup=lookup, limits=limits)
-        queries = QueryService(lookup, index, chain, recent=raft.log.recent_block, on_fault=_raise)  # type: ignore[arg-type] # they implement `node.books.sources`
+        queries = QueryService(lookup, index, chain, recent=raft.log.recent_block, on_fault=_raise)
         approvals = _NoApprovals(chain, replica, signing_key=key, data_dir=Path(), send=_drop)
         self.loop = MemoryLoop(replica, chain, index)
         self._services = Services(chain, replica, self.loop, queries)

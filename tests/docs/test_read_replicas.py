@@ -21,7 +21,7 @@ async def add_replica(stack, voter, directory):
     directory.mkdir()
     key = create_identity(directory / "identity.key").public_key
     member = Member("standby", key, *(f"127.0.0.1:{port}" for port in free_ports(2)))
-    voters = voter._parts.raft.log.roster.latest.members
+    voters = voter._parts.core.raft.log.roster.latest.members
     invitation = Invitation(voter.cluster_id, voter.applied_index, voters)
     copy(directory.with_name("node1") / "genesis.json", directory)
     (directory / "join.json").write_text(dump_invitation(invitation))

@@ -58,7 +58,8 @@ def trips(monkeypatch):
     calls, to_thread = [], asyncio.to_thread
 
     def counted(work, *arguments, **options):
-        if getattr(work, "__module__", "").endswith(("books.queries", "api.events")):
+        function = getattr(work, "func", work)
+        if getattr(function, "__module__", "").endswith(("books.queries", "api.events")):
             calls.append(work)
         return to_thread(work, *arguments, **options)
 
