@@ -22,7 +22,7 @@ from bitnexus.cluster.local.directory import free_ports
 from bitnexus.node.config import CHAIN_DIRECTORY, INDEX_DIRECTORY
 from tools.bench.aging_cost import Cost, measured
 from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT
-from tools.bench.aging_takeover import from_snapshot, from_standby
+from tools.bench.aging_takeover import from_packed_copy, from_snapshot, from_standby, pack, unpack
 from tools.bench.old_ledger import FEES, USER
 
 if TYPE_CHECKING:
@@ -127,6 +127,9 @@ def all_jobs() -> dict[str, Callable[[Subject], Cost]]:
         "bulk/restore-deferred": partial(_restore, "--defer-audit"),
         "takeover/standby": from_standby,
         "takeover/snapshot": from_snapshot,
+        "packed/pack": pack,
+        "packed/unpack": unpack,
+        "packed/recover": from_packed_copy,
         "start/restart": lambda subject: _start(subject, subject.data_dir, "applied_index"),
         "start/upgrade": partial(_upgrade, "applied_index"),
         "disk/node": lambda subject: _disk(subject.data_dir),

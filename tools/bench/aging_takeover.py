@@ -1,7 +1,7 @@
-"""The jobs of `aging.py` that follow docs/site-loss.md after the loss of the only voter.
+"""The jobs of `aging.py` that follow docs/site-loss.md and docs/packed-copies.md.
 
-Each job works on copies of the node, its backup repository and its PostgreSQL. The time runs from
-the operator's first command until the first new payment is committed.
+Each takeover loses the only voter, and works on copies of the node, its backup repository and any
+PostgreSQL. Its time runs from the operator's first command until a new payment is committed.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import os
 import shutil
 import subprocess
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import get, parse_metrics
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.node.system.files.pending_audit import PENDING_AUDIT_FILE
@@ -19,7 +21,7 @@ from tools.bench.aging_cost import measured, settle
 from tools.bench.aging_node import DATE_INDEX_METRIC, LEDGER_PATH, PAYMENT, configure
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from tools.bench.aging_cost import Cost
@@ -36,7 +38,8 @@ def from_standby(subject: Subject) -> Cost:
         data_dir = subject.scratch / "standby"
         replica = standby.enter_context(subject.running(data_dir, **settings, read_replica=True))
         last_id = _pay_and_lose(subject, settings, _STANDBY_PAYMENTS, replica)
-        return _take_over(subject, data_dir, settings | {"read_replica": True}, last_id, standby)
+        settings["read_replica"] = True
+        return _take_over(subject, data_dir, settings, last_id, standby.close)
 
 
 def from_snapshot(subject: Subject) -> Cost:
@@ -45,19 +48,64 @@ def from_snapshot(subject: Subject) -> Cost:
         data_dir = subject.copy(subject.scratch / "node1")
         configure(data_dir, **settings)
         last_id = _pay_and_lose(subject, settings, SNAPSHOT_AGE)
-        return _take_over(subject, data_dir, settings, last_id, ExitStack())
+        return _take_over(subject, data_dir, settings, last_id, lambda: None)
+
+
+def from_packed_copy(subject: Subject) -> Cost:
+    """Unpack and recover a copy after the ledger has grown by 1%. There is no PostgreSQL."""
+    _copy([subject.data_dir, subject.repository], subject.scratch)
+    settings = _backup_settings(subject)
+    configure(subject.scratch / "node1", **settings)
+    file, data_dir = _pack(subject, subject.scratch / "node1"), subject.scratch / "unpacked"
+    last_id = _pay_and_lose(subject, settings, max(1, subject.ledger.payments // 100))
+    return _take_over(subject, data_dir, settings, last_id, partial(_unpack, file, data_dir))
+
+
+def pack(subject: Subject) -> Cost:
+    """Pack the directory of a stopped node. The result is the packed copy."""
+    subject.evict(subject.data_dir)
+    with measured() as cost:
+        cost.size = _pack(subject, subject.data_dir).stat().st_size
+    return cost
+
+
+def unpack(subject: Subject) -> Cost:
+    """Unpack a copy, which is the part of its recovery that grows with the ledger's age."""
+    file = _pack(subject, subject.data_dir)
+    os.sync()
+    subject.evict(subject.scratch)
+    with measured() as cost:
+        _unpack(file, subject.scratch / "unpacked")
+    return cost
+
+
+def _pack(subject: Subject, data_dir: Path) -> Path:
+    file = subject.scratch / "copy.tar.zst"
+    _run("tar", "-I", "zstd -T0", "-cf", file, "-C", data_dir, ".")
+    _run("sync", file)
+    return file
+
+
+def _unpack(file: Path, data_dir: Path) -> None:
+    data_dir.mkdir()
+    _run("tar", "--zstd", "-xf", file, "-C", data_dir)
+    _run("sync", "-f", data_dir)
 
 
 def _take_over(
-    subject: Subject, data_dir: Path, settings: dict[str, object], last_id: str, running: ExitStack
+    subject: Subject,
+    data_dir: Path,
+    settings: dict[str, object],
+    last_id: str,
+    first_step: Callable[[], None],
 ) -> Cost:
-    """Measure the procedure, which starts by closing `running`. Check that no payment is lost."""
+    """Measure the procedure, which starts with `first_step`. Check that no payment is lost."""
     os.sync()  # otherwise the first fsync would also write the copies
     settle()
     subject.evict(subject.scratch)
     with ExitStack() as stack:
         with measured() as cost:
-            running.close()
+            first_step()
             for options in ("", "--yes"):
                 subject.run(f"node recover --unsafe --defer-audit {options} --data-dir", data_dir)
             node = stack.enter_context(subject.running(data_dir, **settings))
@@ -76,8 +124,9 @@ def _pay_and_lose(
         for number in range(count):
             voter.post("transfers", {"id": f"site-{number}", **PAYMENT})
         last_index = _applied_index(voter)
-        for metric in ("backup_index", "checkpointed_index"):
-            voter.wait_for(metric, last_index)
+        voter.wait_for("backup_index", last_index)
+        if "postgres_dsn" in settings:
+            voter.wait_for("checkpointed_index", last_index)
         if replica is not None:
             replica.wait_for("applied_index", last_index)
         voter.process.kill()
@@ -92,8 +141,11 @@ def _site(subject: Subject, *nodes: str) -> Iterator[dict[str, object]]:
         _build_site(subject, site)
     _copy([site / name for name in (*nodes, "repository", "postgres")], subject.scratch)
     with subject.postgres(subject.scratch / "postgres") as dsn:
-        repository = str(subject.scratch / "repository")
-        yield {"postgres_dsn": dsn, "backup_repository": repository, "backup_interval_s": 1}
+        yield {"postgres_dsn": dsn, **_backup_settings(subject)}
+
+
+def _backup_settings(subject: Subject) -> dict[str, object]:
+    return {"backup_repository": str(subject.scratch / "repository"), "backup_interval_s": 1}
 
 
 def _build_site(subject: Subject, site: Path) -> None:
@@ -122,4 +174,9 @@ def _applied_index(node: RunningNode) -> int:
 
 def _copy(directories: list[Path], target: Path) -> None:
     """Copy directories with their owners, because PostgreSQL may run as another user."""
-    subprocess.run(["cp", "-a", *directories, target], check=True)  # noqa: S607 - any `cp` will do
+    _run("cp", "-a", *directories, target)
+
+
+def _run(*command: str | Path) -> None:
+    if code := subprocess.call(command):
+        raise BenchError(f"`{command[0]}` exited with code {code}")

@@ -11,6 +11,7 @@ import pytest
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.decision_rows import DECISION_COLUMNS, decision_rows
+from tests.programs import require_program
 from tools.bench import old_ledger
 from tools.bench.aging import main
 from tools.bench.aging_jobs import QUERY_FILES, REQUESTS, all_jobs
@@ -64,4 +65,6 @@ def test_sizes_and_releases_are_compared(capsys):
 @pytest.mark.thorough
 @pytest.mark.parametrize("group", sorted({name.partition("/")[0] for name in all_jobs()}))
 def test_every_job_succeeds(group):
+    if group == "packed":
+        require_program("zstd")
     assert 0 == main(["--payments", "100", "--only", f"{group}/*"])
