@@ -1,12 +1,11 @@
 """The explorer of a cluster with accounts and tokens, and the steps that its tests share."""
 
-import asyncio
 import csv
-import threading
 
 import pytest
 
 from tests.node.books_stage import served_books
+from tests.support.loop_thread import LoopThread
 
 MARKUP = '<img src="x" onerror="document.title = 1"><i>tea</i>'
 PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_scheme": "dark"}
@@ -15,23 +14,10 @@ PHONE = {"viewport": {"width": 360, "height": 700}, "has_touch": True, "color_sc
 @pytest.fixture(scope="module")
 def books(tmp_path_factory):
     """`Books` on a thread, because Playwright has this thread's event loop. `run` awaits there."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-
-    def run(work):
-        return asyncio.run_coroutine_threadsafe(work, loop).result(120)
-
-    stage = served_books(tmp_path_factory.mktemp("books"))
-    try:
-        served = run(stage.__aenter__())
-        served.run = run
+    with LoopThread() as thread:
+        served = thread.enter(served_books(tmp_path_factory.mktemp("books")))
+        served.run = thread.run
         yield served
-        run(stage.__aexit__(None, None, None))
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
 
 
 def visit(page, books, address, token="admin"):  # noqa: S107 - the name of a token

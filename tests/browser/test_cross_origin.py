@@ -1,12 +1,10 @@
 """CORS in a real browser: a page of a configured origin records and follows events."""
 
-import asyncio
-import threading
-
 import pytest
 
-from bitnexus.node.api.http.server import HttpServer
 from tests.node.fake_ledger import FakeNode
+from tests.support.http_servers import http_api
+from tests.support.loop_thread import LoopThread
 
 CALLS = """async (ledger) => {
   const response = await fetch(`${ledger}/transactions`, {
@@ -28,25 +26,8 @@ CALLS = """async (ledger) => {
 @pytest.fixture
 def serve():
     """Start HTTP servers of in-memory nodes on a thread, and return their URLs."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-    servers = []
-
-    async def start(**settings):
-        servers.append(HttpServer(FakeNode(), "127.0.0.1", 0, **settings))
-        await servers[-1].start()
-        return servers[-1].url
-
-    def run(work):
-        return asyncio.run_coroutine_threadsafe(work, loop).result(60)
-
-    yield lambda **settings: run(start(**settings))
-    for server in servers:
-        run(server.stop())
-    loop.call_soon_threadsafe(loop.stop)
-    thread.join()
-    loop.close()
+    with LoopThread() as thread:
+        yield lambda **settings: thread.enter(http_api(FakeNode(), **settings)).url
 
 
 def test_only_a_configured_origin_can_call_the_api(page, serve):

@@ -1,13 +1,11 @@
 """The page asks for a token, and asks again after the token is revoked."""
 
-import asyncio
-import threading
-
 import pytest
 from playwright.sync_api import expect
 
 from bitnexus.node.protocol.rights import Right
 from tests.node.access_stage import guarded, write_clients
+from tests.support.loop_thread import LoopThread
 
 TOKEN = "token-of-ada"
 RIGHTS = frozenset({Right.READ, Right.RECORD})
@@ -16,27 +14,14 @@ RIGHTS = frozenset({Right.READ, Right.RECORD})
 @pytest.fixture
 def guard(tmp_path):
     """The URL of an in-memory node that requires tokens, and a function that sets its clients."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-
-    def run(work):
-        return asyncio.run_coroutine_threadsafe(work, loop).result(60)
-
-    stage = guarded(tmp_path)
-    server = run(stage.__aenter__())[0]
 
     async def let_in(*names):
         write_clients(tmp_path / "access.toml", dict.fromkeys(names, RIGHTS))
         server._renew()
 
-    try:
-        yield server.url, lambda *names: run(let_in(*names))
-    finally:
-        run(stage.__aexit__(None, None, None))
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+    with LoopThread() as thread:
+        server, _ = thread.enter(guarded(tmp_path))
+        yield server.url, lambda *names: thread.run(let_in(*names))
 
 
 def test_a_revoked_token_leads_back_to_the_sign_in_page(page, guard):

@@ -2,12 +2,9 @@
 
 import json
 import re
-from contextlib import AsyncExitStack
 
-import httpx
 import pytest
 
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.protocol.token_types import TOKENS_PATH
@@ -15,6 +12,7 @@ from bitnexus.node.runtime.node import Node
 from tests.node.access_stage import bearer
 from tests.node.real_nodes import cluster_folders
 from tests.node.token_stage import token_cluster
+from tests.support.http_servers import http_api, http_client
 from tests.support.manual import examples
 
 
@@ -109,13 +107,13 @@ async def test_token_examples_show_the_responses_of_a_real_node(tmp_path):
     ids=["conventions", "routes"],
 )
 async def test_account_examples_show_the_responses_of_a_real_node(tmp_path, examples):
-    async with Node(*cluster_folders(tmp_path, 1)) as node, AsyncExitStack() as stack:
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        stack.push_async_callback(server.stop)
-        async with httpx.AsyncClient(base_url=server.url, trust_env=False, timeout=30) as http:
-            for example in examples:
-                await check_example(http, *example)
+    async with (
+        Node(*cluster_folders(tmp_path, 1)) as node,
+        http_api(node) as server,
+        http_client(server.url) as http,
+    ):
+        for example in examples:
+            await check_example(http, *example)
 
 
 def test_every_route_note_belongs_to_a_route():

@@ -7,14 +7,14 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import AsyncExitStack
 
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.api.http.server import HttpServer
-from tests.node.real_nodes import cluster_folders, start_all
+from bitnexus import Node
+from tests.node.real_nodes import cluster_folders
 from tests.programs import require_program
+from tests.support.http_servers import http_api
 from tests.support.manual import examples
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -22,12 +22,9 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def served(tmp_path_factory):
-    async with AsyncExitStack() as stack:
-        (node,) = await start_all(stack, cluster_folders(tmp_path_factory.mktemp("node"), 1))
+    (config,) = cluster_folders(tmp_path_factory.mktemp("node"), 1)
+    async with Node(config) as node, http_api(node) as server:
         await node.require_format(3, may_switch=True, timeout_s=60)
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        stack.push_async_callback(server.stop)
         yield node, server.url
 
 

@@ -4,11 +4,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.protocol.rights import Right
 from tests.node.fake_ledger import FakeNode
+from tests.support.http_servers import http_api
 
 TLS = Path(__file__).parent / "tls"
 """Test certificates for localhost, each in one file with its key. They are not secret."""
@@ -44,9 +44,5 @@ def credentials_in(folder, certificate=None):
 async def guarded(folder, certificate=None):
     """Serve the API of an in-memory node to the clients in RIGHTS."""
     credentials = credentials_in(folder, certificate)
-    server = HttpServer(FakeNode(), "127.0.0.1", 0, credentials=credentials)
-    await server.start()
-    try:
+    async with http_api(FakeNode(), credentials=credentials) as server:
         yield server, credentials
-    finally:
-        await server.stop()

@@ -1,6 +1,5 @@
 """The HTTP API of an in-memory node on a free port, with an HTTP client."""
 
-import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 
@@ -10,6 +9,7 @@ import pytest_asyncio
 from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client.ledger import LedgerClient
 from tests.node.fake_ledger import FakeNode
+from tests.support.http_servers import http_api, http_client
 
 TRANSACTIONS = "/api/v1/ledger/transactions"
 PROBLEM = "application/problem+json"
@@ -53,15 +53,8 @@ async def api_stage():
     """Serve a new in-memory node, and stop the server at the end."""
     node = FakeNode()
     faults = []
-    server = HttpServer(node, "127.0.0.1", 0, on_fault=faults.append)
-    await server.start()
-    try:
-        # A context without trusted certificates is quick to create, and TLS is not used here.
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        async with httpx.AsyncClient(base_url=server.url, trust_env=False, verify=tls) as http:
-            yield Stage(node, server, http, faults)
-    finally:
-        await server.stop()
+    async with http_api(node, on_fault=faults.append) as server, http_client(server.url) as http:
+        yield Stage(node, server, http, faults)
     assert [] == faults
 
 
@@ -87,14 +80,10 @@ def twins(count):
 
 
 @asynccontextmanager
-async def http_apis(*nodes):
+async def http_apis(*nodes, **options):
     """Serve the HTTP API of each node."""
     async with AsyncExitStack() as stack:
-        servers = [HttpServer(node, "127.0.0.1", 0) for node in nodes]
-        for server in servers:
-            await server.start()
-            stack.push_async_callback(server.stop)
-        yield servers
+        yield [await stack.enter_async_context(http_api(node, **options)) for node in nodes]
 
 
 def client_of(servers, timeout_s=10.0):

@@ -1,9 +1,7 @@
 """Runs the cluster of `books_stage` on its own thread, for blocking clients and commands."""
 
-import asyncio
 import itertools
 import shlex
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 
 import pytest
 
@@ -11,6 +9,7 @@ from bitnexus import Ledger
 from bitnexus.testing import MemoryLedger
 from tests.node.books_stage import TOKENS, served_books
 from tests.node.cli_stage import run
+from tests.support.loop_thread import LoopThread
 
 _NUMBERS = itertools.count()
 
@@ -59,20 +58,8 @@ def real_or_memory(request, tmp_path_factory):
 
 
 def _serve(tmp_path_factory):
-    started, stopped = Future(), Future()
-
-    async def serve():
-        async with served_books(tmp_path_factory.mktemp("books")) as books:
-            started.set_result(Served(books))
-            await asyncio.wrap_future(stopped)
-
-    with ThreadPoolExecutor(1) as thread:
-        running = thread.submit(asyncio.run, serve())
-        try:
-            yield next(as_completed([started, running])).result()
-        finally:
-            stopped.set_result(None)
-            running.result()
+    with LoopThread() as thread:
+        yield Served(thread.enter(served_books(tmp_path_factory.mktemp("books"))))
 
 
 @pytest.fixture

@@ -1,13 +1,12 @@
 """Runs CLI commands against in-memory ledgers behind the real HTTP API."""
 
-import asyncio
 import csv
 import io
 import json
 import re
-import threading
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from uuid import UUID
 
 import pytest
@@ -16,10 +15,11 @@ from typer.testing import CliRunner
 
 from bitnexus.cluster.cli.app import app
 from bitnexus.consensus.block import decode_transaction
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.zmq_port.server import ClientPort
 from tests.node.fake_ledger import FakeNode
 from tests.node.port_stage import IDENTITY
+from tests.support.http_servers import http_api
+from tests.support.loop_thread import LoopThread
 
 DEADLINE_S = 20.0
 
@@ -66,41 +66,19 @@ def run(*arguments, env=None, stdin=None):
 @contextmanager
 def serving(*nodes, by_ports=False, credentials=None):
     """Serve each node over HTTP or a client port on a separate thread, and yield the URLs."""
-    started = threading.Event()
-    urls = []
-    loop = asyncio.new_event_loop()
-    stop = asyncio.Event()
+    serve = _client_port if by_ports else partial(http_api, credentials=credentials)
+    with LoopThread() as thread:
+        yield [thread.enter(serve(node)).url for node in nodes]
 
-    async def serve():
-        servers = [
-            ClientPort(node, host="127.0.0.1", port=0, identity=IDENTITY)
-            if by_ports
-            else HttpServer(node, "127.0.0.1", 0, credentials=credentials)
-            for node in nodes
-        ]
-        for server in servers:
-            await server.start()
-            urls.append(server.url)
-        started.set()
-        await stop.wait()
-        for server in servers:
-            await server.stop()
 
-    def run_loop():
-        try:
-            loop.run_until_complete(serve())
-        finally:
-            loop.close()
-
-    thread = threading.Thread(target=run_loop)
-    thread.start()
+@asynccontextmanager
+async def _client_port(node):
+    port = ClientPort(node, host="127.0.0.1", port=0, identity=IDENTITY)
+    await port.start()
     try:
-        assert started.wait(DEADLINE_S)
-        yield urls
+        yield port
     finally:
-        loop.call_soon_threadsafe(stop.set)
-        thread.join(DEADLINE_S)
-        assert not thread.is_alive()
+        await port.stop()
 
 
 @pytest.fixture

@@ -6,11 +6,11 @@ import ssl
 from contextlib import asynccontextmanager
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.api.http.server import HttpServer
 from tests.node.access_stage import CERTIFICATE, bearer, credentials_in
 from tests.node.fake_ledger import FakeNode
 from tests.node.http_cases import HOST, KEPT, get
 from tests.node.http_line import let_pass
+from tests.support.http_servers import http_api
 
 LATE_S = 31
 PROBE = (b"Connection: close", b"X-Probe: 1")
@@ -39,12 +39,8 @@ async def serving(case, folder):
     credentials = None
     if case.token is not None:
         credentials = credentials_in(folder, CERTIFICATE if case.tls else None)
-    server = HttpServer(node, "127.0.0.1", 0, credentials=credentials)
-    await server.start()
-    try:
+    async with http_api(node, credentials=credentials) as server:
         yield server
-    finally:
-        await server.stop()
 
 
 class Client:

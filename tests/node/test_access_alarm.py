@@ -4,11 +4,11 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.keys.access import remove_client
 from bitnexus.node.runtime.monitors import members_watch
 from tests.node.access_stage import credentials_in
 from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.http_servers import http_api
 from tests.support.waiting import until
 
 
@@ -23,9 +23,8 @@ async def test_token_revoked_on_one_node_raises_an_alarm_on_both(tmp_path, monke
     async with AsyncExitStack() as stack:
         nodes = await start_all(stack, configs)
         for node, config in zip(nodes, configs, strict=True):
-            server = HttpServer(node, "127.0.0.1", 0, credentials=credentials_in(config.data_dir))
-            await server.start()
-            stack.push_async_callback(server.stop)
+            credentials = credentials_in(config.data_dir)
+            await stack.enter_async_context(http_api(node, credentials=credentials))
         remove_client(configs[0].data_dir / "access.toml", "token-to-read")
         await until(lambda: len(access_alarms(nodes)) == 2)
         first, second = access_alarms(nodes)

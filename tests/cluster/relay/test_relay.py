@@ -9,12 +9,12 @@ import pytest
 
 from bitnexus import DeclinedError, LedgerClient
 from bitnexus.cluster.relay.relay import Relay
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client.errors import PositionError
 from bitnexus.node.runtime.node import Node
 from tests.node.books_stage import served_books
 from tests.node.real_nodes import cluster_folders
 from tests.stream_server import stream_server
+from tests.support.http_servers import http_api
 from tests.support.manual import examples
 
 pytestmark = pytest.mark.asyncio
@@ -50,14 +50,8 @@ async def running(ledger, file, warn=print, timeout_s=30, **options):
 
 @asynccontextmanager
 async def served(config):
-    async with Node(config) as node:
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        try:
-            async with LedgerClient(server.url) as ledger:
-                yield ledger
-        finally:
-            await server.stop()
+    async with Node(config) as node, http_api(node) as server, LedgerClient(server.url) as ledger:
+        yield ledger
 
 
 async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):

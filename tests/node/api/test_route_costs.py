@@ -17,7 +17,6 @@ import pytest_asyncio
 
 from bitnexus import LedgerClient
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import add_client
@@ -27,6 +26,7 @@ from tests.node.api import costly_ledger
 from tests.node.api.route_cases import ROUTE_OF, Case, build_request, read_cases, send
 from tests.node.api.work_meter import MIB, READ_LIMITS, WorkMeter
 from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.http_servers import http_api
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -67,9 +67,7 @@ async def stage(tmp_path_factory):
         (node,) = await start_all(stack, cluster_folders(directory, 1))
         await node.require_format(4, may_switch=True, timeout_s=60)
         meter = WorkMeter(stack.enter_context(pytest.MonkeyPatch.context()))
-        server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
-        await server.start()
-        stack.push_async_callback(server.stop)
+        server = await stack.enter_async_context(http_api(node, credentials=Credentials(config)))
         options = {"base_url": server.url, "headers": bearer(admin), "timeout": 600}
         http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, **options))
         of, feed = await costly_ledger.fill(http, node), server.service.api.events

@@ -17,7 +17,6 @@ import pytest_asyncio
 from bitnexus.node.api.http.connection import HttpConnection
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.jobs import Job
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.request import ApiRequest
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.config import NodeConfig
@@ -29,6 +28,7 @@ from tests.node.api.route_cases import Case, Subjects, read_cases
 from tests.node.http_line import reset
 from tests.node.leftovers import leftovers, without_collector
 from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.http_servers import http_api
 
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),
@@ -82,9 +82,7 @@ async def stage(request, tmp_path_factory):
             await node.open_account(name, currency=costly_ledger.CURRENCY, decimals=2, floor=None)
         for other in others:
             await other.stop()
-        server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
-        await server.start()
-        stack.push_async_callback(server.stop)
+        server = await stack.enter_async_context(http_api(node, credentials=Credentials(config)))
         cases = read_cases(SUBJECTS) | costly_ledger.write_cases(node.cluster_id)
         cases |= {name: [Case(body=one) for one in bodies] for name, bodies in LISTS.items()}
         yield SimpleNamespace(server=server, tokens=tokens, cases=cases, has_quorum=has_quorum)

@@ -20,7 +20,6 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.books import read_budget
 from bitnexus.node.books.account_tree import AccountTree
 from bitnexus.node.books.booking_dates import DateOrders
@@ -34,6 +33,7 @@ from bitnexus.storage.sorted_runs.runs import RunReader
 from tests.node.access_stage import bearer
 from tests.node.api.route_cases import READS, Case, Subjects, build_request, read_cases, send
 from tests.node.books.dated_history import wait_saved
+from tests.support.http_servers import http_api
 from tools.bench import old_ledger
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -67,9 +67,7 @@ def count_reads(patch, counts):
 async def serve(stack, config, token):
     node = await stack.enter_async_context(Node(config))
     access = replace(config, access_file=Path("access.toml"))
-    server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(access))
-    await server.start()
-    stack.push_async_callback(server.stop)
+    server = await stack.enter_async_context(http_api(node, credentials=Credentials(access)))
     http = httpx.AsyncClient(
         base_url=server.url, headers=bearer(token), timeout=600, trust_env=False
     )

@@ -10,7 +10,6 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client.event_stream import EventReader, StreamError
 from bitnexus.node.client.ledger import (
     LedgerClient,
@@ -27,6 +26,7 @@ from tests.node.event_consumer import seal
 from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import cluster_folders
 from tests.stream_server import stream_server
+from tests.support.http_servers import http_api
 
 ID = UUID("0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162")
 
@@ -183,9 +183,7 @@ async def test_a_real_node_streams_its_chain(tmp_path):
     async with Node(cluster_folders(tmp_path, 1)[0]) as node, AsyncExitStack() as stack:
         for number in range(20):
             await node.record_transaction(user_id="ada", kind="note", payload=number)
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        stack.push_async_callback(server.stop)
+        server = await stack.enter_async_context(http_api(node))
         ledger = await stack.enter_async_context(client_of([server]))
         events = await stack.enter_async_context(aclosing(ledger.events(0)))
         told = [await anext(events) for _ in range(node.applied_index + 1)]

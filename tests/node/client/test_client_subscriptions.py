@@ -4,12 +4,10 @@ import asyncio
 from contextlib import AsyncExitStack, aclosing
 from uuid import uuid4
 
-import httpx
 import pytest
 
 from bitnexus import AccessError, Ledger, LedgerClient, PositionError, UnavailableError, UsageError
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client.event_stream import BlockStream
 from bitnexus.node.client.retrying import Attempts
 from bitnexus.node.keys.access import access_entry
@@ -18,6 +16,7 @@ from tests.node.access_stage import guarded
 from tests.node.api_fixture import client_of, http_apis, twins
 from tests.node.event_consumer import seal
 from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.http_servers import http_api, http_client
 
 pytestmark = pytest.mark.asyncio
 MIXED = [("shop-1", "sale"), ("bank", "sale"), ("shop-2", "refund"), ("shop-2", "sale")]
@@ -70,9 +69,7 @@ async def test_subscriber_of_a_real_node_gets_an_error_when_the_majority_is_lost
     async with AsyncExitStack() as stack:
         first, second = await start_all(stack, cluster_folders(tmp_path, 2))
         receipt = await first.record_transaction(user_id="ada", kind="note", payload=1)
-        server = HttpServer(first, "127.0.0.1", 0)
-        await server.start()
-        stack.push_async_callback(server.stop)
+        server = await stack.enter_async_context(http_api(first))
         ledger = await stack.enter_async_context(client_of([server]))
         with pytest.raises(PositionError, match="the chain ends at block"):
             await first_of(ledger.events(receipt.index + 100))
@@ -80,7 +77,7 @@ async def test_subscriber_of_a_real_node_gets_an_error_when_the_majority_is_lost
         assert receipt.block_hash.hex() == block.hash
         await second.stop()
         server.service.api.events.leader_timeout_s = 0.05
-        http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, timeout=60))
+        http = await stack.enter_async_context(http_client())
         response = await http.get(f"{server.url}/api/v1/ledger/events?from=0")
         assert f"id: {receipt.index}\ndata" in response.text
         assert 'event: problem\ndata: {"type":"urn:bitnexus:problem:no-leader"' in response.text

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.peers.history_probe import ClusterHistory
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.runtime.monitors import history_watch
@@ -16,6 +15,7 @@ from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders, free_ports
 from tests.storage.builders import make_key
+from tests.support.http_servers import http_api
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -41,11 +41,8 @@ async def leader_of(tmp_path, old):
     async with Node(config) as node:
         await until(lambda: node.ready)
         await node.administration.add(old, timeout_s=120)
-        await (server := HttpServer(node, "127.0.0.1", port)).start()
-        try:
+        async with http_api(node, port):
             yield node, replace_with
-        finally:
-            await server.stop()
 
 
 @pytest.mark.parametrize("cause", ["former member", "recovery key", "restore drill"])

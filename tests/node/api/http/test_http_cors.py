@@ -1,14 +1,13 @@
 """CORS: pages of the configured origins can read responses, and other pages cannot."""
 
-import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import ConfigError, NodeConfig
 from tests.node.access_stage import bearer, credentials_in
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 from tests.node.fake_ledger import FakeNode
+from tests.support.http_servers import http_api, http_client
 
 APP = "https://app.example"
 ALLOW = "access-control-allow-origin"
@@ -18,13 +17,9 @@ PREFLIGHT = {"access-control-request-method": "POST"}
 
 @pytest_asyncio.fixture
 async def http(tmp_path):
-    server = HttpServer(
-        FakeNode(), "127.0.0.1", 0, credentials=credentials_in(tmp_path), cors_origins=[APP]
-    )
-    await server.start()
-    async with httpx.AsyncClient(base_url=server.url, trust_env=False) as client:
+    api = http_api(FakeNode(), credentials=credentials_in(tmp_path), cors_origins=[APP])
+    async with api as server, http_client(server.url) as client:
         yield client
-    await server.stop()
 
 
 @pytest.mark.asyncio

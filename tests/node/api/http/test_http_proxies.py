@@ -8,10 +8,9 @@ from contextlib import asynccontextmanager
 import httpx
 import pytest
 
-from bitnexus.node.api.http.server import HttpServer
 from tests.node.access_stage import CERTIFICATE, bearer, credentials_in
+from tests.node.api_fixture import http_apis, twins
 from tests.node.event_consumer import seal
-from tests.node.fake_ledger import FakeNode
 from tests.node.real_nodes import free_ports
 from tests.programs import require_program
 from tests.support.manual import examples
@@ -83,18 +82,9 @@ async def running(port, *command):
         await process.wait()
 
 
-@asynccontextmanager
-async def three_nodes(folder):
+def three_nodes(folder):
     """Three nodes on loopback that require a token."""
-    credentials = credentials_in(folder)
-    servers = [HttpServer(FakeNode(), "127.0.0.1", 0, credentials=credentials) for _ in range(3)]
-    for server in servers:
-        await server.start()
-    try:
-        yield servers
-    finally:
-        for server in servers:
-            await server.stop()
+    return http_apis(*twins(3), credentials=credentials_in(folder))
 
 
 def command_of(proxy, folder, text):

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.http.sources import SourceResolver
 from bitnexus.node.config import ConfigError, NodeConfig
 from tests.node.access_stage import bearer, credentials_in
 from tests.node.fake_ledger import FakeNode
+from tests.support.http_servers import http_api
 
 PROXY = "10.0.0.7"
 CLIENT = "203.0.113.5"
@@ -98,15 +98,9 @@ async def seen_sources(server, *requests):
 
 @pytest.mark.asyncio
 async def test_server_distinguishes_its_clients(tmp_path):
-    server = HttpServer(
-        FakeNode(),
-        "127.0.0.1",
-        0,
-        credentials=credentials_in(tmp_path),
-        trusted_proxies=["127.0.0.1"],
-    )
-    await server.start()
-    try:
+    async with http_api(
+        FakeNode(), credentials=credentials_in(tmp_path), trusted_proxies=["127.0.0.1"]
+    ) as server:
         seen = await seen_sources(
             server,
             {},
@@ -114,17 +108,11 @@ async def test_server_distinguishes_its_clients(tmp_path):
             {"X-Forwarded-For": CLIENT} | bearer("token-to-read"),
             {"X-Forwarded-For": CLIENT} | bearer("token-to-guess"),
         )
-    finally:
-        await server.stop()
     assert ["127.0.0.1", CLIENT, "client token-to-read", CLIENT] == seen
 
 
 @pytest.mark.asyncio
 async def test_token_names_no_source_without_authentication():
-    server = HttpServer(FakeNode(), "127.0.0.1", 0)
-    await server.start()
-    try:
+    async with http_api(FakeNode()) as server:
         seen = await seen_sources(server, bearer("anything"), {"X-Forwarded-For": CLIENT})
-    finally:
-        await server.stop()
     assert ["127.0.0.1"] * 2 == seen

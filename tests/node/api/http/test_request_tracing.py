@@ -6,12 +6,10 @@ import re
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
-import httpx
 import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.node.api import tracing
-from bitnexus.node.api.http.server import HttpServer
 from tests.node.http_line import (
     HISTORY,
     HOST,
@@ -25,6 +23,7 @@ from tests.node.http_line import (
     submit,
 )
 from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.http_servers import http_api, http_client
 
 pytestmark = pytest.mark.asyncio
 
@@ -242,11 +241,9 @@ async def test_a_payment_during_a_failover_has_waited_for_a_leader(tmp_path, log
         nodes = await start_all(stack, cluster_folders(tmp_path, 3))
         await nodes[0].read_barrier(timeout_s=30)
         leader, node, _ = sorted(nodes, key=lambda one: one.status().role != "leader")
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        stack.push_async_callback(server.stop)
+        server = await stack.enter_async_context(http_api(node))
         server.service.slow_requests.threshold_s = 0
-        http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, timeout=60))
+        http = await stack.enter_async_context(http_client())
         leader._parts.core.loop._send = lambda *_: False
         for _ in range(2):
             url = f"{server.url}/api/v1/ledger/transactions?timeout_ms=60000"

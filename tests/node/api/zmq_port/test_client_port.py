@@ -2,15 +2,12 @@
 
 import asyncio
 import gc
-import ssl
 import weakref
 
-import httpx
 import msgspec
 import pytest
 
 from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, encode_transaction
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.problems import TYPE_PREFIX
 from bitnexus.node.api.zmq_port.validation import BatchValidator
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
@@ -27,6 +24,7 @@ from bitnexus.node.protocol.port_messages import (
     encode_requests,
 )
 from tests.node.port_stage import PortStage, RawClient, port_stage
+from tests.support.http_servers import http_api, http_client
 
 pytestmark = pytest.mark.asyncio
 
@@ -138,12 +136,8 @@ async def test_full_node_refuses_with_a_retry_hint_before_validation(stage):
 
 async def http_problem(stage, document):
     """Return the problem that the same node's HTTP API responds with."""
-    server = HttpServer(stage.node, "127.0.0.1", 0)
-    await server.start()
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    async with httpx.AsyncClient(base_url=server.url, trust_env=False, verify=tls) as http:
+    async with http_api(stage.node) as server, http_client(server.url) as http:
         response = await http.post("/api/v1/ledger/transactions", json=document)
-    await server.stop()
     return response.json()
 
 

@@ -9,13 +9,13 @@ import msgspec
 import pytest
 
 from bitnexus import LedgerClient, Policy, PolicyError, verify_proof, verify_statement
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import ConfigError, dump_toml
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.cosignatures import parse_vkey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import parse_head
 from bitnexus.node.protocol.input.signing import FileSigner
 from bitnexus.node.runtime.node import Node
+from tests.node.api_fixture import http_apis
 from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.witness_stage import new_witness, witness_process
@@ -39,13 +39,9 @@ async def start_cluster(stack, base):
         processes.append(process)
     more = {"witnesses": tuple(entries), "witness_key_file": base / "log.pem"}
     configs = [msgspec.structs.replace(one, witness_interval_s=1, **more) for one in configs]
-    nodes, urls = await start_all(stack, configs), []
-    for node in nodes:
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        stack.push_async_callback(server.stop)
-        urls.append(server.url)
-    return nodes, urls, vkeys, processes
+    nodes = await start_all(stack, configs)
+    servers = await stack.enter_async_context(http_apis(*nodes))
+    return nodes, [server.url for server in servers], vkeys, processes
 
 
 def names(proved):

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from bitnexus.consensus.block import Sealer
 from bitnexus.consensus.membership.changes import ChangeError
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.keys.chain_tokens import Revoke
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.member import expiries
@@ -42,6 +41,7 @@ from tests.node.runtime.monitors.copies import (
 )
 from tests.slow_database import slow_database
 from tests.storage.builders import make_key
+from tests.support.http_servers import http_api
 from tests.support.waiting import until
 
 __all__ = ["copy", "dead_store", "quick_polls_and_patient_reads"]
@@ -83,11 +83,8 @@ class Sites:
     async def at_other_address(self, config):
         async with Node(config) as node:
             await until(lambda: node.ready)
-            await (server := HttpServer(node, "127.0.0.1", self.port)).start()
-            try:
+            async with http_api(node, self.port):
                 yield node
-            finally:
-                await server.stop()
 
     def recover(self, *options):
         return command("node", "recover", "--unsafe", "--data-dir", self.new.data_dir, *options)
