@@ -1,21 +1,16 @@
-"""A real three-node cluster in this process, with the HTTP API of one follower."""
+"""Requests to the HTTP API of a follower in an `InProcessCluster` of three nodes."""
 
 import itertools
 import json
-from contextlib import AsyncExitStack, asynccontextmanager
-from pathlib import Path
+from contextlib import asynccontextmanager
 
-import httpx
 import pytest_asyncio
 
 from bitnexus import LedgerClient
-from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.http.server import HttpServer
-from bitnexus.node.config import NodeConfig
-from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.http_servers import http_client
+from tests.support.in_process_cluster import running_cluster
 
 _NUMBERS = itertools.count()
 _TELLER = frozenset({Right.READ, Right.RECORD, Right.TRANSFER})
@@ -44,8 +39,9 @@ TOKENS = {
 class Books:
     """Sends requests with the tokens in `TOKENS`. `node` is the follower that serves them."""
 
-    def __init__(self, node, http, tokens, api):
-        self.node, self.http, self.tokens, self.api = node, http, tokens, api
+    def __init__(self, node, server, http, tokens):
+        self.node, self.http, self.tokens = node, http, tokens
+        self.url, self.api = server.url, server.service.api
 
     async def send(self, method, path, body=None, *, token="admin", headers=None, **query):  # noqa: S107 - a name
         headers = bearer(self.tokens[token]) | (headers or {})
@@ -89,26 +85,12 @@ def pay(source, target, amount, **more):
 
 
 @asynccontextmanager
-async def served_books(directory, clients=TOKENS, **limits):
-    tokens = {
-        name: add_client(directory / "access.toml", name, rights, users, **limits)
-        for name, (rights, users) in clients.items()
-    }
-    config = NodeConfig(
-        data_dir=directory, name="node1", http_port=0, access_file=Path("access.toml")
-    )
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(directory, 3))
-        await nodes[0].read_barrier(timeout_s=30)
-        node = next(one for one in nodes if one.status().role != "leader")
-        server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
-        await server.start()
-        stack.push_async_callback(server.stop)
-        url = f"{server.url}/api/v1/ledger/"
-        http = await stack.enter_async_context(
-            httpx.AsyncClient(base_url=url, trust_env=False, timeout=30)
-        )
-        yield Books(node, http, tokens, server.service.api)
+async def served_books(directory, clients=TOKENS, **options):
+    async with running_cluster(directory, tokens=clients, **options) as cluster:
+        _, follower, _ = await cluster.leader_first()
+        server = await cluster.serve(follower)
+        async with http_client(f"{server.url}/api/v1/ledger/") as http:
+            yield Books(cluster.nodes[follower], server, http, cluster.secrets)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -119,8 +101,7 @@ async def books(tmp_path_factory):
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def ledger(books):
-    url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
-    async with LedgerClient([url], token=books.tokens["admin"]) as client:
+    async with LedgerClient([books.url], token=books.tokens["admin"]) as client:
         yield client
 
 

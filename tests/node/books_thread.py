@@ -18,7 +18,7 @@ class Served:
     """The URL of a follower, and the tokens of `books_stage`."""
 
     def __init__(self, books):
-        self.url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
+        self.url = books.url
         self.tokens = books.tokens
 
     def ledger(self, token="admin", **options):  # noqa: S107 - a name

@@ -38,7 +38,7 @@ def _release():
         _reserved.pop().close()
 
 
-def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9):
+def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9, **settings):
     """Create the data directories of a new cluster. `hosts` are the peer addresses' hosts."""
     identities = {}
     for number in range(1, size + 1):
@@ -59,7 +59,9 @@ def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9):
     text = dump_genesis(Genesis(name="test", created_us=1_700_000_000_000_000, members=members))
     for name in identities:
         (base / name / "genesis.json").write_text(text, encoding="utf-8")
-    return [NodeConfig(data_dir=base / name, name=name, http_port=0) for name in identities]
+    return [
+        NodeConfig(data_dir=base / name, name=name, http_port=0, **settings) for name in identities
+    ]
 
 
 async def start_all(stack, configs):

@@ -1,14 +1,11 @@
 """Two real nodes raise the alarm ACCESS while their access files differ."""
 
-from contextlib import AsyncExitStack
-
 import pytest
 
 from bitnexus.node.keys.access import remove_client
 from bitnexus.node.runtime.monitors import members_watch
-from tests.node.access_stage import credentials_in
-from tests.node.real_nodes import cluster_folders, start_all
-from tests.support.http_servers import http_api
+from tests.node.access_stage import RIGHTS
+from tests.support.in_process_cluster import running_cluster
 from tests.support.waiting import until
 
 
@@ -19,15 +16,12 @@ def access_alarms(nodes):
 @pytest.mark.asyncio
 async def test_token_revoked_on_one_node_raises_an_alarm_on_both(tmp_path, monkeypatch):
     monkeypatch.setattr(members_watch, "ALARM_S", 0.5)
-    configs = cluster_folders(tmp_path, 2)
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
-        for node, config in zip(nodes, configs, strict=True):
-            credentials = credentials_in(config.data_dir)
-            await stack.enter_async_context(http_api(node, credentials=credentials))
-        remove_client(configs[0].data_dir / "access.toml", "token-to-read")
+    tokens = {name: (rights, ()) for name, rights in RIGHTS.items()}
+    async with running_cluster(tmp_path, 2, http=True, tokens=tokens) as cluster:
+        nodes = cluster.nodes.values()
+        remove_client(cluster.configs["node1"].access_file, "token-to-read")
         await until(lambda: len(access_alarms(nodes)) == 2)
         first, second = access_alarms(nodes)
         assert ("copy on node2" in first, "copy on node1" in second) == (True, True)
-        remove_client(configs[1].data_dir / "access.toml", "token-to-read")
+        remove_client(cluster.configs["node2"].access_file, "token-to-read")
         await until(lambda: not access_alarms(nodes))

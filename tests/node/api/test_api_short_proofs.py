@@ -121,7 +121,7 @@ async def test_invalid_requests_are_refused(books):
 
 async def test_commands_save_a_short_proof_or_leave_no_file(books, tmp_path, monkeypatch):
     _, ada, _ = await books.open()
-    url = str(books.http.base_url).removesuffix("/api/v1/ledger/")
+    url = books.url
     monkeypatch.setenv("BITNEXUS_TOKEN", books.tokens["ada"])
     for command in ("statement", "balance"):
         file = tmp_path / command

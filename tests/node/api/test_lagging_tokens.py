@@ -112,8 +112,8 @@ async def join(cluster, leader, patch):
     members = (*node.administration.membership.members, member)
     invitation = Invitation(node.cluster_id, node.commit_index, members)
     (directory / JOIN_FILE).write_text(dump_invitation(invitation))
-    cluster.configs.append(
-        NodeConfig(data_dir=directory, name="new", http_port=http, access_file=cluster.file)
+    cluster.configs[number] = NodeConfig(
+        data_dir=directory, name="new", http_port=http, access_file=cluster.access_file
     )
     await cluster.start(number)
     withhold_blocks(cluster.nodes[number], patch)

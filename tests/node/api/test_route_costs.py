@@ -7,26 +7,21 @@ a request body needs its costliest value in `costly_ledger.py`. Run with `-s` to
 import asyncio
 import math
 from contextlib import AsyncExitStack
-from pathlib import Path
 from types import SimpleNamespace
 
-import httpx
 import msgspec
 import pytest
 import pytest_asyncio
 
 from bitnexus import LedgerClient
-from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.config import NodeConfig
-from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.rights import ALL_RIGHTS, Right
 from tests.node.access_stage import bearer
 from tests.node.api import costly_ledger
 from tests.node.api.route_cases import ROUTE_OF, Case, build_request, read_cases, send
 from tests.node.api.work_meter import MIB, READ_LIMITS, WorkMeter
-from tests.node.real_nodes import cluster_folders, start_all
-from tests.support.http_servers import http_api
+from tests.support.http_servers import http_client
+from tests.support.in_process_cluster import running_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -57,19 +52,15 @@ def limits_of(route, case):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def stage(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("costly")
-    admin = add_client(directory / "access.toml", "admin", ALL_RIGHTS, ())
-    reader = add_client(directory / "access.toml", "reader", frozenset({Right.READ}), ["c:*"])
-    config = NodeConfig(
-        data_dir=directory, name="node1", http_port=0, access_file=Path("access.toml")
-    )
-    async with AsyncExitStack() as stack:
-        (node,) = await start_all(stack, cluster_folders(directory, 1))
+    tokens = {"admin": (ALL_RIGHTS, ()), "reader": (frozenset({Right.READ}), ["c:*"])}
+    running = running_cluster(tmp_path_factory.mktemp("costly"), 1, tokens=tokens)
+    async with running as cluster, AsyncExitStack() as stack:
+        node, (admin, reader) = cluster.nodes["node1"], cluster.secrets.values()
         await node.require_format(4, may_switch=True, timeout_s=60)
         meter = WorkMeter(stack.enter_context(pytest.MonkeyPatch.context()))
-        server = await stack.enter_async_context(http_api(node, credentials=Credentials(config)))
-        options = {"base_url": server.url, "headers": bearer(admin), "timeout": 600}
-        http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, **options))
+        server = await cluster.serve("node1")
+        client = http_client(server.url, headers=bearer(admin), timeout=600)
+        http = await stack.enter_async_context(client)
         of, feed = await costly_ledger.fill(http, node), server.service.api.events
         cases = read_cases(of) | costly_ledger.write_cases(node.cluster_id)
         cases["listActivity"] += [Case(None, one) for one in COSTLY_SEARCHES]

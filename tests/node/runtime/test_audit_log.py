@@ -64,7 +64,7 @@ async def test_the_manual_finds_who_refunded_and_who_froze(books, logged, tmp_pa
     await books.post("accounts", {"account": "ada", "currency": "EUR"})
     await books.send("PATCH", "accounts/ada", {"frozen": "all"}, token="manage")
     assert ["reverse", "reverse", "open", "update"] == logged("operation")[::2]
-    url = str(books.http.base_url.join("/")).rstrip("/")
+    url = books.url
     env = {"PATH": os.environ["PATH"], "NODE": url, "BITNEXUS_TOKEN": books.tokens["admin"]}
     refunds, freezes = [
         await asyncio.to_thread(

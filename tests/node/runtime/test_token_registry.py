@@ -180,7 +180,8 @@ async def explore(directory, seed, steps):
                 await revoke_one()
             if choose([True, False]):
                 shutil.rmtree(cluster.configs[victim].index_dir)
-            shutil.copy(cluster.file, cluster.configs[victim].access_file)  # it still lists `old`
+            # The original access file still lists `old`.
+            shutil.copy(cluster.access_file, cluster.configs[victim].access_file)
             await cluster.stop(3 - victim - at, at)
             await cluster.start(victim)
             writes = asyncio.gather(*(cluster.write(victim, name) for name in revoked + valid))

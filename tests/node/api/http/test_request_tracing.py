@@ -3,7 +3,6 @@
 import asyncio
 import math
 import re
-from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -22,8 +21,8 @@ from tests.node.http_line import (
     reset,
     submit,
 )
-from tests.node.real_nodes import cluster_folders, start_all
-from tests.support.http_servers import http_api, http_client
+from tests.support.http_servers import http_client
+from tests.support.in_process_cluster import running_cluster
 
 pytestmark = pytest.mark.asyncio
 
@@ -237,13 +236,10 @@ async def test_slow_requests_are_logged_at_a_limited_rate(stage, clock, logs):
 
 
 async def test_a_payment_during_a_failover_has_waited_for_a_leader(tmp_path, logs):
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await nodes[0].read_barrier(timeout_s=30)
-        leader, node, _ = sorted(nodes, key=lambda one: one.status().role != "leader")
-        server = await stack.enter_async_context(http_api(node))
+    async with running_cluster(tmp_path) as cluster, http_client() as http:
+        leader, node, _ = map(cluster.nodes.get, await cluster.leader_first())
+        server = await cluster.serve(node.config.name)
         server.service.slow_requests.threshold_s = 0
-        http = await stack.enter_async_context(http_client())
         leader._parts.core.loop._send = lambda *_: False
         for _ in range(2):
             url = f"{server.url}/api/v1/ledger/transactions?timeout_ms=60000"
