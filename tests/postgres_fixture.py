@@ -10,7 +10,6 @@ import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import psycopg
@@ -20,9 +19,6 @@ import pytest_asyncio
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
-from bitnexus.storage.postgres.compare import compare
-from bitnexus.storage.postgres.read import stored_blocks
-from bitnexus.storage.postgres.schema import installed_version
 from tests.storage.builders import Author, make_genesis
 
 if TYPE_CHECKING:
@@ -123,26 +119,6 @@ async def store(database: str, chain: Chain) -> AsyncIterator[CheckpointStore]:
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         await store.ensure_schema()
         yield store
-
-
-async def copy(dsn, blocks, first=0):
-    async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
-        await store.ensure_schema()
-        await store.append(blocks[first:])
-        return await installed_version(store.connection)
-
-
-async def checked(dsn, blocks):
-    """Return the first difference from the chain, and the blocks that a restore reads."""
-
-    async def committed_blocks(first, _max_bytes):
-        return blocks[first:]
-
-    chain, last = SimpleNamespace(committed_blocks=committed_blocks), blocks[-1].index
-    async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
-        found = await compare(store, chain, through=last)
-        restored = stored_blocks(store, through=last, on_change=lambda _: None)
-        return found.difference, [one async for one in restored]
 
 
 async def fetch(store, query):

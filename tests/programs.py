@@ -1,14 +1,11 @@
-"""The programs and commits that some tests need beyond the README's, and runs of Python."""
+"""The programs and commits that some tests need beyond the README's."""
 
 import os
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-
-from tests.house_rules import ROOT
 
 PACKAGES = {
     "aarch64-linux-gnu-gcc": "gcc-aarch64-linux-gnu and libc6-dev-arm64-cross",
@@ -37,8 +34,6 @@ PACKAGES = {
     "weed": "seaweedfs (conda-forge)",
 }
 """The packages whose names differ from their programs. They are Debian's unless marked."""
-PLUGIN = "bitnexus.cluster.chaos.pytest_plugin"
-DEADLINE_S = 120
 
 
 def require_program(name, *alternatives):
@@ -74,35 +69,3 @@ def report_missing(package):
 def _skip_unless_required(remedy):
     end = pytest.fail if os.environ.get("BITNEXUS_TEST_REQUIRE_PROGRAMS") else pytest.skip
     end(remedy)
-
-
-def run_pytest(folder, *arguments, code=None):
-    """Runs pytest with the plugin, and returns its exit code and output."""
-    if code is not None:
-        (folder / "test_it.py").write_text(code)
-        arguments = (*arguments, str(folder / "test_it.py"))
-    plain = ("-c", str(folder / "none.ini"), "--rootdir", str(folder)) if code is not None else ()
-    (folder / "none.ini").write_text("[pytest]\n")
-    command = [sys.executable, "-m", "pytest", "-p", PLUGIN, "-p", "no:cacheprovider"]
-    done = subprocess.run(
-        [*command, "--basetemp", str(folder / "temp"), *plain, *arguments],
-        cwd=ROOT,
-        env={"PYTHONPATH": str(ROOT), "PATH": "/usr/bin:/bin", "HOME": str(folder)},
-        capture_output=True,
-        text=True,
-        timeout=150,
-        check=False,
-    )
-    return done.returncode, done.stdout + done.stderr
-
-
-def run_python(program, *arguments):
-    done = subprocess.run(
-        [sys.executable, "-c", program, *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=DEADLINE_S,
-    )
-    assert (0, "") == (done.returncode, done.stderr)
-    return done.stdout

@@ -164,7 +164,7 @@ class DurableChain:
         self.hard_state = save.hard_state
 
 
-class Chain:
+class RosterChain:
     """A growing chain of three members, with its roster."""
 
     def __init__(self):
@@ -196,5 +196,5 @@ class Chain:
         return self.take(self.changing(kind, name))
 
 
-def ids(names):
+def member_ids(names):
     return frozenset(map(member_id, names))

@@ -12,7 +12,14 @@ from bitnexus.consensus.membership.changes import (
 )
 from bitnexus.storage.chain.sealers import check_sealed, roster_of_signed
 from bitnexus.storage.errors import DamagedBlockError
-from tests.consensus.raft_chains import Chain, ids, member_id, member_of, sealer_of, transaction
+from tests.consensus.raft_chains import (
+    RosterChain,
+    member_id,
+    member_ids,
+    member_of,
+    sealer_of,
+    transaction,
+)
 from tests.consensus.raft_delivery import SECOND_US
 from tests.consensus.raft_network import led_network
 
@@ -20,7 +27,7 @@ WITH_KEY = ChangeKind.RECOVER_WITH_KEY
 KEY, OTHER_KEY, NEW = "g", "f", "e"
 
 
-class KeyChain(Chain):
+class KeyChain(RosterChain):
     """A chain whose blocks are verified as a follower verifies them."""
 
     def take(self, block):
@@ -54,7 +61,7 @@ def chain():
 
 def test_a_registration_changes_neither_the_members_nor_the_incarnation(chain):
     assert member_id(KEY) == chain.roster.recovery_key
-    assert ids("abc") == chain.roster.latest.voters == chain.roster.electors(3)
+    assert member_ids("abc") == chain.roster.latest.voters == chain.roster.electors(3)
     assert chain.blocks[0].hash == chain.roster.incarnation
 
     chain.roster.truncate_from(2)
@@ -64,7 +71,7 @@ def test_a_registration_changes_neither_the_members_nor_the_incarnation(chain):
 def test_the_key_replaces_all_members_with_a_new_member(chain):
     block = chain.take(chain.changing(WITH_KEY, NEW, sealer=KEY))
 
-    assert ids(NEW) == chain.roster.latest.voters == chain.roster.electors(4)
+    assert member_ids(NEW) == chain.roster.latest.voters == chain.roster.electors(4)
     assert block.hash == chain.roster.incarnation
     assert [(3, WITH_KEY, member_of(NEW))] == chain.roster.recoveries
     assert Rule.SEALER is chain.rule_broken_by(chain.seal(sealer="a"))

@@ -20,10 +20,10 @@ from bitnexus.consensus.membership.history import Roster
 from bitnexus.consensus.membership.members import Member
 from bitnexus.node.keys.identity import curve_public_z85
 from tests.consensus.raft_chains import (
-    Chain,
+    RosterChain,
     genesis_of_size,
-    ids,
     member_id,
+    member_ids,
     member_of,
     transaction,
 )
@@ -33,7 +33,7 @@ ADD, PROMOTE, REMOVE = ChangeKind.ADD, ChangeKind.PROMOTE, ChangeKind.REMOVE
 
 def long_chain():
     """Block 1 is ordinary; 2 adds `d`, 4 promotes it, 5 removes `a`; 3 and 6 are ordinary."""
-    chain = Chain()
+    chain = RosterChain()
     chain.take(chain.seal())
     chain.change(ADD, "d")
     chain.take(chain.seal(transaction(1)))
@@ -54,7 +54,7 @@ def refusal_of(roster, block):
 
 def test_genesis_is_the_first_membership():
     """All genesis members vote, and the genesis hash is the incarnation."""
-    roster = Chain().roster
+    roster = RosterChain().roster
     assert Membership(tuple(map(member_of, "abc"))) == roster.latest
     assert (0, [], genesis_of_size(3).hash) == (
         roster.latest_index,
@@ -67,9 +67,13 @@ def test_membership_is_in_force_from_its_block_on():
     """The previous membership applies up to the preceding block (§4.1)."""
     roster = long_chain().roster
     voters = [roster.at(index).voters for index in range(7)]
-    assert [ids("abc")] * 4 + [ids("abcd"), ids("bcd"), ids("bcd")] == voters
+    assert [member_ids("abc")] * 4 + [
+        member_ids("abcd"),
+        member_ids("bcd"),
+        member_ids("bcd"),
+    ] == voters
     learners = [roster.at(index).learners for index in range(7)]
-    assert [ids("")] * 2 + [ids("d")] * 2 + [ids("")] * 3 == learners
+    assert [member_ids("")] * 2 + [member_ids("d")] * 2 + [member_ids("")] * 3 == learners
     assert (5, [2, 4, 5], roster.at(6)) == (
         roster.latest_index,
         roster.change_indexes,
@@ -78,7 +82,7 @@ def test_membership_is_in_force_from_its_block_on():
 
 
 def test_append_returns_whether_the_block_was_a_change():
-    chain = Chain()
+    chain = RosterChain()
     before = chain.roster.latest
     assert not chain.roster.append(chain.seal(transaction(1)))
     assert before is chain.roster.latest
@@ -122,9 +126,9 @@ def test_electors_are_the_members_by_the_last_two_memberships():
     """
     chain = long_chain()
     electors = [chain.roster.electors(index) for index in range(1, 8)]
-    assert [ids("abc")] * 2 + [ids("abcd")] * 5 == electors
+    assert [member_ids("abc")] * 2 + [member_ids("abcd")] * 5 == electors
     chain.change(REMOVE, "b")
-    assert ids("bcd") == chain.roster.electors(8)
+    assert member_ids("bcd") == chain.roster.electors(8)
 
 
 def test_former_members():
@@ -197,7 +201,7 @@ def test_invalid_change_is_not_planned():
 def test_block_is_verified_against_the_membership_at_its_index():
     """A change is verified against the membership before it, not the change that it replaces."""
     chain = long_chain()
-    other = Chain()
+    other = RosterChain()
     other.take(chain.blocks[1])
     second = other.changing(ADD, "e")
     assert refusal_of(chain.roster, second) is None
@@ -208,12 +212,12 @@ def test_block_is_verified_against_the_membership_at_its_index():
 
 
 def test_ordinary_blocks_pass():
-    assert refusal_of(Chain().roster, Chain().seal(transaction(1))) is None
+    assert refusal_of(RosterChain().roster, RosterChain().seal(transaction(1))) is None
 
 
 def test_change_stands_alone_in_its_block():
     """A change among other transactions would mislead readers. Mentioning one is allowed."""
-    chain = Chain()
+    chain = RosterChain()
     change = chain.changing(ADD, "d").transactions[0]
     others = [
         encode_transaction(transaction_id=bytes(16), user_id=user, kind=kind, payload="membership")
@@ -239,10 +243,10 @@ def test_recovery_begins_another_incarnation():
     recovery = Change(ChangeKind.RECOVER, member_of("c"))
     raw = change_transaction(recovery, chain.roster.latest, change_id=bytes(16))
     block = chain.take(chain.seal(raw, sealer="c"))
-    assert ids("c") == chain.roster.latest.keys
+    assert member_ids("c") == chain.roster.latest.keys
     assert block.hash == chain.roster.incarnation
     assert (chain.blocks[0].hash, block.hash) == chain.roster.incarnations
-    assert ids("c") == chain.roster.electors(block.index + 1), "those given up are not asked"
+    assert member_ids("c") == chain.roster.electors(block.index + 1), "those given up are not asked"
     chain.take(chain.changing(ADD, "e", sealer="c"))
     assert block.hash == chain.roster.incarnation
     lost = chain.roster.former(chain.tip.index)

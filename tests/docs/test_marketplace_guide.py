@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import run_pytest
 from tests.support.manual import DOCS, examples
+from tests.support.subprocesses import run_pytest
 
 EXAMPLE = DOCS / "examples" / "marketplace"
 

@@ -15,8 +15,8 @@ import pytest
 
 import bitnexus
 from bitnexus.cluster.local.directory import free_ports
-from tests.programs import run_pytest
 from tests.support.manual import examples, text_of
+from tests.support.subprocesses import run_pytest
 
 SCRIPT, BATCH, PROOF = examples("python.md", "python")
 (PAYMENT,) = examples("retries.md", "python")

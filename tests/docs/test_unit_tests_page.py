@@ -1,7 +1,7 @@
 """Runs the unit tests of docs/testing.md in a project of its own."""
 
-from tests.programs import run_pytest
 from tests.support.manual import examples
+from tests.support.subprocesses import run_pytest
 
 NOT_REWRITTEN = """
 def test_the_modules_of_a_node_are_not_rewritten(memory_ledger):

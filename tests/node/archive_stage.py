@@ -104,16 +104,16 @@ def interrupt(number, *arguments):
         return process.returncode
 
 
-def write(blocks, file, what, **options):
+def export_blocks(blocks, file, what, **options):
     source = SimpleNamespace(
         through=blocks[-1].index, block=blocks.__getitem__, blocks_from=lambda at: blocks[at:]
     )
     return export(source, file, what=what, may_resume=True, on_block=lambda _: None, **options)
 
 
-def format_of(file):
+def proof_format(file):
     return json.loads(proof_path(file).read_text().partition("\n")[0])["format"]
 
 
-def lines_in(file):
+def json_lines(file):
     return [json.loads(line) for line in file.read_text().splitlines()]

@@ -125,7 +125,7 @@ async def events(books, first, last, **query):
     raise AssertionError("the stream ended")
 
 
-async def send(books, *operations, token="admin", **options):  # noqa: S107 - a name
+async def send_operations(books, *operations, token="admin", **options):  # noqa: S107 - a name
     return await books.post("operations", {"operations": operations, **options}, token=token)
 
 

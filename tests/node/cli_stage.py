@@ -1,20 +1,14 @@
 """Runs CLI commands against in-memory ledgers behind the real HTTP API."""
 
-import csv
-import io
 import json
-import re
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from uuid import UUID
 
 import pytest
-from python_calamine import CalamineWorkbook
 from typer.testing import CliRunner
 
 from bitnexus.cluster.cli.app import app
-from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.api.zmq_port.server import ClientPort
 from tests.node.fake_ledger import FakeNode
 from tests.node.port_stage import IDENTITY
@@ -91,42 +85,3 @@ def submit(node):
     """Runs `submit --file` against the node."""
     with serving(node) as (url,):
         yield lambda file, *options: run("submit", "--file", file, "--node", url, *options)
-
-
-def cells(result):
-    return [re.split(r" {2,}", line.strip()) for line in result.stdout.splitlines()]
-
-
-def csv_rows(text):
-    return list(csv.DictReader(io.StringIO(text, newline="")))
-
-
-def sheet_rows(file):
-    header, *rows = CalamineWorkbook.from_path(file).get_sheet_by_index(0).to_python()
-    return [dict(zip(header, row, strict=True)) for row in rows]
-
-
-def line_of(number, **changes):
-    """One line of a file: the transaction whose id and amount are a number."""
-    document = {
-        "id": str(UUID(int=number)),
-        "user_id": "alice",
-        "kind": "deposit",
-        "payload": {"amount": number},
-    }
-    return json.dumps(document | changes)
-
-
-def write(folder, lines):
-    file = folder / "lines.jsonl"
-    file.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
-    return file
-
-
-def recorded_ids(node):
-    """The ids in a node's chain, genesis left out."""
-    return [
-        UUID(bytes=decode_transaction(raw).id).int
-        for block in node.blocks[1:]
-        for raw in block.transactions
-    ]

@@ -26,8 +26,8 @@ from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.client.ledger import BatchError, ConflictError, LedgerClient, NewTransaction
 from bitnexus.node.protocol.input.uuid7 import uuid7
 from tests.house_rules import ROOT
-from tests.programs import PLUGIN, run_pytest
 from tests.support.manual import examples_in, text_of
+from tests.support.subprocesses import PLUGIN, run_pytest
 
 EXAMPLE = "tests/cluster/chaos/example_orders.py"
 HEAVY = (

@@ -7,8 +7,9 @@ from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import access_entry
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.rights import Right
+from tests.cluster.cli.submit_files import line_of, recorded_ids, write_lines
 from tests.node.access_stage import CERTIFICATE, credentials_in
-from tests.node.cli_stage import line_of, recorded_ids, run, serving, write
+from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE_6
 
@@ -28,7 +29,7 @@ def test_a_forbidden_read_is_not_a_verification_failure(tmp_path):
 
 def test_a_file_ends_at_the_first_batch_that_may_not_be_recorded(tmp_path):
     """The remaining batches would be refused too."""
-    file = write(tmp_path, [line_of(number) for number in range(1, 20_001)])
+    file = write_lines(tmp_path, [line_of(number) for number in range(1, 20_001)])
     options = ("--file", file, "--json", "--in-flight", "1")
     with serving(FakeNode(), credentials=credentials_in(tmp_path)) as (url,):
         result = run_as("token-to-read", "submit", *options, "--node", url)
@@ -41,7 +42,7 @@ def test_a_line_of_another_user_does_not_fail_other_lines(tmp_path):
     """The node refuses the whole batch, but only the offending lines are reported."""
     users = {4: "bob", 9: "carol"}
     lines = [line_of(number, user_id=users.get(number, "alice")) for number in range(1, 13)]
-    file = write(tmp_path, lines)
+    file = write_lines(tmp_path, lines)
     credentials = scoped_to_alice(tmp_path)
     node = FakeNode()
     with serving(node, credentials=credentials) as (url,):
@@ -56,7 +57,7 @@ def test_a_line_of_another_user_does_not_fail_other_lines(tmp_path):
 
 def test_a_file_of_other_users_ends_soon(tmp_path):
     """Each such line costs a request."""
-    file = write(tmp_path, [line_of(number, user_id="bob") for number in range(1, 101)])
+    file = write_lines(tmp_path, [line_of(number, user_id="bob") for number in range(1, 101)])
     credentials = scoped_to_alice(tmp_path)
     with serving(FakeNode(), credentials=credentials) as (url,):
         result = run_as("token", "submit", "--file", file, "--json", "--node", url)

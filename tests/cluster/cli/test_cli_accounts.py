@@ -4,7 +4,7 @@ import pytest
 
 from bitnexus.node.api import date_notice, query
 from bitnexus.node.process.errors import ExitCode
-from tests.node.cli_stage import cells
+from tests.cluster.cli.tables import cells
 
 
 def test_lists_take_a_pattern(served, command):

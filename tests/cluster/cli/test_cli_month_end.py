@@ -9,7 +9,7 @@ import pytest
 
 from bitnexus.cluster.cli.accounts.far_dates import far_date_text, question_dates
 from bitnexus.node.process.errors import CommandError, ExitCode
-from tests.node.cli_stage import csv_rows, sheet_rows
+from tests.cluster.cli.tables import csv_rows, sheet_rows
 
 MARCH = "--from 2020-03-01 --at 2020-03-31"
 

@@ -13,7 +13,7 @@ import pytest
 from bitnexus.cluster.bookkeeping.reports import workbook
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input.account_requests import NewTransfer
-from tests.node.cli_stage import csv_rows, sheet_rows
+from tests.cluster.cli.tables import csv_rows, sheet_rows
 from tests.programs import require_program
 
 TEXTS = [

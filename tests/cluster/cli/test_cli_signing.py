@@ -7,7 +7,8 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from bitnexus.node.process.errors import ExitCode
-from tests.node.cli_stage import cells, run
+from tests.cluster.cli.tables import cells
+from tests.node.cli_stage import run
 from tests.node.nowhere import NOWHERE
 from tests.node.protocol.key_files import DER, RAW, exported
 

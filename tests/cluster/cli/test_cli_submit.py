@@ -17,7 +17,8 @@ from bitnexus.cluster.cli.records import submit as cli_submit
 from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
-from tests.node.cli_stage import DEADLINE_S, line_of, recorded_ids, run, serving, write
+from tests.cluster.cli.submit_files import line_of, recorded_ids, write_lines
+from tests.node.cli_stage import DEADLINE_S, run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE
 
@@ -30,7 +31,7 @@ FROM_STDIN = (
 
 def test_every_line_is_recorded_once_through_all_nodes(tmp_path):
     """Batches of 1,000 are spread over the nodes, and the results keep the order of the lines."""
-    file = write(tmp_path, [line_of(number) for number in range(1, 5_501)])
+    file = write_lines(tmp_path, [line_of(number) for number in range(1, 5_501)])
     nodes = [FakeNode(), FakeNode(), FakeNode()]
     with serving(*nodes) as urls:
         options = [part for url in urls for part in ("--node", url)]
@@ -46,7 +47,7 @@ def test_every_line_is_recorded_once_through_all_nodes(tmp_path):
 
 
 def test_a_file_is_recorded_over_client_ports(tmp_path):
-    file = write(tmp_path, [line_of(number) for number in range(1, 2_501)])
+    file = write_lines(tmp_path, [line_of(number) for number in range(1, 2_501)])
     nodes = [FakeNode(), FakeNode()]
     with serving(*nodes, by_ports=True) as urls:
         options = [part for url in urls for part in ("--node", url)]
@@ -59,7 +60,7 @@ def test_a_file_is_recorded_over_client_ports(tmp_path):
 
 def test_text_output_is_a_summary(submit, tmp_path):
     """The summary has the count and the blocks. Blank lines are skipped."""
-    file = write(tmp_path, ["", line_of(1), "  ", line_of(2), ""])
+    file = write_lines(tmp_path, ["", line_of(1), "  ", line_of(2), ""])
     result = submit(file)
     assert (result.code, result.stderr) == (0, "")
     assert result.stdout == "2 recorded in block 1\n"
@@ -86,14 +87,14 @@ def test_file_order_is_the_default(options, expected, node, submit, tmp_path, mo
         return receipts
 
     monkeypatch.setattr(LedgerClient, "_record_batch", counting)
-    file = write(tmp_path, [line_of(number) for number in range(1, 3_501)])
+    file = write_lines(tmp_path, [line_of(number) for number in range(1, 3_501)])
     submit(file, *options)
     assert expected == max(accumulate(steps))
     assert options or recorded_ids(node) == list(range(1, 3_501))
 
 
 def test_a_file_that_changes_while_it_is_read_is_not_recorded(node, submit, tmp_path, monkeypatch):
-    file = write(tmp_path, [line_of(1)])
+    file = write_lines(tmp_path, [line_of(1)])
     monkeypatch.setattr(Series, "add", lambda *_: file.write_text(""))
     result = submit(file)
     assert (22, []) == (result.code, recorded_ids(node))
@@ -102,14 +103,14 @@ def test_a_file_that_changes_while_it_is_read_is_not_recorded(node, submit, tmp_
 
 def test_a_run_may_be_repeated(node, submit, tmp_path):
     """Lines with explicit ids get their original receipts, and nothing is recorded twice."""
-    file = write(tmp_path, [line_of(number) for number in range(1, 11)])
+    file = write_lines(tmp_path, [line_of(number) for number in range(1, 11)])
     first = submit(file, "--json")
     assert submit(file, "--json") == first
     assert recorded_ids(node) == list(range(1, 11))
 
 
 def test_a_line_without_an_id_is_given_one(node, submit, tmp_path):
-    file = write(tmp_path, [json.dumps({"user_id": "u", "kind": "k", "payload": None})])
+    file = write_lines(tmp_path, [json.dumps({"user_id": "u", "kind": "k", "payload": None})])
     (document,) = submit(file, "--json").documents
     assert UUID(document["receipt"]["id"]).version == 8
     assert recorded_ids(node) == [UUID(document["receipt"]["id"]).int]
@@ -117,7 +118,7 @@ def test_a_line_without_an_id_is_given_one(node, submit, tmp_path):
 
 def test_payloads_arrive_as_they_were_written(tmp_path):
     payload = {"ä": [1, 1.0, -0.0, 1e300, 18446744073709551615, "\u2028😀", None, {"": []}]}
-    file = write(tmp_path, [line_of(1, payload=payload)])
+    file = write_lines(tmp_path, [line_of(1, payload=payload)])
     node = FakeNode()
     with serving(node) as (url,):
         run("submit", "--file", file, "--node", url)
@@ -139,7 +140,7 @@ def test_payloads_arrive_as_they_were_written(tmp_path):
     ],
 )
 def test_an_invalid_line_records_nothing(node, submit, tmp_path, line, words):
-    file = write(tmp_path, [line_of(1), line_of(2), line, line_of(4)])
+    file = write_lines(tmp_path, [line_of(1), line_of(2), line, line_of(4)])
     result = submit(file)
     assert result.code == ExitCode.INPUT
     assert words in result.error
@@ -155,9 +156,9 @@ def test_a_file_that_is_not_there_is_named(tmp_path):
 
 
 def test_a_conflict_is_reported_and_the_rest_is_recorded(node, submit, tmp_path):
-    submit(write(tmp_path, [line_of(2)]))
+    submit(write_lines(tmp_path, [line_of(2)]))
     lines = [line_of(1), line_of(2, payload="other"), line_of(3)]
-    result = submit(write(tmp_path, lines))
+    result = submit(write_lines(tmp_path, lines))
     told = submit(tmp_path / "lines.jsonl", "--json")
     assert result.code == ExitCode.REFUSED
     assert result.stdout.splitlines() == [
@@ -180,7 +181,7 @@ def test_an_unknown_outcome_outranks_a_refusal_in_the_exit_code(node, submit, tm
         b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken"),
     }
     lines = [line_of(1), line_of(2, user_id="eve"), line_of(3, user_id="bob")]
-    file = write(tmp_path, lines)
+    file = write_lines(tmp_path, lines)
     result = submit(file, "--timeout", "0.3")
     assert result.code == ExitCode.UNKNOWN_FATE
     assert "; to resume: bitnexus " in result.error
@@ -189,7 +190,7 @@ def test_an_unknown_outcome_outranks_a_refusal_in_the_exit_code(node, submit, tm
 def test_a_refused_line_is_corrected_before_the_same_command(node, submit, tmp_path):
     """Otherwise the line would be refused and stop the run again."""
     node.refusals = {b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken")}
-    file = write(tmp_path, [line_of(1), line_of(2, user_id="eve")])
+    file = write_lines(tmp_path, [line_of(1), line_of(2, user_id="eve")])
     result = submit(file)
     assert "; first correct or remove the rejected lines; " in result.error
 
@@ -218,7 +219,7 @@ def test_full_disks_have_an_exit_code_of_their_own():
 def test_many_refusals_are_not_all_shown(node, submit, tmp_path):
     """The output has the first refusals and the total count."""
     node.refusals = {b"eve": Refusal(b"", RefusalReason.CONFLICT, "taken")}
-    file = write(tmp_path, [line_of(number, user_id="eve") for number in range(1, 101)])
+    file = write_lines(tmp_path, [line_of(number, user_id="eve") for number in range(1, 101)])
     result = submit(file)
     assert len(result.stdout.splitlines()) == 21
     assert result.stdout.splitlines()[-1] == "0 recorded, 100 without a receipt"
@@ -226,7 +227,7 @@ def test_many_refusals_are_not_all_shown(node, submit, tmp_path):
 
 def test_no_node_at_all_ends_the_run_soon(tmp_path):
     """The batches do not each wait for their own timeout."""
-    file = write(tmp_path, [line_of(number) for number in range(1, 20_001)])
+    file = write_lines(tmp_path, [line_of(number) for number in range(1, 20_001)])
     options = ("--timeout", "0.2", "--in-flight", "1", "--node", f"http://{NOWHERE}")
     result = run("submit", "--file", file, "--json", *options)
     assert result.code == ExitCode.UNREACHABLE

@@ -16,10 +16,11 @@ from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.storage.postgres.checkpoint import prepare
 from bitnexus.storage.postgres.schema import CheckpointSchemaError
-from tests.node.archive_stage import format_of, lines_in, write
+from tests.node.archive_stage import export_blocks, json_lines, proof_format
 from tests.node.payment_books import blocks_of, payment_ledger
-from tests.postgres_fixture import as_node, checked, copy
+from tests.postgres_fixture import as_node
 from tests.storage.bank import Bank
+from tests.storage.postgres.copies import compare_and_restore, copy_blocks
 from tests.support.manual import examples
 
 
@@ -47,12 +48,12 @@ def switched_chain():
 
 @pytest.mark.parametrize("what", list(What))
 def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
-    write(books.blocks, file := tmp_path / "export.jsonl", what)
-    assert "bitnexus-export/4" == format_of(file)
+    export_blocks(books.blocks, file := tmp_path / "export.jsonl", what)
+    assert "bitnexus-export/4" == proof_format(file)
     assert (
         books.blocks[-1].hash == audit_export(file, cluster_id=books.blocks[0].hash).chain.last.hash
     )
-    lines = lines_in(file)
+    lines = json_lines(file)
     decisions = [
         one for line in lines for one in line.get("decisions", [line.get("decision")]) if one
     ]
@@ -69,10 +70,10 @@ def test_an_export_states_the_amounts_and_is_verified(books, tmp_path, what):
 
 def test_a_resumed_export_keeps_its_lines_and_raises_its_format(tmp_path):
     blocks, file = switched_chain(), tmp_path / "export.jsonl"
-    write(blocks[:-2], file, What.BLOCKS, secret=bytes(32))
-    assert "bitnexus-export/2" == format_of(file)
-    write(blocks, file, What.BLOCKS, secret=bytes(32))
-    assert "bitnexus-export/3" == format_of(file)
+    export_blocks(blocks[:-2], file, What.BLOCKS, secret=bytes(32))
+    assert "bitnexus-export/2" == proof_format(file)
+    export_blocks(blocks, file, What.BLOCKS, secret=bytes(32))
+    assert "bitnexus-export/3" == proof_format(file)
     assert blocks[-1].hash == audit_export(file, cluster_id=blocks[0].hash).chain.last.hash
     assert not re.search("options|remainder|ceiling", file.read_text())
 
@@ -84,8 +85,8 @@ def select(dsn, query):
 
 @pytest.mark.postgres
 def test_the_views_agree_with_the_node(books, database):
-    assert 4 == asyncio.run(copy(database, books.blocks))
-    assert (None, books.blocks) == asyncio.run(checked(database, books.blocks))
+    assert 4 == asyncio.run(copy_blocks(database, books.blocks))
+    assert (None, books.blocks) == asyncio.run(compare_and_restore(database, books.blocks))
     rows = select(database, "SELECT * FROM bitnexus.transfers ORDER BY block_index, position")
     for row, one in zip(rows, books.transfers, strict=True):
         assert (one.id, one.status, one.memo, one.reference) == (
@@ -117,7 +118,7 @@ def test_the_views_agree_with_the_node(books, database):
 
 @pytest.mark.postgres
 def test_a_change_of_any_new_column_is_found(books, database):
-    asyncio.run(copy(database, books.blocks))
+    asyncio.run(copy_blocks(database, books.blocks))
     columns = "amounts requested original_status original_remaining group_position group_size"
     changes = [("decisions", name) for name in (*columns.split(), "through")]
     changes += [("entries", name) for name in ("ceiling", "frozen", "metadata_id")]
@@ -125,7 +126,7 @@ def test_a_change_of_any_new_column_is_found(books, database):
         with psycopg.connect(database, autocommit=True) as connection:
             connection.execute(f"CREATE TEMP TABLE kept AS TABLE bitnexus.{table}")
             connection.execute(f"UPDATE bitnexus.{table} SET {column} = NULL")  # noqa: S608 - constants
-            difference, restored = asyncio.run(checked(database, books.blocks))
+            difference, restored = asyncio.run(compare_and_restore(database, books.blocks))
             assert (table, column, books.blocks) == (difference.table, difference.column, restored)
             connection.execute(
                 f"TRUNCATE bitnexus.{table}; INSERT INTO bitnexus.{table} TABLE kept"
@@ -135,12 +136,12 @@ def test_a_change_of_any_new_column_is_found(books, database):
 @pytest.mark.postgres
 def test_the_schema_stays_at_version_3_until_the_switch(database):
     blocks = switched_chain()
-    assert 3 == asyncio.run(copy(database, blocks[:-2]))
+    assert 3 == asyncio.run(copy_blocks(database, blocks[:-2]))
     query = "SELECT * FROM bitnexus.transfers ORDER BY block_index, position"
     before = select(database, query)
-    assert 4 == asyncio.run(copy(database, blocks, len(blocks) - 2))
+    assert 4 == asyncio.run(copy_blocks(database, blocks, len(blocks) - 2))
     assert before == [row[: len(before[0])] for row in select(database, query)[:-1]]
-    assert (None, blocks) == asyncio.run(checked(database, blocks))
+    assert (None, blocks) == asyncio.run(compare_and_restore(database, blocks))
 
 
 @pytest.mark.postgres
@@ -150,11 +151,11 @@ async def test_an_append_only_role_continues_after_the_owner_migrates(database, 
     blocks = switched_chain()
     async with as_node(database) as dsn:
         await prepare(database, role=None, chain_format=2)
-        await copy(dsn, blocks[:-2])
+        await copy_blocks(dsn, blocks[:-2])
         with pytest.raises(CheckpointSchemaError, match="prepare --chain-format 3"):
-            await copy(dsn, blocks, len(blocks) - 2)
+            await copy_blocks(dsn, blocks, len(blocks) - 2)
         role = "a node's" if grants_again else None
         assert 4 == await prepare(database, role=role, chain_format=3)
-        await copy(dsn, blocks, len(blocks) - 2)
-        assert (None, blocks) == await checked(dsn, blocks)
+        await copy_blocks(dsn, blocks, len(blocks) - 2)
+        assert (None, blocks) == await compare_and_restore(dsn, blocks)
         assert [] == select(dsn, "SELECT * FROM bitnexus.period_locks")

@@ -6,7 +6,7 @@ from bitnexus.cluster.offline import export as export_module
 from bitnexus.cluster.offline.export import What
 from bitnexus.cluster.offline.export_audit import ExportFaultError, audit_export
 from bitnexus.node.process.errors import ExitCode
-from tests.node.archive_stage import format_of, lines_in, write
+from tests.node.archive_stage import export_blocks, json_lines, proof_format
 from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank, replaced_in, signed
 from tests.storage.builders import make_transaction
 
@@ -27,11 +27,11 @@ def file(tmp_path):
 
 @each_kind
 def test_an_export_is_verified_and_shows_the_balances(bank, file, what):
-    assert 1 == write(bank.chain, file, what)[1]
+    assert 1 == export_blocks(bank.chain, file, what)[1]
     proved = audit_export(file, cluster_id=bank.genesis.hash)
     assert (bank.chain[-1].hash, 1) == (proved.chain.last.hash, proved.chain.cluster_records)
-    assert "bitnexus-export/2" == format_of(file)
-    lines = lines_in(file)
+    assert "bitnexus-export/2" == proof_format(file)
+    lines = json_lines(file)
     decisions = [line["decision"] for line in lines if "decision" in line]
     decisions += [one for line in lines for one in line.get("decisions", ())]
     results = [result for one in decisions for result in one["results"] if "balance" in result]
@@ -52,10 +52,10 @@ def test_a_resumed_export_changes_its_format_at_the_switch(bank, file, what, sec
     if secret is not None:  # authentic marks need no verification of the existing lines
         monkeypatch.setattr(export_module, "audit_export", None)
     for block in bank.chain:
-        write(bank.chain[: block.index + 1], file, what, secret=secret)
-        assert f"bitnexus-export/{1 if block.index < 2 else 2}" == format_of(file)
+        export_blocks(bank.chain[: block.index + 1], file, what, secret=secret)
+        assert f"bitnexus-export/{1 if block.index < 2 else 2}" == proof_format(file)
         assert block.hash == audit_export(file).chain.last.hash
-    write(bank.chain, whole := file.with_name("whole.jsonl"), what)
+    export_blocks(bank.chain, whole := file.with_name("whole.jsonl"), what)
     assert whole.read_bytes() == file.read_bytes()
 
 
@@ -68,7 +68,7 @@ def test_a_changed_readable_field_is_found(bank, file, what, monkeypatch):
         "lines_of",
         lambda *given: [line.replace(b'"39.99"', b'"99.99"') for line in honest(*given)],
     )
-    write(bank.chain, file, what)
+    export_blocks(bank.chain, file, what)
     with pytest.raises(ExportFaultError, match=r"block 4: .*(does not match the|not in canonical)"):
         audit_export(file)
 
@@ -77,16 +77,16 @@ def test_a_changed_readable_field_is_found(bank, file, what, monkeypatch):
 def test_a_wrong_balance_that_a_member_signed_is_found(bank, file, what):
     (decision,) = bank.decided(bank.transfer("ada", "shop", "1"))
     bank.seal([replaced_in(decision, "4299", "9299")])
-    write(bank.chain, file, what)
+    export_blocks(bank.chain, file, what)
     with pytest.raises(ExportFaultError, match="block 8: decision: transaction 0: results: differ"):
         audit_export(file)
 
 
 @each_kind
 def test_an_export_shows_signers_and_keys(file, what):
-    write(Bank().trade_signed(), file, what)
+    export_blocks(Bank().trade_signed(), file, what)
     assert 8 == audit_export(file).chain.last.index
-    lines = [line for line in lines_in(file) if line["index"] == 8]
+    lines = [line for line in json_lines(file) if line["index"] == 8]
     decisions = lines[0].get("decisions") or [line["decision"] for line in lines]
     signers = [[], [BEN, ANN], [], [ANN, EVE], [EVE], [ANN], [], [EVE]]
     assert signers == [one["signers"] for one in decisions]
@@ -101,7 +101,7 @@ def test_an_export_shows_signers_and_keys(file, what):
 @each_kind
 def test_a_signature_for_another_cluster_is_found(bank, file, what):
     bank.decide(signed(bytes(32), bank.transfer("ada", "shop", "1"), ANN))
-    write(bank.chain, file, what)
+    export_blocks(bank.chain, file, what)
     with pytest.raises(ExportFaultError, match=f"block 8: .*signature of key {ANN} is not valid"):
         audit_export(file)
 
@@ -112,20 +112,20 @@ def test_a_chain_with_a_duplicate_id_is_exported_and_resumed(file, what):
     twice = make_transaction(bank.random)
     for transaction in (twice, twice, make_transaction(bank.random)):
         bank.seal([transaction])
-    write(bank.chain[:3], file, what, on_duplicate=duplicates.append)
+    export_blocks(bank.chain[:3], file, what, on_duplicate=duplicates.append)
     assert [2] == [one.index for one in duplicates]
-    assert 1 == write(bank.chain, file, what)[0]
+    assert 1 == export_blocks(bank.chain, file, what)[0]
     with pytest.raises(ExportFaultError, match="block 2: duplicate transaction id"):
         audit_export(file)
 
 
 @each_kind
 def test_an_export_with_account_operations_is_not_imported(bank, file, what, submit):
-    write(bank.chain, file, what)
+    export_blocks(bank.chain, file, what)
     refused = submit(file)
     assert ExitCode.INPUT == refused.code
     assert "the export holds account operations" in refused.stderr
-    write(bank.chain[:3], plain := file.with_name("plain.jsonl"), what)
+    export_blocks(bank.chain[:3], plain := file.with_name("plain.jsonl"), what)
     imported = submit(plain)
     assert 0 == imported.code
     assert "already" not in imported.stdout + imported.stderr
@@ -137,7 +137,7 @@ def test_conditional_and_signed_records_are_imported_as_plain_records(file, what
     bank.switch()
     bank.decide(bank.conditional("order", None), bank.conditional("order", None))
     bank.decide(signed(bank.genesis.hash, make_transaction(bank.random, user_id="notary"), ANN))
-    write(bank.chain, file, what)
+    export_blocks(bank.chain, file, what)
     result = submit(file, "--dry-run", "--json")
     assert 0 == result.code, result.stderr
     assert 1 == result.stdout.count('"shipped"') == result.stdout.count('"notary"')

@@ -14,7 +14,7 @@ from bitnexus.node.protocol.input.operation_lists import member_id
 from bitnexus.node.protocol.input.operations import open_operation
 from bitnexus.node.runtime import dry_run
 from tests.node.access_stage import bearer
-from tests.node.books_stage import pay, send, served_books, statuses
+from tests.node.books_stage import pay, send_operations, served_books, statuses
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PAYMENT = {"transfer": pay("a", "b", "1")}
@@ -102,7 +102,7 @@ async def test_an_invalid_list_is_rejected_as_a_whole(books, body, status, path)
 async def test_the_largest_batch_is_decided_in_order(books, is_dry_run):
     _, ada, shop = await books.open("19.99")
     payments = [{"transfer": pay(ada, shop, "0.01")}] * 2_000
-    response = await send(books, *payments, dry_run=is_dry_run, token="ada-pay")
+    response = await send_operations(books, *payments, dry_run=is_dry_run, token="ada-pay")
     assert statuses(response) == ["posted"] * 1_999 + ["declined"]
     assert response.json()["dry_run"] is is_dry_run
     assert ("block_hash" in response.text) is not is_dry_run
@@ -112,7 +112,9 @@ async def test_a_dry_run_repeats_an_id_like_a_batch_and_hides_other_scopes(books
     _, ada, shop = await books.open()
     first, other = (pay(ada, shop, amount, id=f"{ada}:1") for amount in "12")
     operations = [{"transfer": one} for one in (first, first, other, pay(ada, shop, "100"))]
-    dry, real = [await send(books, *operations, dry_run=one, token="ada") for one in (True, False)]
+    dry, real = [
+        await send_operations(books, *operations, dry_run=one, token="ada") for one in (True, False)
+    ]
     assert statuses(dry) == statuses(real) == ["posted", "posted", "conflict", "declined"]
     for one, recorded in zip(dry.json()["results"][:2], real.json()["results"], strict=False):
         assert one.pop("dry_run")
@@ -124,8 +126,8 @@ async def test_a_dry_run_is_bounded_by_the_accounts_of_its_originals(books, monk
     hold = await books.node.transfer(ada, shop, "50", "EUR", hold_s=600)
     monkeypatch.setattr(dry_run, "MAX_ACCOUNTS", 10)
     void = {"void": {"original": hold.id, "amount": "1"}}
-    assert statuses(await send(books, *[void] * 5, dry_run=True)) == ["voided"] * 5
-    response = await send(books, *[void] * 6, dry_run=True)
+    assert statuses(await send_operations(books, *[void] * 5, dry_run=True)) == ["voided"] * 5
+    response = await send_operations(books, *[void] * 6, dry_run=True)
     assert (response.status_code, "at most 10 accounts" in response.text) == (413, True)
 
 
@@ -134,7 +136,7 @@ async def test_a_scoped_token_cannot_spend_the_derived_id_of_another_scope(books
     first = id_to_uuid(f"{shop}:order")
     for given in (str(first), f"{shop}:order", member_id(first.bytes, 1).hex()):
         members = {"transfer": pay(ada, shop, "1", id=given)}, {"transfer": pay(ada, shop, "1")}
-        assert (await send(books, *members, atomic=True, token="ada")).status_code == 403
+        assert (await send_operations(books, *members, atomic=True, token="ada")).status_code == 403
 
 
 async def test_a_scoped_batch_stops_after_a_part_that_must_be_retried(books, monkeypatch):
@@ -146,7 +148,7 @@ async def test_a_scoped_batch_stops_after_a_part_that_must_be_retried(books, mon
         return [queue_full(hold_id.bytes)] * len(raws)
 
     monkeypatch.setattr(books.node, "submit", refuse)
-    response = await send(
+    response = await send_operations(
         books,
         {"transfer": pay(ada, shop, "1", hold_s=60, id=str(hold_id))},
         {"increase": {"original": str(hold_id), "amount": "1"}},
@@ -190,14 +192,17 @@ async def test_only_a_recorded_group_of_an_administrator_switches_the_format(tmp
         old = {"transfer": pay(ada, shop, "1")}
         new = {"transfer": pay(ada, shop, "1", valid_until="2999-01-01T00:00:00Z")}
         for is_dry_run in (True, False):
-            group = await send(books, old, atomic=True, dry_run=is_dry_run, token="pay")
+            group = await send_operations(books, old, atomic=True, dry_run=is_dry_run, token="pay")
             assert group.json()["type"].endswith(":chain-format")
-            batch = await send(books, new, old, dry_run=is_dry_run, token="pay")
+            batch = await send_operations(books, new, old, dry_run=is_dry_run, token="pay")
             assert statuses(batch) == ["chain-format", "posted"]
-        assert statuses(await send(books, old, new, atomic=True, dry_run=True)) == ["posted"] * 2
-        assert statuses(await send(books, old, old)) == ["posted"] * 2
+        assert (
+            statuses(await send_operations(books, old, new, atomic=True, dry_run=True))
+            == ["posted"] * 2
+        )
+        assert statuses(await send_operations(books, old, old)) == ["posted"] * 2
         assert books.node.chain_format == 2
-        assert statuses(await send(books, old, atomic=True)) == ["posted"]
+        assert statuses(await send_operations(books, old, atomic=True)) == ["posted"]
         assert books.node.chain_format == 3
 
 
@@ -220,11 +225,11 @@ async def test_each_group_of_a_shared_request_has_its_own_outcome(books):
         [paid("e"), paid(None, signatures=FORGED)],
     ]
     outcomes = ["posted", "declined", "forbidden", "conflict", "invalid-content"]
-    response = await send(books, paid("alone"), groups=groups, token="ada-pay")
+    response = await send_operations(books, paid("alone"), groups=groups, token="ada-pay")
     assert ["posted", *(one for one in outcomes for _ in range(2))] == statuses(response)
     for retry in (
-        send(books, *groups[0], atomic=True, token="ada-pay"),
-        send(books, groups=groups[:1], token="ada-pay"),
+        send_operations(books, *groups[0], atomic=True, token="ada-pay"),
+        send_operations(books, groups=groups[:1], token="ada-pay"),
     ):
         assert response.json()["results"][1:3] == (await retry).json()["results"]
     assert 96 == (await books.node.account(ada)).balance
@@ -235,7 +240,7 @@ async def test_a_group_does_not_vouch_for_an_original_in_another_group(books):
     hold = await books.node.transfer(ada, shop, 5, "EUR", hold_s=600)
     decoy = {"transfer": pay(ada, f"{ada}:own", "5", hold_s=600, id=hold.id)}
     void = {"void": {"original": hold.id}}
-    response = await send(books, void, groups=[[decoy], [void]], token="ada-pay")
+    response = await send_operations(books, void, groups=[[decoy], [void]], token="ada-pay")
     assert ["forbidden", "conflict", "forbidden"] == statuses(response)
 
 
@@ -259,7 +264,7 @@ async def test_only_a_rejected_follow_up_waits_for_a_read_barrier(books, monkeyp
 
     monkeypatch.setattr(books.node, "read_barrier", apply_late_hold)
     for count, original in enumerate((hold.id, late)):
-        response = await send(books, {"capture": {"original": original}}, token="shop")
+        response = await send_operations(books, {"capture": {"original": original}}, token="shop")
         assert (["posted"], count) == (statuses(response), len(barriers))
 
 
@@ -267,7 +272,7 @@ async def test_only_a_rejected_follow_up_waits_for_a_read_barrier(books, monkeyp
 async def test_event_has_every_payment_of_its_block(books, query):
     _, ada, shop = await books.open()
     payments = [{"transfer": pay(ada, shop, amount)} for amount in "123"]
-    results = (await send(books, *payments, atomic=True)).json()["results"]
+    results = (await send_operations(books, *payments, atomic=True)).json()["results"]
     query = {"from": results[0]["index"], **query}
 
     headers = bearer(books.tokens["admin"])

@@ -13,7 +13,7 @@ from bitnexus.consensus.accounts import results
 from bitnexus.node.books import account_reads
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
-from tests.node.api.work_meter import STEP_BYTES, Meter
+from tests.node.api.work_meter import STEP_BYTES, DecodeMeter
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
 
@@ -24,7 +24,7 @@ READERS = 24
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
-    meter, decode = Meter(), results.decode_stored
+    meter, decode = DecodeMeter(), results.decode_stored
 
     def counted(raw):
         meter.total += len(raw)

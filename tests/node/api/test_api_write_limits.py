@@ -12,7 +12,7 @@ from bitnexus.node.api.decode_limiter import READING
 from bitnexus.node.api.http import jobs
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
-from tests.node.api.work_meter import STEP_BYTES, Meter
+from tests.node.api.work_meter import STEP_BYTES, DecodeMeter
 from tests.node.api_fixture import problem_of
 from tests.node.books_stage import served_books
 
@@ -23,7 +23,7 @@ PAYMENT = {"from": "ada-0", "to": "ada-1", "amount": "1", "currency": "EUR"}
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
-    meter, decode = Meter(), operation_decoder._decode
+    meter, decode = DecodeMeter(), operation_decoder._decode
 
     def counted(text, *rest):
         meter.total += len(text)

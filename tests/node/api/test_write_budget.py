@@ -6,7 +6,7 @@ import pytest_asyncio
 from bitnexus import InvalidTransactionError, NewTransfer
 from bitnexus.node.runtime import write_budget
 from tests.node.api_fixture import problem_of
-from tests.node.books_stage import pay, send, served_books, statuses
+from tests.node.books_stage import pay, send_operations, served_books, statuses
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -47,7 +47,7 @@ COSTLY = {
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def books(tmp_path_factory):
     async with served_books(tmp_path_factory.mktemp("books")) as served:
-        response = await send(
+        response = await send_operations(
             served,
             *({"open": {"account": name, "currency": "EUR", "floor": None}} for name in NAMES),
             update(NAMES[0], metadata=ESCAPED),
@@ -63,21 +63,26 @@ async def books(tmp_path_factory):
 async def test_a_small_request_with_a_large_effect_is_refused(books, case):
     before = books.node.applied_index
     assert (
-        "Split the list" in problem_of(await send(books, *COSTLY[case]), 413, "too-large")["detail"]
+        "Split the list"
+        in problem_of(await send_operations(books, *COSTLY[case]), 413, "too-large")["detail"]
     )
     assert before == books.node.applied_index
 
 
 async def test_the_groups_and_the_parts_of_a_request_share_its_budget(books):
-    response = await send(books, groups=[extensions("ada-wide", 30)] * 20, token="ada-pay")
+    response = await send_operations(
+        books, groups=[extensions("ada-wide", 30)] * 20, token="ada-pay"
+    )
     problem_of(response, 413, "too-large")
-    response = await send(books, hold("ada-part"), *extensions("ada-part", 600), token="ada-pay")
+    response = await send_operations(
+        books, hold("ada-part"), *extensions("ada-part", 600), token="ada-pay"
+    )
     assert ["held"] + ["too-large"] * 600 == statuses(response)
 
 
 async def test_the_budget_does_not_reveal_an_original_of_another_scope(books):
     assert {"forbidden"} == set(
-        statuses(await send(books, *COSTLY["a large original"], token="eve"))
+        statuses(await send_operations(books, *COSTLY["a large original"], token="eve"))
     )
 
 
@@ -88,7 +93,9 @@ async def test_every_entry_point_has_the_budget(books, monkeypatch):
     problem_of(await books.post("transfers/batch", {"transfers": payments}), 413, "too-large")
     for more in ({"atomic": True}, {"dry_run": True}):
         problem_of(
-            await send(books, *({"transfer": one} for one in payments), **more), 413, "too-large"
+            await send_operations(books, *({"transfer": one} for one in payments), **more),
+            413,
+            "too-large",
         )
     with pytest.raises(InvalidTransactionError, match="Split the list"):
         await node.transfers([NewTransfer(source="a", target="b", amount=1, currency="EUR")] * 2)

@@ -124,7 +124,7 @@ class WorkMeter:
             self._cost = Cost()
 
 
-class Meter:
+class DecodeMeter:
     """Counts the bytes of the decisions that are decoded."""
 
     def __init__(self):

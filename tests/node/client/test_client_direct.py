@@ -17,7 +17,7 @@ from bitnexus.node.client import blocking, leader, retrying, socket_stream
 from tests.node.access_stage import CERTIFICATE
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FIRST, node_after
-from tests.programs import run_python
+from tests.support.subprocesses import run_python
 
 DEADLINE_S = 60
 

@@ -14,7 +14,7 @@ import pytest
 from bitnexus import Ledger
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
-from tests.programs import DEADLINE_S, run_python
+from tests.support.subprocesses import DEADLINE_S, run_python
 
 
 @pytest.fixture

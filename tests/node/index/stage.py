@@ -6,7 +6,7 @@ from bitnexus.storage.chain.store import ChainStore
 from tests.storage.builders import RESERVE_BYTES
 
 
-class Index:
+class RecordingIndex:
     """Records which blocks are indexed together."""
 
     applied_index = 0

@@ -8,7 +8,7 @@ from bitnexus.node.index import batches
 from bitnexus.node.index.batches import BatchReader, apply_through
 from bitnexus.storage.chain.rows import NUMBER, StoredBody
 from bitnexus.storage.chain.store import ChainStore
-from tests.node.index.stage import Index
+from tests.node.index.stage import RecordingIndex
 from tests.storage.bank import stored_chain
 from tests.storage.builders import Author
 from tests.storage.forger import put_forged
@@ -62,7 +62,7 @@ DAMAGE = {
 @pytest.mark.usefixtures("blocks")
 def test_indexes_only_the_blocks_before_a_damaged_block(tmp_path, damage, damaged):
     DAMAGE[damage](tmp_path / "chain", damaged)
-    index, reports = Index(), []
+    index, reports = RecordingIndex(), []
     with closing(ChainStore.open(tmp_path / "chain", readonly=True)) as chain:
         reader = BatchReader(chain, 1, LAST)
         apply_through(reader, index, LAST, report=lambda *one: reports.append(one[:2]))

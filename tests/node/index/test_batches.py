@@ -7,7 +7,7 @@ import pytest
 from bitnexus.node.index import batches
 from bitnexus.node.index.batches import apply_through
 from bitnexus.storage.chain.memory import MemoryChain
-from tests.node.index.stage import Index
+from tests.node.index.stage import RecordingIndex
 from tests.storage.builders import Author, make_transaction
 
 
@@ -24,7 +24,7 @@ def test_commit_ends_at_the_transaction_or_byte_limit_and_is_reported(monkeypatc
     for name, limit in limits.items():
         monkeypatch.setattr(batches, name, limit)
     author, random = Author(), Random(1)
-    chain, index = MemoryChain(author.genesis), Index()
+    chain, index = MemoryChain(author.genesis), RecordingIndex()
     for _ in range(5):
         block = author.seal([make_transaction(random, memo="m" * 300) for _ in range(2)])
         chain.save(hard_state=None, truncate_from=None, blocks=(block,))

@@ -17,7 +17,7 @@ from bitnexus.storage.postgres.checkpoint import prepare
 from bitnexus.storage.postgres.schema import CheckpointSchemaError
 from tests.node.cli_stage import run
 from tests.node.payment_books import blocks_of, opened_ledger
-from tests.postgres_fixture import checked, copy
+from tests.storage.postgres.copies import compare_and_restore, copy_blocks
 from tests.support.manual import examples, examples_in, text_of
 
 pytestmark = pytest.mark.postgres
@@ -109,11 +109,11 @@ def build(dsn):
 
 
 def test_queries_find_exactly_the_matching_transfers(dsn, blocks):
-    asyncio.run(copy(dsn, blocks[:-1]))
+    asyncio.run(copy_blocks(dsn, blocks[:-1]))
     result = run("checkpoint", "prepare", "--postgres", dsn, "--search-indexes")
     assert "version 4; the search indexes are complete" in result.stdout
-    asyncio.run(copy(dsn, blocks, len(blocks) - 1))  # has a long metadata value
-    assert (None, blocks) == asyncio.run(checked(dsn, blocks))
+    asyncio.run(copy_blocks(dsn, blocks, len(blocks) - 1))  # has a long metadata value
+    assert (None, blocks) == asyncio.run(compare_and_restore(dsn, blocks))
     sql(dsn, "GRANT USAGE ON SCHEMA bitnexus TO reader")
     sql(dsn, "GRANT SELECT ON ALL TABLES IN SCHEMA bitnexus TO reader")
     reader = make_conninfo(dsn, user="reader")
@@ -152,7 +152,7 @@ def test_jit_setting_of_the_owner_is_kept_and_other_roles_need_none(dsn, server,
     guest = make_conninfo(dsn, user="reader")
     assert 4 == asyncio.run(prepare(guest, role=None, chain_format=3))
     sql(dsn, "ALTER DATABASE ledger SET jit = on")
-    asyncio.run(copy(make_conninfo(server, dbname="ledger"), blocks))
+    asyncio.run(copy_blocks(make_conninfo(server, dbname="ledger"), blocks))
     assert [("on",)] == sql(dsn, "SHOW jit")
 
 
@@ -165,14 +165,14 @@ def test_indexes_need_the_tables_for_accounts(dsn):
 @pytest.mark.asyncio
 async def test_copy_continues_during_a_build_that_is_interrupted_and_resumed(dsn, blocks):
     """An open snapshot keeps the concurrent build waiting."""
-    await copy(dsn, blocks[:-1])
+    await copy_blocks(dsn, blocks[:-1])
     waiting = "SELECT pid FROM pg_stat_progress_create_index WHERE phase ~ 'old snapshots'"
     async with await psycopg.AsyncConnection.connect(dsn) as report:
         await report.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         building = asyncio.create_task(prepare(dsn, role=None, search_indexes=True))
         while not (found := await asyncio.to_thread(sql, dsn, waiting)):
             assert not building.done()
-        await copy(dsn, blocks, len(blocks) - 1)
+        await copy_blocks(dsn, blocks, len(blocks) - 1)
         sql(dsn, "SELECT bitnexus.make_partitions(4096)")
         sql(dsn, "SELECT pg_cancel_backend(%s)", *found[0])
         with pytest.raises(errors.QueryCanceled):
@@ -195,14 +195,14 @@ def test_lock_of_another_transaction_ends_the_build_with_advice(dsn):
 
 
 def test_only_the_safe_indexes_of_the_manual_accept_long_values(dsn, blocks):
-    asyncio.run(copy(dsn, blocks[:-1]))
+    asyncio.run(copy_blocks(dsn, blocks[:-1]))
     sql(dsn, "CREATE INDEX ON bitnexus.decisions USING hash ((metadata ->> 'customer'))")
     sql(dsn, "CREATE INDEX ON bitnexus.decisions (memo, reference)")
     sql(dsn, "CREATE INDEX unsafe ON bitnexus.decisions ((metadata ->> 'customer'))")
     with pytest.raises(errors.ProgramLimitExceeded):
-        asyncio.run(copy(dsn, blocks, len(blocks) - 1))
+        asyncio.run(copy_blocks(dsn, blocks, len(blocks) - 1))
     sql(dsn, "DROP INDEX bitnexus.unsafe")
-    asyncio.run(copy(dsn, blocks, len(blocks) - 1))
+    asyncio.run(copy_blocks(dsn, blocks, len(blocks) - 1))
 
 
 def test_id_to_uuid_equals_the_python_function(dsn):
@@ -221,7 +221,7 @@ def test_id_to_uuid_equals_the_python_function(dsn):
 
 @pytest.mark.asyncio
 async def test_wait_ends_when_the_copy_has_the_block(dsn, blocks):
-    await copy(dsn, blocks[:-1])
+    await copy_blocks(dsn, blocks[:-1])
     wait = f"SELECT bitnexus.wait_for_block({blocks[-1].index}, '%s')"
     for statement, error in [
         (wait % "50 ms", errors.QueryCanceled),
@@ -234,14 +234,14 @@ async def test_wait_ends_when_the_copy_has_the_block(dsn, blocks):
     sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     while not await asyncio.to_thread(sql, dsn, sleeping):
         assert not waiting.done()
-    await copy(dsn, blocks, len(blocks) - 1)
+    await copy_blocks(dsn, blocks, len(blocks) - 1)
     await waiting
 
 
 def test_logical_replica_of_the_manual_receives_new_partitions(dsn, server, blocks):
     publish, add_partition = examples("spec/postgresql.md", "sql")
     primary, replica = (make_conninfo(server, dbname=name) for name in ("ledger", "replica"))
-    asyncio.run(copy(dsn, blocks))
+    asyncio.run(copy_blocks(dsn, blocks))
     sql(dsn, publish)
     sql(server, "CREATE DATABASE replica")
     asyncio.run(prepare(replica, role=None, chain_format=3))

@@ -59,11 +59,11 @@ def rows_of(config):
 def written(tmp_path, size, count):
     """Return the directories and blocks of a stopped cluster that has recorded transactions."""
     configs = [quiet(config) for config in cluster_folders(tmp_path, size)]
-    blocks = write(configs, [("ada", [number, PAYLOAD]) for number in range(count)])
+    blocks = write_chains(configs, [("ada", [number, PAYLOAD]) for number in range(count)])
     return configs, [block.index for block in blocks]
 
 
-def write(configs, notes):
+def write_chains(configs, notes):
     """Write a cluster's files with one block for each note, and return those blocks."""
     identities = [load_identity(config.identity_file) for config in configs]
     genesis = genesis_block(load_genesis(configs[0].genesis_file.read_text()))

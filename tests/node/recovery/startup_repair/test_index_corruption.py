@@ -35,7 +35,7 @@ from bitnexus.storage.errors import (
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.store import IndexStore, remove_index, user_key
 from tests.node.real_nodes import cluster_folders
-from tests.node.recovery.startup_repair.stage import quick, quiet, write
+from tests.node.recovery.startup_repair.stage import quick, quiet, write_chains
 from tests.storage.builders import Author
 from tests.storage.chain_folder import append, damage_page, edit, flip, key_of, open_store, rows_of
 from tests.storage.index_rows import move_row
@@ -47,7 +47,7 @@ USERS = ("ada", "bob")
 def recorded(tmp_path):
     """Return a stopped single node with one transaction for each user, and its blocks."""
     config = quiet(cluster_folders(tmp_path, 1)[0])
-    return config, write([config], [(user, 1) for user in USERS])
+    return config, write_chains([config], [(user, 1) for user in USERS])
 
 
 def point_elsewhere(config, blocks):
