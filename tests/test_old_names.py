@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import bitnexus
+from tests.house_rules import ROOT
 
-ROOT = Path(__file__).resolve().parents[1]
 SAME = """
 from node.client import ConflictError, LedgerClient
 from node.config import load_config

@@ -3,15 +3,15 @@
 import json
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from bitnexus.node.api.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
+from tests.house_rules import ROOT
 from tests.programs import require_program
 
-WEB = Path(__file__).parents[2] / "node" / "web"
+WEB = ROOT / "node" / "web"
 ORIGIN = "http://localhost/"
 """The test serves this origin itself. Browsers enable Web Crypto for localhost."""
 CHECK_ALL = """

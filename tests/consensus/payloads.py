@@ -1,5 +1,7 @@
 """Generated payloads, and transactions that contain them."""
 
+import struct
+
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -41,3 +43,16 @@ def refusal_of(raw):
     with pytest.raises(InvalidTransactionError) as caught:
         check_transaction(raw)
     return caught.value
+
+
+def same(left, right):
+    """Return True if two values are equal and have the same types at every level."""
+    if type(left) is not type(right):
+        return False
+    if isinstance(left, dict) and isinstance(right, dict):
+        return left.keys() == right.keys() and all(same(left[key], right[key]) for key in left)
+    if isinstance(left, list) and isinstance(right, list):
+        return len(left) == len(right) and all(map(same, left, right))
+    if isinstance(left, float) and isinstance(right, float):
+        return struct.pack(">d", left) == struct.pack(">d", right)
+    return left == right

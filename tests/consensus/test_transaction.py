@@ -4,7 +4,6 @@ import datetime as dt
 import decimal
 import enum
 import math
-import struct
 import uuid
 
 import msgspec
@@ -32,6 +31,7 @@ from tests.consensus.payloads import (
     encode,
     payloads,
     refusal_of,
+    same,
     scalars,
     texts,
 )
@@ -46,19 +46,6 @@ def nest(depth, *, in_maps, core=None):
 
 
 # --- values -------------------------------------------------------------------------------------
-
-
-def same(left, right):
-    """Return True if two values are equal and have the same types at every level."""
-    if type(left) is not type(right):
-        return False
-    if isinstance(left, dict) and isinstance(right, dict):
-        return left.keys() == right.keys() and all(same(left[key], right[key]) for key in left)
-    if isinstance(left, list) and isinstance(right, list):
-        return len(left) == len(right) and all(map(same, left, right))
-    if isinstance(left, float) and isinstance(right, float):
-        return struct.pack(">d", left) == struct.pack(">d", right)
-    return left == right
 
 
 @PROPERTY

@@ -9,15 +9,14 @@ import contextlib
 import json
 import socket
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.control import raftos_adapter
+from tests.house_rules import ROOT
 
 pytestmark = pytest.mark.control
 
-ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 15.0
 CLUSTERS = 4
 """The number of attempts, each with a new cluster.

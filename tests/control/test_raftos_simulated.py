@@ -15,7 +15,6 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -25,11 +24,11 @@ from bitnexus.cluster.simulation.world import simulate as simulate_ours
 from tests.control import raftos_repaired
 from tests.control.raftos_node import Disk
 from tests.control.raftos_world import scenario, simulate
+from tests.house_rules import ROOT
 
 pytestmark = pytest.mark.control
 THOROUGH = pytest.mark.thorough
 
-ROOT = Path(__file__).resolve().parents[2]
 LOST = "acknowledged means present"
 SEEDS = (1, 2, 3, 8)
 FORGETFUL_SEEDS = (2,)

@@ -2,6 +2,9 @@
 
 from itertools import count
 
+import pytest
+
+from bitnexus import DeclinedError
 from tests.support.manual import text_of
 
 
@@ -21,3 +24,9 @@ class Intercepted:
 def read_page(name):
     """Return a page whose code advances the ledger's clock instead of sleeping."""
     return text_of(name).replace("time.sleep(", "ledger.advance(seconds=")
+
+
+def reason_of(write, *arguments, **options):
+    with pytest.raises(DeclinedError) as caught:
+        write(*arguments, **options)
+    return caught.value.reason

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from bitnexus.node.api.metric_help import METRIC_HELP
+from tests.house_rules import ROOT
 from tests.programs import require_program
 
-ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "docs" / "deploy"
 DASHBOARD = json.loads((DEPLOY / "grafana" / "dashboard.json").read_text(encoding="utf-8"))
 QUERIES = [target["expr"] for panel in DASHBOARD["panels"] for target in panel["targets"]]

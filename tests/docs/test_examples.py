@@ -5,14 +5,14 @@ is skipped, or fails in CI.
 """
 
 import asyncio
-from pathlib import Path
 
 import pytest
 
+from tests.house_rules import ROOT
 from tests.node.port_stage import port_stage
 from tests.programs import require_npm_packages
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
+EXAMPLES = ROOT / "docs" / "examples"
 
 
 async def run_node(*arguments, **options):

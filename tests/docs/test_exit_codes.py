@@ -1,15 +1,12 @@
 """Checks docs/configuration.md against the actual exit codes."""
 
 import re
-from pathlib import Path
 
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
 from bitnexus.node.process.errors import ExitCode
+from tests.support.manual import text_of
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-ROWS = re.findall(
-    r"(?m)^\| (\d+) \| .+ \| (.*) \|$", (DOCS / "configuration.md").read_text(encoding="utf-8")
-)
+ROWS = re.findall(r"(?m)^\| (\d+) \| .+ \| (.*) \|$", text_of("configuration.md"))
 
 
 def test_every_exit_code_is_described_in_order():
@@ -17,7 +14,7 @@ def test_every_exit_code_is_described_in_order():
 
 
 def test_permanent_exit_codes_prevent_a_service_restart():
-    unit = (DOCS / "bitnexus.service").read_text(encoding="utf-8")
+    unit = text_of("bitnexus.service")
     listed = re.findall(r"(?m)^RestartPreventExitStatus=(.*)$", unit)[0].split()
     assert sorted(PERMANENT_CODES) == [int(code) for code in listed]
     advice = dict(ROWS)

@@ -3,7 +3,6 @@
 import json
 import re
 from hashlib import sha256
-from pathlib import Path
 from typing import get_args
 
 import msgspec
@@ -35,9 +34,10 @@ from bitnexus.node.protocol.port_messages import (
     outcome_fields,
 )
 from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
+from tests.house_rules import ROOT
+from tests.support.manual import text_of
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "spec" / "formats.md").read_text(encoding="utf-8")
+PAGE = text_of("spec/formats.md")
 SQUEEZED = PAGE.replace(" ", "")
 ACCOUNTS, CHAIN, PAYMENTS, PROOF, SHORT, SIGNATURES, TRANSACTIONS = (
     json.loads((ROOT / "tests" / "vectors" / f"{name}.json").read_text(encoding="utf-8"))

@@ -6,7 +6,6 @@
 import json
 import os
 import re
-import subprocess
 import sys
 import tempfile
 import time
@@ -19,9 +18,9 @@ from bitnexus.cluster.cli.start.up import _psql_command
 from bitnexus.cluster.local.postgres import find_programs
 from bitnexus.node.process.errors import ExitCode
 from tests.support.manual import code_blocks, examples, examples_in, text_of
+from tests.support.subprocesses import run_captured
 from tools.packages import cluster
 
-ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(sys.executable).parent
 FAILURES = {"declined": ExitCode.DECLINED, "error": ExitCode.VERIFY_FAILED}
 """The exit code of an example, by the first word of its output."""
@@ -47,13 +46,10 @@ class Terminal:
 
     def run(self, command, code=0):
         """Run a shell command, check its exit code, and return its output or its error."""
-        ended = subprocess.run(
+        ended = run_captured(
             ["/bin/sh", "-c", self._with_real_ports(command)],
             cwd=self._directory,
             env=os.environ | self.variables,
-            capture_output=True,
-            text=True,
-            check=False,
         )
         assert code == ended.returncode, f"{command}\n{ended.stdout}{ended.stderr}"
         assert not (code == ExitCode.DECLINED and ended.stdout)

@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.manual import DOCS, examples
 from tests.support.subprocesses import run_pytest
+from tests.support.waiting import block_until
 
 EXAMPLE = DOCS / "examples" / "marketplace"
 
@@ -94,8 +95,5 @@ def test_the_commands_with_the_guide_s_tokens(tmp_path, served):
         put, _, order, *_ = requests.replace("8080", port).splitlines()
         assert "ok\n" == shell(f"{put}\n{order.replace('o1', 'o3')}")
         with background(relay.replace("8080", port), **options("market-read")):
-            deadline = time.monotonic() + 60
-            while ("expired",) not in rows(tmp_path, "SELECT status FROM orders"):
-                assert time.monotonic() < deadline, "the webhook did not arrive"
-                time.sleep(0.05)
+            block_until(lambda: ("expired",) in rows(tmp_path, "SELECT status FROM orders"))
     assert [("o1", "shipped"), ("o3", "expired")] == rows(tmp_path, "SELECT id, status FROM orders")

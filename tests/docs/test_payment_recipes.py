@@ -11,10 +11,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from bitnexus import ClusterMismatchError, ConflictError, DeclinedError, Ledger, UnknownOutcomeError
+from bitnexus import ClusterMismatchError, ConflictError, Ledger, UnknownOutcomeError
 from bitnexus.testing import MemoryLedger
 from tests.cluster.up_stage import DEADLINE_S, descendants_of, up, wait_for_ends
-from tests.docs.payment_pages import Intercepted, read_page
+from tests.docs.payment_pages import Intercepted, read_page, reason_of
 from tests.support.manual import code_blocks, examples_in
 
 PAGE = read_page("examples/payment-recipes.md")
@@ -91,12 +91,6 @@ def books_after_one_run(name):
         application.run()
         assert before != application.books()
         return application.books()
-
-
-def reason_of(write, *arguments, **options):
-    with pytest.raises(DeclinedError) as caught:
-        write(*arguments, **options)
-    return caught.value.reason
 
 
 def test_the_page_has_these_recipes():

@@ -5,8 +5,9 @@ import re
 import pytest
 
 from tests.house_rules import ROOT
+from tests.support.manual import text_of
 
-PAGE = (ROOT / "docs/benchmarks.md").read_text("utf-8")
+PAGE = text_of("benchmarks.md")
 PARAGRAPHS = f"{PAGE}\n{(ROOT / 'cluster/bench/README.md').read_text('utf-8')}".split("\n\n")
 
 

@@ -5,7 +5,6 @@ import re
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from nacl.signing import SigningKey
@@ -13,11 +12,11 @@ from nacl.signing import SigningKey
 from bitnexus import Prepared
 from bitnexus.consensus.accounts.signatures import content_of, signed_bytes
 from bitnexus.node.process.errors import ExitCode
+from tests.house_rules import ROOT
 from tests.node.cli_stage import run
 from tests.programs import require_program
 from tests.support.manual import code_blocks, examples, examples_in, text_of
 
-ROOT = Path(__file__).parents[2]
 PAGE = text_of("proofs.md")
 VECTORS = json.loads((ROOT / "tests/vectors/signatures.json").read_text(encoding="utf-8"))
 CODES = {"# declined": ExitCode.DECLINED, "# refused": ExitCode.REFUSED}

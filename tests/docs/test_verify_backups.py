@@ -2,15 +2,15 @@
 
 import re
 import subprocess
-from pathlib import Path
 
 from bitnexus.node.recovery.repository.repository import segment_name
+from tests.house_rules import ROOT
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
 from tests.programs import require_program
 from tests.storage.membership_chain import MembershipChain
 
-DEPLOY = Path(__file__).resolve().parents[2] / "docs" / "deploy"
+DEPLOY = ROOT / "docs" / "deploy"
 UNIT = "bitnexus-verify-backups"
 
 
@@ -20,9 +20,7 @@ def run_unit(node):
 
 
 def test_the_unit_verifies_the_repository_of_the_node(tmp_path):
-    member_chain = MembershipChain(3)
-    for _ in range(5):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=5)
     node = make_folder(tmp_path / "node", member_chain.blocks, committed=5)
     assert 3 == run_unit(node).code
     with (node / "node.toml").open("a") as file:

@@ -13,6 +13,7 @@ import pytest
 
 from bitnexus import DeclinedError, Transfer, UnknownOutcomeError, encode_exact
 from bitnexus.cluster.relay.events import RawBlock
+from tests.docs.payment_pages import reason_of
 from tests.support.manual import examples
 
 PROGRAM = "".join(examples("examples/wallets.md", "python"))
@@ -56,12 +57,6 @@ def app(memory_ledger, capsys):
 
 def books(ledger, prefix=""):
     return {one.account: (one.balance, one.held, one.closed) for one in ledger.accounts(prefix)}
-
-
-def reason_of(call, *arguments):
-    with pytest.raises(DeclinedError) as caught:
-        call(*arguments)
-    return caught.value.reason
 
 
 def test_the_program_prints_its_comments_and_a_second_run_moves_nothing(app):

@@ -13,9 +13,10 @@ from bitnexus.node.api.zmq_port.limits import PortLimits
 from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.keys.identity import Identity
 from bitnexus.node.protocol.client_keys import parse_key
-from bitnexus.node.protocol.port_messages import decode_answers, encode_requests
+from bitnexus.node.protocol.port_messages import LookUp, decode_answers, encode_requests
 from tests.node.curve_client import CurveClient, greeting
 from tests.node.fake_ledger import FakeNode
+from tests.support.waiting import spin_until
 
 DEADLINE_S = 20.0
 IDENTITY = Identity.of(SigningKey(b"i" * 32))
@@ -40,20 +41,14 @@ class PortStage:
         """The endpoint that libzmq connects to."""
         return f"tcp://127.0.0.1:{self.port.port}"
 
-    async def until(self, is_true):
-        """Run the event loop until the condition is true."""
-        async with asyncio.timeout(DEADLINE_S):
-            while not is_true():  # noqa: ASYNC110 - socket activity triggers no event
-                await asyncio.sleep(0)
-
     async def at_rest(self):
         """Wait until the port is idle."""
         port = self.port
-        await self.until(lambda: not (port._is_turn_due or port._is_flush_due or port._awake))
+        await spin_until(lambda: not (port._is_turn_due or port._is_flush_due or port._awake))
 
     async def heard_frames(self, count):
         """Wait until the port has received `count` frames from its only client."""
-        await self.until(lambda: self._session().frames_taken >= count)
+        await spin_until(lambda: self._session().frames_taken >= count)
 
     async def pongs(self, count):
         """Wait until the port has received `count` more frames from its only client."""
@@ -61,7 +56,7 @@ class PortStage:
 
     async def until_dropped(self, reason, count=1):
         """Wait until connections were dropped for a reason."""
-        await self.until(lambda: self.port.dropped[reason] >= count)
+        await spin_until(lambda: self.port.dropped[reason] >= count)
 
     def _session(self):
         (connection,) = self.port._connections
@@ -189,3 +184,8 @@ class RawClient:
 
 
 KEY = IDENTITY.public_key.hex()
+
+
+def look_up(number):
+    """Return a request that gets an immediate response."""
+    return LookUp(number, bytes(16), is_linearizable=False, timeout_ms=1_000)

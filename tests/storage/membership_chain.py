@@ -30,9 +30,9 @@ def make_member(number):
 
 
 class MembershipChain:
-    """Builds a chain whose genesis block has the members 1 to `size`."""
+    """Builds a chain whose genesis block has the members 1 to `size`, with `records` blocks."""
 
-    def __init__(self, size=3, *, http_of_3="127.0.0.1:8003"):
+    def __init__(self, size=3, *, records=0, http_of_3="127.0.0.1:8003"):
         self.random = Random(size)
         self.members = {number: make_member(number) for number in range(1, 10)}
         third = self.members[3]
@@ -42,6 +42,8 @@ class MembershipChain:
         self.blocks = [self.genesis]
         self.tip = tip_after(None, self.genesis)
         self.roster = Roster(self.genesis)
+        for _ in range(records):
+            self.record()
 
     def seal(self, transactions=(), *, by=1, term=1):
         """Seal the next block with the key of member `by`, even if that is invalid."""

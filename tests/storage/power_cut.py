@@ -6,11 +6,11 @@ every byte in hexadecimal.
 """
 
 import re
-import subprocess
 import sys
 from dataclasses import dataclass, field
 
 from tests.storage.builders import ROOT
+from tests.support.subprocesses import run_captured
 
 PAGE_BYTES = 4_096
 CALLS = "openat,open,pwrite64,pwritev,writev,write,lseek,fdatasync,fsync,ftruncate,rename,msync"
@@ -69,13 +69,7 @@ def record(module, folder):
     trace = folder.parent / "trace.txt"
     command = ["strace", "-f", "-y", "-xx", "-s", "4194304", "-e", f"trace={CALLS}"]
     program = [sys.executable, "-m", module, str(folder)]
-    done = subprocess.run(
-        [*command, "-o", str(trace), *program],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_captured([*command, "-o", str(trace), *program], cwd=ROOT)
     if done.returncode:
         raise TracingError(done.stderr.strip().rpartition("\n")[2])
     return list(_events(trace.read_text(encoding="ascii")))

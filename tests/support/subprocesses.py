@@ -9,6 +9,11 @@ PLUGIN = "bitnexus.cluster.chaos.pytest_plugin"
 DEADLINE_S = 120
 
 
+def run_captured(command, *, check=False, **options):
+    """Call `subprocess.run`, and capture both streams as text."""
+    return subprocess.run(command, capture_output=True, text=True, check=check, **options)
+
+
 def run_pytest(folder, *arguments, code=None):
     """Runs pytest with the plugin, and returns its exit code and output."""
     if code is not None:
@@ -17,25 +22,16 @@ def run_pytest(folder, *arguments, code=None):
     plain = ("-c", str(folder / "none.ini"), "--rootdir", str(folder)) if code is not None else ()
     (folder / "none.ini").write_text("[pytest]\n")
     command = [sys.executable, "-m", "pytest", "-p", PLUGIN, "-p", "no:cacheprovider"]
-    done = subprocess.run(
+    done = run_captured(
         [*command, "--basetemp", str(folder / "temp"), *plain, *arguments],
         cwd=ROOT,
         env={"PYTHONPATH": str(ROOT), "PATH": "/usr/bin:/bin", "HOME": str(folder)},
-        capture_output=True,
-        text=True,
         timeout=150,
-        check=False,
     )
     return done.returncode, done.stdout + done.stderr
 
 
 def run_python(program, *arguments):
-    done = subprocess.run(
-        [sys.executable, "-c", program, *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=DEADLINE_S,
-    )
+    done = run_captured([sys.executable, "-c", program, *arguments], timeout=DEADLINE_S)
     assert (0, "") == (done.returncode, done.stderr)
     return done.stdout

@@ -9,17 +9,17 @@ import importlib.util
 import os
 import platform
 import shutil
-import subprocess
 import sys
 import threading
 from pathlib import Path
 
 import pytest
 
+from tests.house_rules import ROOT
+from tests.support.subprocesses import run_captured
 from tools import environment
 from tools.environment import TO_RUN, TO_TEST, Environment, SetUpError, Step
 
-ROOT = Path(__file__).resolve().parents[2]
 LAUNCHER = ROOT / "tools" / "dev"
 VENV, LIBRARIES, POSTGRES = "-m venv", "-r requirements.lock", "-r tools/requirements-postgres.lock"
 PROJECT = "--editable ."
@@ -434,9 +434,7 @@ def test_old_python_is_reported_in_one_line():
     """The launcher parses on an old Python, states the required version, and exits."""
     ast.parse(LAUNCHER.read_text(), feature_version=(3, 4))
     script = f"import sys; sys.version_info = (3, 9, 2); exec(open({str(LAUNCHER)!r}).read())"
-    ended = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=False
-    )
+    ended = run_captured([sys.executable, "-c", script])
 
     assert (1, "") == (ended.returncode, ended.stdout)
     assert 1 == ended.stderr.count("\n")
@@ -448,8 +446,6 @@ def test_the_launcher_finds_its_checkout_from_anywhere(tmp_path):
     """The launcher works from any directory, also through a symbolic link."""
     link = tmp_path / "dev"
     link.symlink_to(LAUNCHER)
-    ended = subprocess.run(
-        [link, "help"], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
+    ended = run_captured([link, "help"], cwd=tmp_path)
 
     assert (0, environment.USAGE + "\n", "") == (ended.returncode, ended.stdout, ended.stderr)

@@ -1,16 +1,13 @@
 """JavaScript and TypeScript files follow ESLint's recommended rules, unless they are exempt."""
 
-import subprocess
-
 from tests.programs import require_program
+from tests.support.subprocesses import run_captured
 from tools.check import ROOT
 
 
 def eslint(*arguments, text=""):
     command = [require_program("eslint"), "-c", "tools/eslint.config.cjs", "--max-warnings=0"]
-    return subprocess.run(
-        [*command, *arguments], cwd=ROOT, input=text, capture_output=True, text=True, check=False
-    )
+    return run_captured([*command, *arguments], cwd=ROOT, input=text)
 
 
 def test_the_checkout_has_no_findings():

@@ -10,13 +10,12 @@ import uuid
 from collections import Counter
 from decimal import Decimal
 from itertools import islice, pairwise
-from pathlib import Path
 
 import pytest
 
+from tests.house_rules import ROOT
 from tools import sample
 
-ROOT = Path(__file__).resolve().parents[2]
 COUNT = 5_000
 GOLDEN_SHA256 = "046ce5d915e4be614d525bdde81cb51f51e5331f24b5818167e900dddcd9dde1"
 """The hash of the first 1,000 lines of seed 1. A change invalidates all figures measured on it."""

@@ -1,6 +1,5 @@
 """The history file: its documented format, line-by-line reading, and invalid files."""
 
-from pathlib import Path
 from typing import get_args
 
 import msgspec
@@ -22,8 +21,9 @@ from bitnexus.cluster.chaos.history import (
     Write,
     digest,
 )
+from tests.house_rules import ROOT
 
-PAGE = Path(__file__).parents[3] / "docs" / "spec" / "chaos-history.md"
+PAGE = ROOT / "docs" / "spec" / "chaos-history.md"
 HEADER = Header(format=FORMAT, scenario="s", seed=1, started="then", nodes=("a",))
 WRITE = Write(
     client=1, node="a", start_us=5, outcome=Outcome.UNKNOWN, user="u", id="i", content="c"

@@ -15,6 +15,7 @@ import pytest
 
 from bitnexus.cluster.chaos import netns
 from tests.house_rules import ROOT
+from tests.support.subprocesses import run_captured
 
 SCENARIO = """
 name = "cables"
@@ -111,9 +112,7 @@ finally:
 @needs_root
 def test_cut_link_carries_nothing():
     """Other links and the harness's access still work, and overlapping cuts must both end."""
-    done = subprocess.run(
-        [sys.executable, "-c", CUTS], cwd=ROOT, capture_output=True, text=True, check=False
-    )
+    done = run_captured([sys.executable, "-c", CUTS], cwd=ROOT)
     assert 0 == done.returncode, done.stderr
 
 
@@ -157,8 +156,6 @@ def test_a_killed_run_leaves_no_network(tmp_path):
 @needs_root
 def test_link_delays_are_refused_with_namespaces(tmp_path):
     slow = SCENARIO.replace("isolate", "slow-links")
-    done = subprocess.run(
-        command(tmp_path, slow), cwd=ROOT, capture_output=True, text=True, check=False
-    )
+    done = run_captured(command(tmp_path, slow), cwd=ROOT)
     assert 2 == done.returncode
     assert "slow-links is not supported with --network netns" in done.stderr

@@ -20,6 +20,7 @@ from bitnexus.cluster.chaos.proxy import Condition, Links, Proxy, _Flow
 from bitnexus.cluster.chaos.responses import HttpResponses, PortResponses
 from bitnexus.cluster.chaos.sockets import descriptors_of, memory_of, owner_of
 from tests.stream_server import stream_server
+from tests.support.waiting import spin_until
 
 QUIET_S = 0.15
 TIMEOUT_S = 5.0
@@ -380,13 +381,11 @@ async def test_eof_for_a_connection_just_reset_is_no_error():
     async with proxied_echo() as scene, asyncio.timeout(TIMEOUT_S):
         host, port = scene.proxy.address.split(":")
         client = socket.create_connection((host, int(port)))
-        while scene.served == 0:  # noqa: ASYNC110 - the echo server offers no event
-            await asyncio.sleep(0)
+        await spin_until(lambda: scene.served)
         (connection,) = scene.proxy._connections
         reset(client)
         connection.finish(connection.transports[0])
-        while scene.proxy._connections:  # noqa: ASYNC110 - the proxy offers no event
-            await asyncio.sleep(0)
+        await spin_until(lambda: not scene.proxy._connections)
 
 
 def test_a_burst_of_clients_is_accepted_at_once():

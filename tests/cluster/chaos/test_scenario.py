@@ -1,7 +1,6 @@
 """Scenario files: valid content, errors for invalid content, and seeded plans."""
 
 import json
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -23,6 +22,7 @@ from bitnexus.cluster.chaos.scenario import (
 )
 from bitnexus.cluster.cli.app import app
 from bitnexus.node.process.errors import ExitCode
+from tests.support.manual import text_of
 
 HEAD = 'name = "one"\nstory = "It happened once."\n'
 
@@ -234,7 +234,5 @@ def test_unknown_scenario_starts_nothing(tmp_path):
 
 def test_the_docs_list_every_scenario():
     """The table in docs/spec/scenarios.md has a row for each built-in scenario."""
-    text = (Path(__file__).parents[3] / "docs" / "spec" / "scenarios.md").read_text(
-        encoding="utf-8"
-    )
+    text = text_of("spec/scenarios.md")
     assert [] == [name for name in names() if f"| `{name}` |" not in text]

@@ -19,7 +19,7 @@ from bitnexus.cluster.simulation.world import simulate
 from tests.cluster.chaos.driver import defective_command
 from tests.cluster.simulation.defects import DEFECTS
 from tests.cluster.simulation.membership_defects import MEMBERSHIP_DEFECTS
-from tests.house_rules import ROOT
+from tests.support.manual import text_of
 
 RECOVERY = "Recovery only"
 UNKNOWN_IDS = "A repeated id is recorded again"
@@ -41,7 +41,7 @@ REAL = {
     "A cut-off leader serves unconfirmed balances": "stale-leader",
 }
 PLANTED = {defect.name: defect for defect in (*DEFECTS, *MEMBERSHIP_DEFECTS)}
-_LIST = (ROOT / "docs/spec/scenarios.md").read_text("utf-8").split("## Scenario list")[1]
+_LIST = text_of("spec/scenarios.md").split("## Scenario list")[1]
 ROWS = re.findall(r"(?m)^\| `([a-z0-9-]+)` \| (\d) \| ([^|]+) \| ([^|]+) \|", _LIST)
 CLAIMS = [(name, claim) for name, *_, claims in ROWS for claim in claims.split(". ")]
 

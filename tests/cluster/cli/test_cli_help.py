@@ -6,7 +6,6 @@ import signal
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -15,10 +14,10 @@ import typer.main
 from bitnexus.cluster.cli.app import CLUSTER_COMMANDS, COMMANDS, NODE_COMMANDS, app
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
+from tests.house_rules import ROOT
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
-
-ROOT = Path(__file__).parents[3]
+from tests.support.manual import text_of
 
 
 def commands(group, path=()):
@@ -144,7 +143,7 @@ def test_the_command_line_starts_quickly():
 
 def test_a_service_stays_down_where_another_start_would_end_the_same():
     """The systemd unit and the local supervisor treat the same exit codes as permanent."""
-    unit = (ROOT / "docs" / "bitnexus.service").read_text(encoding="utf-8")
+    unit = text_of("bitnexus.service")
     codes = re.search(r"^RestartPreventExitStatus=(.*)$", unit, re.MULTILINE)
     assert sorted(PERMANENT_CODES) == [int(code) for code in codes[1].split()]
 

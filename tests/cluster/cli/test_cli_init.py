@@ -3,7 +3,6 @@
 import json
 import os
 import stat
-import subprocess
 import sys
 from pathlib import Path
 
@@ -21,9 +20,10 @@ from bitnexus.storage.errors import (
     StorageFailedError,
     WrongClusterError,
 )
+from tests.house_rules import ROOT
 from tests.node.cli_stage import DEADLINE_S, Result, run
+from tests.support.subprocesses import run_captured
 
-ROOT = Path(__file__).parents[3]
 PORTS = {"--peer": "127.0.0.1:7001", "--http": "127.0.0.1:8001"}
 
 
@@ -277,12 +277,9 @@ def test_run_needs_a_configuration(tmp_path):
 def run_process(*arguments, optimise=False):
     """Run the node as the supervisor does, and wait for it to exit."""
     flags = ["-O"] if optimise else []
-    done = subprocess.run(
+    done = run_captured(
         [sys.executable, *flags, "-m", "bitnexus.node", *(str(argument) for argument in arguments)],
         cwd=ROOT,
-        capture_output=True,
-        check=False,
-        text=True,
         timeout=DEADLINE_S,
     )
     return Result(done.returncode, done.stdout, done.stderr)

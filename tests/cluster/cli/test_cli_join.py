@@ -17,12 +17,6 @@ from tests.storage.builders import make_genesis
 
 
 @pytest.fixture
-def node():
-    """A single-member cluster."""
-    return FakeNode()
-
-
-@pytest.fixture
 def url(node):
     with serving(node) as (url,):
         yield url

@@ -18,11 +18,11 @@ from bitnexus.node.client.ledger import LedgerClient
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.cluster.cli.submit_files import line_of, recorded_ids, write_lines
+from tests.house_rules import ROOT
 from tests.node.cli_stage import DEADLINE_S, run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.node.nowhere import NOWHERE
 
-ROOT = Path(__file__).parents[3]
 FROM_STDIN = (
     *(sys.executable, "-m", "bitnexus.cluster.cli.app"),
     *("submit", "--file", "-", "--node"),

@@ -3,11 +3,9 @@
 import builtins
 import re
 from collections import Counter
-from pathlib import Path
 
 from bitnexus.node.process import errors
-
-ROOT = Path(__file__).parents[3]
+from tests.house_rules import ROOT
 
 
 def test_every_mapped_name_is_exactly_one_exception_class():

@@ -1,17 +1,16 @@
 """The imports of a node before it serves, which delay every restart."""
 
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.aio import child_process
+from tests.house_rules import ROOT
 from tests.node.nowhere import NOWHERE
 from tests.node.real_nodes import cluster_folders
+from tests.support.subprocesses import run_captured
 
-ROOT = Path(__file__).parents[3]
 SUBMIT_TO_NOWHERE = f"""
 import sys, bitnexus.cluster.cli.main as command
 sys.argv[1:] = ["submit", "--user", "u", "--kind", "k", "--payload", '{{"amount": "1.00"}}']
@@ -44,9 +43,7 @@ except SystemExit: pass
 def test_a_start_imports_no_more_than_it_needs(module, later):
     """Each of these imports would add 5 to 17% to the startup time."""
     program = f"import sys, {module}; print(*sys.modules)"
-    imported = subprocess.run(
-        [sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True
-    )
+    imported = run_captured([sys.executable, "-c", program], cwd=ROOT, check=True)
     assert later.isdisjoint(imported.stdout.split())
 
 
@@ -78,12 +75,8 @@ def test_a_start_imports_no_more_than_it_needs(module, later):
 )
 def test_a_call_of_the_ledger_imports_no_more_than_it_needs(program, later):
     """Each of these imports takes longer than most commands do."""
-    imported = subprocess.run(
-        [sys.executable, "-c", f"{program}\nimport sys; print(*sys.modules)"],
-        cwd=ROOT,
-        check=True,
-        capture_output=True,
-        text=True,
+    imported = run_captured(
+        [sys.executable, "-c", f"{program}\nimport sys; print(*sys.modules)"], cwd=ROOT, check=True
     )
     assert set() == later & set(imported.stdout.split())
 

@@ -13,6 +13,7 @@ from bitnexus.node.config import NodeConfig
 from tests.cluster.kubernetes.stage import CHART
 from tests.cluster.kubernetes.team import page_blocks
 from tests.programs import require_program
+from tests.support.subprocesses import run_captured
 
 NOT_SETTINGS = {
     *("data_dir", "name", "genesis_file", "identity_file", "http_host", "http_port", "peer_bind"),
@@ -27,9 +28,7 @@ def render(*changes, values="", name="books", chart=CHART):
     command = [require_program("helm"), "template", name, chart, "--namespace=pay", "--values=-"]
     command += [f"--set={one}" for one in (*required, *changes)]
     env = {"KUBECONFIG": os.devnull}
-    return subprocess.run(
-        command, input=values, env=env, capture_output=True, text=True, check=False
-    )
+    return run_captured(command, input=values, env=env)
 
 
 @pytest.mark.parametrize(

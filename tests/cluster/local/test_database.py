@@ -9,6 +9,7 @@ import pytest
 from bitnexus.cluster.local import postgres
 from bitnexus.cluster.local.postgres import PostgresError, SupervisedPostgres
 from bitnexus.cluster.local.process import Backoff
+from tests.support.waiting import spin_until
 
 DEADLINE_S = 10.0
 
@@ -66,12 +67,6 @@ class Stage:
         )
         self.server = ScriptedServer.last
 
-    async def until(self, condition):
-        """Poll until `condition()` is true."""
-        async with asyncio.timeout(DEADLINE_S):
-            while not condition():  # noqa: ASYNC110 - a plain count has no event
-                await asyncio.sleep(0.001)
-
 
 @pytest.fixture(autouse=True)
 def _scripted(monkeypatch):
@@ -83,7 +78,7 @@ async def test_a_server_that_ends_is_started_again():
     stage = Stage()
     assert await stage.kept.start() == "host=here"
     stage.server.end(-signal.SIGKILL)
-    await stage.until(lambda: stage.server.starts == 2)
+    await spin_until(lambda: stage.server.starts == 2)
     assert (stage.kept.dsn, stage.kept.pid) == ("host=here", stage.server.pid)
     assert stage.reports == ["PostgreSQL was killed by SIGKILL: restarting in 0.01 s"]
     await stage.kept.stop()
@@ -97,7 +92,7 @@ async def test_a_server_that_cannot_start_is_tried_again():
     await stage.kept.start()
     stage.server.failures = 2
     stage.server.end(1)
-    await stage.until(lambda: stage.server.starts == 2)
+    await spin_until(lambda: stage.server.starts == 2)
     assert stage.reports.count("PostgreSQL failed to restart: no room") == 2
     await stage.kept.stop()
 
@@ -107,7 +102,7 @@ async def test_without_restart_it_is_left_dead():
     stage = Stage(restart=False)
     await stage.kept.start()
     stage.server.end(1)
-    await stage.until(lambda: bool(stage.reports))
+    await spin_until(lambda: bool(stage.reports))
     assert stage.reports == ["PostgreSQL exited with code 1: not restarting (--no-restart)"]
     await stage.kept.stop()
     assert stage.server.starts == 1
@@ -119,7 +114,7 @@ async def test_a_stop_during_the_backoff_ends_it():
     stage = Stage(backoff=Backoff(first_s=1_000.0, limit_s=1_000.0))
     await stage.kept.start()
     stage.server.end(1)
-    await stage.until(lambda: bool(stage.reports))
+    await spin_until(lambda: bool(stage.reports))
     async with asyncio.timeout(DEADLINE_S):
         await stage.kept.stop()
     assert stage.server.starts == 1
@@ -132,7 +127,7 @@ async def test_a_stop_during_a_start_waits_for_it_and_ends_it():
     await stage.kept.start()
     stage.server.gate = asyncio.Event()
     stage.server.end(1)
-    await stage.until(lambda: stage.server.starts == 2)
+    await spin_until(lambda: stage.server.starts == 2)
     stopping = asyncio.create_task(stage.kept.stop())
     await asyncio.sleep(0)
     stage.server.gate.set()

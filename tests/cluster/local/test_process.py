@@ -19,6 +19,7 @@ from bitnexus.cluster.local.process import (
     raise_file_limit,
     rotate_log,
 )
+from tests.support.waiting import spin_until, until
 
 _WAIT = "print('up', flush=True); signal.pause()"
 SLEEP = f"import signal; {_WAIT}"
@@ -45,15 +46,9 @@ class Fixture:
             backoff=quick_backoff(),
         )
 
-    async def until(self, condition):
-        """Poll until `condition()` is true."""
-        async with asyncio.timeout(DEADLINE_S):
-            while not condition():  # noqa: ASYNC110 - the output of another process
-                await asyncio.sleep(0.005)
-
     async def until_up(self, times=1):
         """Wait until the program has logged "up" `times` times."""
-        await self.until(lambda: last_lines(self.log, 9).count("up") >= times)
+        await until(lambda: last_lines(self.log, 9).count("up") >= times)
 
 
 @asynccontextmanager
@@ -100,7 +95,7 @@ async def test_a_killed_process_comes_back(tmp_path):
 @pytest.mark.asyncio
 async def test_a_process_that_keeps_dying_waits_longer(tmp_path):
     async with supervised(tmp_path, "raise SystemExit(1)") as fixture:
-        await fixture.until(lambda: len(fixture.reports) >= 3)
+        await until(lambda: len(fixture.reports) >= 3)
         delays = [line.split(" in ")[1].split(" s ")[0] for line in fixture.reports[:3]]
         assert delays == ["0.01", "0.02", "0.02"]
 
@@ -167,7 +162,7 @@ async def test_a_stop_during_the_backoff_ends_it(tmp_path):
     fixture = Fixture(tmp_path, "raise SystemExit(1)")
     fixture.process._backoff = Backoff(first_s=1_000.0, limit_s=1_000.0)
     await fixture.process.start()
-    await fixture.until(lambda: fixture.process.state is ProcessState.WAITING)
+    await spin_until(lambda: fixture.process.state is ProcessState.WAITING)
     async with asyncio.timeout(DEADLINE_S):
         await fixture.process.stop(deadline_s=DEADLINE_S)
     assert (fixture.process.starts, fixture.process.state) == (1, ProcessState.STOPPED)
@@ -181,9 +176,9 @@ async def test_a_start_that_fails_is_tried_again(tmp_path):
         fixture.log.unlink()
         fixture.log.mkdir()
         await fixture.process.kill()
-        await fixture.until(lambda: any("could not be started" in r for r in fixture.reports))
+        await until(lambda: any("could not be started" in r for r in fixture.reports))
         fixture.log.rmdir()
-        await fixture.until(lambda: fixture.process.state is ProcessState.RUNNING)
+        await spin_until(lambda: fixture.process.state is ProcessState.RUNNING)
         assert "node1 could not be started: Is a directory" in fixture.reports[1]
 
 

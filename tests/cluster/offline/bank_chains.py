@@ -1,6 +1,5 @@
 """Honest and defective chains of payments, for tests of backups, restores and adoptions."""
 
-import asyncio
 from dataclasses import replace
 
 from msgspec import structs
@@ -18,6 +17,7 @@ from tests.consensus.accounts.payment_tables import build
 from tests.node.real_nodes import free_ports
 from tests.storage.bank import ANN, Bank, replaced_in, signed
 from tests.storage.builders import CREATED_US, make_key
+from tests.support.waiting import until
 
 ACCOUNTS = """
     open bank floor=none
@@ -93,9 +93,8 @@ def chain_with(*defects):
 
 
 async def run_until(folder, condition):
-    async with Node(load_config(folder)) as node, asyncio.timeout(120):
-        while not condition(node):  # noqa: ASYNC110 - a node has no event for its status
-            await asyncio.sleep(0.02)
+    async with Node(load_config(folder)) as node:
+        await until(lambda: condition(node))
         return node.status()
 
 

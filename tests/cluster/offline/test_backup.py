@@ -4,7 +4,6 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from contextlib import closing
 from hashlib import sha256
@@ -34,15 +33,13 @@ from tests.programs import require_program
 from tests.storage.builders import ROOT, make_transaction
 from tests.storage.chain_folder import edit, flip, key_of
 from tests.storage.membership_chain import MembershipChain
+from tests.support.subprocesses import run_captured
 
 
 @pytest.fixture(scope="module")
 def member_chain():
     """Three members and the chain they have sealed."""
-    member_chain = MembershipChain(3)
-    for _ in range(BLOCKS):
-        member_chain.record()
-    return member_chain
+    return MembershipChain(3, records=BLOCKS)
 
 
 @pytest.fixture
@@ -180,9 +177,7 @@ print(json.dumps([(result.code, result.stderr) for result in results]))
 @pytest.fixture(scope="module")
 def made(tmp_path_factory):
     """A backup of a member's data directory."""
-    member_chain = MembershipChain(3)
-    for _ in range(FEW_BLOCKS):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=FEW_BLOCKS)
     base = tmp_path_factory.mktemp("made")
     folder = make_folder(base / "n2", member_chain.blocks, committed=FEW_BLOCKS)
     assert 0 == back_up(folder, base / "b").code
@@ -214,12 +209,10 @@ def test_write_protected_backup_is_usable(tmp_path, backup):
     ]
     for path in (*backup.rglob("*"), backup):
         path.chmod(0o555 if path.is_dir() else 0o444)
-    done = subprocess.run(
+    done = run_captured(
         [*without_override(), sys.executable, "-c", _RUN_ALL, json.dumps(commands, default=str)],
         cwd=ROOT,
-        capture_output=True,
         check=True,
-        text=True,
     )
     warning = f"warning: {NO_RECOVERY_KEY}\n"
     assert [[0, ""], [0, ""], [0, warning], [0, ""]] == json.loads(done.stdout)

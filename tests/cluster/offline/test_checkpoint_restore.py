@@ -14,10 +14,11 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.process.errors import ExitCode
-from bitnexus.storage.postgres.checkpoint import CheckpointStore, _copy_blocks, _copy_transactions
+from bitnexus.storage.postgres.checkpoint import _copy_blocks, _copy_transactions
 from tests.node.archive_stage import NEW_NODE, bytes_of, chain_of, interrupt
 from tests.node.cli_stage import run
 from tests.storage.membership_chain import MembershipChain
+from tests.storage.postgres.copies import copy_blocks
 
 pytestmark = pytest.mark.postgres
 
@@ -57,15 +58,7 @@ def member_chain():
 @pytest.fixture
 def filled(database, member_chain):
     """The DSN of a database with checkpoints of the chain."""
-
-    async def fill():
-        async with await CheckpointStore.connect(
-            database, cluster_id=member_chain.genesis.hash
-        ) as store:
-            await store.ensure_schema()
-            await store.append(member_chain.blocks)
-
-    asyncio.run(fill())
+    asyncio.run(copy_blocks(database, member_chain.blocks))
     return database
 
 

@@ -6,9 +6,7 @@ from tests.storage.membership_chain import MembershipChain
 
 
 def test_last_blocks_are_exported_with_a_warning(tmp_path):
-    member_chain = MembershipChain(3)
-    for _ in range(5):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=5)
     export = (
         "export",
         "--data-dir",

@@ -19,10 +19,7 @@ KEY_WARNING = f"warning: {NO_RECOVERY_KEY}\n"
 
 @pytest.fixture(scope="module")
 def member_chain():
-    member_chain = MembershipChain(3)
-    for _ in range(3):
-        member_chain.record()
-    return member_chain
+    return MembershipChain(3, records=3)
 
 
 @contextmanager

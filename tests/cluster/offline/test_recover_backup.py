@@ -26,9 +26,7 @@ BLOCKS = 60
 @pytest.fixture(scope="module")
 def member_chain():
     """Three voters with their chain, and one learner."""
-    member_chain = MembershipChain(3)
-    for _ in range(BLOCKS - 1):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=BLOCKS - 1)
     member_chain.change(ChangeKind.ADD, 4)
     return member_chain
 

@@ -11,10 +11,10 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.config import dump_toml
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.recovery.repository.repository import open_repository
-from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.node.archive_stage import back_up, bytes_of, chain_of, make_folder
 from tests.node.cli_stage import run
 from tests.storage.membership_chain import MembershipChain
+from tests.storage.postgres.copies import copy_blocks
 
 pytestmark = pytest.mark.postgres
 
@@ -30,9 +30,7 @@ def no_member_responds(monkeypatch):
 @pytest.fixture
 def member_chain():
     """After block OWN, a later term brings a new member and three more blocks."""
-    member_chain = MembershipChain(3)
-    for _ in range(OWN):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=OWN)
     member_chain.change(ChangeKind.ADD, 4, term=12)
     for _ in range(3):
         member_chain.record(term=12)
@@ -75,12 +73,7 @@ class Survivor:
 
 
 def copy(dsn, blocks):
-    async def fill():
-        async with await CheckpointStore.connect(dsn, cluster_id=blocks[0].hash) as store:
-            await store.ensure_schema()
-            await store.append(blocks)
-
-    asyncio.run(fill())
+    asyncio.run(copy_blocks(dsn, blocks))
 
 
 def test_newer_blocks_are_taken(survivor, member_chain, database, monkeypatch):

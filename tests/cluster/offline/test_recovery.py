@@ -49,9 +49,7 @@ def settle(base, member_chain, number, *, committed):
 @pytest.fixture
 def survivor(tmp_path):
     """Member 2 of three, with four blocks, of which two are known to be committed."""
-    member_chain = MembershipChain(3)
-    for _ in range(4):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=4)
     return settle(tmp_path, member_chain, 2, committed=2)
 
 

@@ -34,9 +34,7 @@ BAD = 20
 @pytest.fixture(scope="module")
 def member_chain():
     """Three members with the third removed, a learner, and one more block."""
-    member_chain = MembershipChain(3)
-    for _ in range(BLOCKS - 2):
-        member_chain.record()
+    member_chain = MembershipChain(3, records=BLOCKS - 2)
     member_chain.change(ChangeKind.REMOVE, 3)
     member_chain.change(ChangeKind.ADD, 4)
     member_chain.record()

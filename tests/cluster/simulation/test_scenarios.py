@@ -6,7 +6,6 @@ rule.
 
 import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -33,6 +32,7 @@ from bitnexus.cluster.simulation.strikes import ONLY_REAL, STRIKES
 from bitnexus.cluster.simulation.world import World, simulate
 from bitnexus.consensus.ready import Role
 from bitnexus.node.member.channel import Channel
+from tests.support.manual import text_of
 
 VICTIM = 0
 
@@ -377,9 +377,7 @@ def test_every_kind_is_simulated_or_documented_as_skipped():
     assert {
         kind for kind in FaultKind if kind.startswith("postgres-")
     } | two_of_one_key == ONLY_REAL
-    text = (Path(__file__).parents[3] / "docs" / "spec" / "scenarios.md").read_text(
-        encoding="utf-8"
-    )
+    text = text_of("spec/scenarios.md")
     rows = dict(
         re.findall(r"(?m)^\| `([a-z-]+)` \| ([^|]+) \|", text.split("## In virtual time")[1])
     )

@@ -6,7 +6,6 @@ Some tests use random seeds. A failure shows the seed in the test's name, and `b
 
 import os
 import secrets
-import subprocess
 import sys
 from dataclasses import replace
 
@@ -19,6 +18,7 @@ from bitnexus.cluster.simulation.world import simulate
 from tests.cluster.simulation.defects import DEFECTS, pinned
 from tests.cluster.simulation.reach import not_reached
 from tests.house_rules import ROOT
+from tests.support.subprocesses import run_captured
 
 THOROUGH = pytest.mark.thorough
 FRESH = [secrets.randbits(32) for _ in range(8)]
@@ -105,12 +105,10 @@ PRINT_HASHES = (
 
 def hashes_in_order(count):
     """Returns the first trace hashes from a new interpreter with a fixed PYTHONHASHSEED."""
-    done = subprocess.run(
+    done = run_captured(
         [sys.executable, "-c", PRINT_HASHES, str(count)],
         env={**os.environ, "PYTHONHASHSEED": "0"},
         cwd=ROOT,
-        capture_output=True,
-        text=True,
         check=True,
     )
     return done.stdout.split()

@@ -23,7 +23,7 @@ def digest_of(books, seed, cache_of=lambda _: None):
         books.now_us += random.choice([0, 500_000, 1_000_000])
         requests = [_operation(random, transfers, holds) for _ in range(random.randint(1, 5))]
         due = list(dict.fromkeys(random.choices(holds[-8:], k=random.randint(0, 2))))
-        recorded = books.decide(*filter(_is_valid, requests), due_holds=due)
+        recorded = books.decide(*filter(is_valid, requests), due_holds=due)
         books.follow(recorded, cache=cache_of(books))
         digest.update(ENCODER.encode(recorded))
         for ids in (transfers, holds):  # most follow-ups should have an accepted original
@@ -35,7 +35,7 @@ def _is_accepted(decision):
     return decision is not None and decision.reason is None
 
 
-def _is_valid(raw):
+def is_valid(raw):
     try:
         check_operation(raw)
     except InvalidTransactionError:
@@ -76,7 +76,7 @@ def _operation(random, transfers, holds):
             terms = *terms, pick([None, pick(AMOUNTS)])
         transfers += [operation_id] * (kind == "capture")
     raw = ENCODER.encode((operation_id, scope, kind, None, (kind, *terms), ()))
-    return signed(raw, "a") if random.random() < 0.5 and _is_valid(raw) else raw
+    return signed(raw, "a") if random.random() < 0.5 and is_valid(raw) else raw
 
 
 def _currency(name):

@@ -10,10 +10,10 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.node.protocol.input import operations
 from tests.consensus.accounts.memory_books import MemoryBooks
+from tests.consensus.accounts.payment_tables import show
 from tests.consensus.accounts.signers import key_of, signed
 
 START = """
@@ -234,11 +234,6 @@ def run(books, request):
         transactions = books.decide(signed(build(action, values, options), *signers))
     books.follow(transactions)
     return decode_decision(*transactions) if transactions else None
-
-
-def show(account):
-    held = f"/{format_units(account.held, account.decimals)}" if account.held else ""
-    return f"{account.name} {format_units(account.balance, account.decimals)}{held}"
 
 
 @pytest.mark.parametrize("title", TABLES)

@@ -12,16 +12,10 @@ from bitnexus.node.api.events import Event, EventEncoding, EventFeed
 from bitnexus.node.protocol.outcomes import BehindError
 from tests.node.api_fixture import api_stage, problem_of
 from tests.node.event_consumer import Consumer, seal
-from tests.node.fake_ledger import FakeNode
 from tests.node.http_line import Line, iterate_until
 
 EVENTS = "/api/v1/ledger/events"
 MANY = 1_000
-
-
-@pytest.fixture
-def node():
-    return FakeNode()
 
 
 @pytest_asyncio.fixture

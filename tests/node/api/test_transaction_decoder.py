@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import math
 from itertools import islice
 
 import msgspec
@@ -21,6 +20,7 @@ from bitnexus.node.api.transaction_decoder import MAX_TEXT_BYTES, count_quotes, 
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES
 from bitnexus.node.protocol.input import json_scanner
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
+from tests.consensus.payloads import same
 from tests.node.loop_turns import turns_during
 
 ID = "0190a5d0-c8e2-7cc0-8a9b-1d2e3f405162"
@@ -424,17 +424,6 @@ def test_a_payload_comes_back_as_it_was_sent(text):
     check_transaction(raw)
     payload = msgspec.msgpack.decode(decode_transaction(raw).payload)
     assert same(json.loads(text), json.loads(msgspec.json.encode(payload)))
-
-
-def same(one, other):
-    """Compare values, distinguishing 1, 1.0 and true, and also 0.0 and -0.0."""
-    if isinstance(one, dict) and isinstance(other, dict):
-        return one.keys() == other.keys() and all(same(one[key], other[key]) for key in one)
-    if isinstance(one, list) and isinstance(other, list):
-        return len(one) == len(other) and all(map(same, one, other))
-    if isinstance(one, float) and isinstance(other, float):
-        return one == other and math.copysign(1, one) == math.copysign(1, other)
-    return type(one) is type(other) and one == other
 
 
 @settings(deadline=None)

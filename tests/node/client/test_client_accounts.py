@@ -32,6 +32,7 @@ from bitnexus import (
 from bitnexus.node.api.problems import make_problem
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.runtime.account_methods import AccountMethods
+from tests.house_rules import ROOT
 from tests.node.books_thread import real_or_memory as served
 from tests.node.client.lossy_writes import ledger, lose_odd_responses, pay, tamper
 from tests.node.nowhere import NOWHERE
@@ -40,8 +41,7 @@ from tests.node.port_stage import IDENTITY
 __all__ = ["ledger", "served", "tamper"]
 
 JOURNAL = Path(
-    os.environ.get("BITNEXUS_TEST_JOURNAL")
-    or Path(__file__).parents[3] / "../shared/data/open-collective.jsonl"
+    os.environ.get("BITNEXUS_TEST_JOURNAL") or ROOT / "../shared/data/open-collective.jsonl"
 )
 """The hledger project's public books in US cents (github.com/simonmichael/hledger_finance)."""
 

@@ -5,7 +5,6 @@ import asyncio
 import inspect
 import os
 import signal
-import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -31,6 +30,7 @@ from bitnexus.node.client import threads
 from bitnexus.node.client.threads import wakeup
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
+from tests.support.subprocesses import run_captured
 
 ID = UUID(int=7)
 DEADLINE_S = 20.0
@@ -198,13 +198,7 @@ print("child", status, "rows", len(list(ledger.transactions("alice"))))
 
 
 def test_a_fork_and_the_end_of_a_program_that_closes_nothing(url):
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, url],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=DEADLINE_S,
-    )
+    done = run_captured([sys.executable, "-c", PROGRAM, url], timeout=DEADLINE_S)
     assert ("child 0 rows 3\n", "", 0) == (done.stdout, done.stderr, done.returncode)
 
 

@@ -16,6 +16,7 @@ from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY, port_stage
 from tests.node.scripted_node import ScriptedNode, Silence, problem, record
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -95,7 +96,7 @@ async def test_closing_ends_a_call_over_a_client_port():
         stage.node.gate = asyncio.Event()
         client = LedgerClient([stage.port.url])
         call = begin(client)
-        await stage.until(lambda: bool(stage.node.calls))
+        await spin_until(lambda: bool(stage.node.calls))
         await client.aclose()
         await expect_closed(call, UnknownOutcomeError)
         assert [None] == [link._connection for link in client._ports._links]

@@ -21,6 +21,7 @@ from bitnexus.node.client.trust import TrustStore
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
 from tests.stream_server import stream_server
+from tests.support.waiting import until
 
 DEADLINE_S = 60
 LOOPS = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
@@ -74,8 +75,7 @@ def test_a_hanging_name_blocks_neither_calls_nor_the_application(names, monkeypa
 @pytest.mark.asyncio
 async def test_a_retry_does_not_wait_for_an_old_lookup(names):
     first = asyncio.create_task(resolver.resolve("dead.test", 1))
-    while not names.hanging:  # noqa: ASYNC110 - another thread starts the lookup
-        await asyncio.sleep(0.001)
+    await until(lambda: names.hanging)
     names.dead, names.now = None, 2
     assert await resolver.resolve("dead.test", 1)
     assert first.cancel()

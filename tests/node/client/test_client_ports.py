@@ -29,9 +29,10 @@ from bitnexus.node.client.ledger import (
 from bitnexus.node.client.zmq_link import LinkError, PortAddress, PortLink, _Connection
 from bitnexus.node.protocol.input.uuid7 import uuid7
 from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
-from bitnexus.node.protocol.port_messages import LookUp, NotFoundResult
-from tests.node.port_stage import DEADLINE_S, IDENTITY, KEY, port_stage
+from bitnexus.node.protocol.port_messages import NotFoundResult
+from tests.node.port_stage import DEADLINE_S, IDENTITY, KEY, look_up, port_stage
 from tests.node.scripted_node import ID, record
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 NAMED = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
@@ -56,11 +57,6 @@ def link_of(ledger):
 
 def new_link(url):
     return PortLink(PortAddress.of(url), z85.decode(zmq.curve_keypair()[1]))
-
-
-def look_up(number):
-    """Return a request that the node can respond to immediately."""
-    return LookUp(number, bytes(16), is_linearizable=False, timeout_ms=1_000)
 
 
 @contextmanager
@@ -217,8 +213,8 @@ async def test_a_broken_connection_is_reopened(stage):
             assert count == stage.port.metrics["client_connections_accepted_total"]
             for connection in list(stage.port._connections):
                 connection.abort()
-            await stage.until(lambda: not stage.port._connections)
-            await stage.until(lambda: link_of(ledger)._connection is None)
+            await spin_until(lambda: not stage.port._connections)
+            await spin_until(lambda: link_of(ledger)._connection is None)
 
 
 async def test_unsent_request_is_known_to_be_unrecorded():
@@ -314,7 +310,7 @@ async def test_a_call_that_is_given_up_leaves_nothing_behind(stage):
     async with LedgerClient([stage.port.url]) as ledger:
         stage.node.gate = asyncio.Event()
         call = asyncio.create_task(record(ledger))
-        await stage.until(lambda: bool(stage.node.calls))
+        await spin_until(lambda: bool(stage.node.calls))
         call.cancel()
         await asyncio.wait({call}, timeout=DEADLINE_S)
         stage.node.gate.set()
@@ -329,7 +325,7 @@ async def test_an_answer_is_not_missed_where_a_request_takes_the_edge(stage):
         await record(ledger)
         stage.node.gate = asyncio.Event()
         first = asyncio.create_task(record(ledger))
-        await stage.until(lambda: len(stage.node.calls) == 2)
+        await spin_until(lambda: len(stage.node.calls) == 2)
         connection = link_of(ledger)._connection
         loop.remove_reader(connection._socket.fileno())
         stage.node.gate.set()

@@ -32,6 +32,7 @@ from tests.node.scripted_node import (
     record,
     refused,
 )
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -53,7 +54,7 @@ def refuse_all(stage, kind, monkeypatch):
 
 async def hang_up(stage):
     """Close the connection once the node has taken a call."""
-    await stage.until(lambda: bool(stage.node.calls))
+    await spin_until(lambda: bool(stage.node.calls))
     for connection in list(stage.port._connections):
         connection.abort()
 

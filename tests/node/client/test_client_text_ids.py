@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +19,7 @@ from bitnexus import (
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.input import identifiers
 from bitnexus.testing import MemoryLedger
+from tests.support.subprocesses import run_captured
 
 
 def test_every_write_and_read_of_a_scoped_client_takes_a_text_id(served):
@@ -123,11 +123,9 @@ def test_an_ambiguous_id_causes_a_warning_and_keeps_its_meaning(log, write):
 def test_a_command_warns_about_an_ambiguous_id_on_standard_error(served):
     _, ada, shop = served.open()
     line = f"transfer {ada} {shop} 5 EUR --id {ODD} --json"
-    done = subprocess.run(
+    done = run_captured(
         [Path(sys.executable).with_name("bitnexus"), *line.split()],
         env=os.environ | {"BITNEXUS_NODES": served.url, "BITNEXUS_TOKEN": served.tokens["admin"]},
-        capture_output=True,
-        text=True,
         check=True,
     )
     assert STANDARD == json.loads(done.stdout)["id"]

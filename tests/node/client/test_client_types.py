@@ -11,9 +11,8 @@ import msgspec
 
 from bitnexus import DeclineReason, OperationKind, Transfer, TransferStatus
 from bitnexus.consensus.accounts import results
+from tests.house_rules import ROOT
 from tests.node.client import typed_application
-
-ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_mypy_reports_exactly_the_planted_mistakes():

@@ -1,10 +1,8 @@
 """The cache of accounts after a restart or an eviction, and the limits on a pump's work."""
 
-from contextlib import ExitStack
 from itertools import count
 from types import SimpleNamespace
 
-import pytest
 from nacl.signing import SigningKey
 
 from bitnexus.consensus import append_entries
@@ -14,13 +12,7 @@ from bitnexus.node.member import books
 from bitnexus.node.protocol.input.operations import open_operation, update_operation
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.store import IndexStore
-from tests.node.member.replica_bank import Bank, pay
-
-
-@pytest.fixture
-def bank(tmp_path):
-    with ExitStack() as stack:
-        yield Bank().begin(tmp_path, stack)
+from tests.node.member.replica_bank import pay
 
 
 def test_a_restarted_member_scans_the_newest_states_and_then_stops_reading(bank, monkeypatch):

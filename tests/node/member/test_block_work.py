@@ -1,6 +1,5 @@
 """The work of a block is bounded on the leader and on followers, and expiries share the time."""
 
-from contextlib import ExitStack
 from uuid import UUID
 
 import pytest
@@ -21,26 +20,12 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.outcomes import RefusalReason
 from bitnexus.storage.index import recent
 from tests.consensus.accounts.signers import signed
-from tests.node.member.replica_bank import (
-    NAMES,
-    SECOND_US,
-    Bank,
-    count_per_step,
-    ids_of,
-    pay,
-    verdicts,
-)
+from tests.node.member.replica_bank import NAMES, SECOND_US, count_per_step, ids_of, pay, verdicts
 from tests.node.replica_network import TICK_US
 
 WIDE = postings_of([("bank", "-499", "EUR"), *((name, "1", "EUR") for name in NAMES)])
 MAX_POSTINGS_PER_STEP = 3_500
 """Seven operations of the largest size, which take about 20 ms."""
-
-
-@pytest.fixture
-def bank(tmp_path):
-    with ExitStack() as stack:
-        yield Bank().begin(tmp_path, stack)
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """Operations through whole replicas with real indexes: order, verification, state and expiry."""
 
-from contextlib import ExitStack
 from dataclasses import replace
 from uuid import UUID
 
@@ -24,19 +23,8 @@ from bitnexus.node.protocol.input.operations import (
 from bitnexus.node.protocol.outcomes import NodeReceipt, RefusalReason
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.subjects import ACCOUNT
-from tests.node.member.replica_bank import SECOND_US, Bank, pay, verdicts
+from tests.node.member.replica_bank import SECOND_US, pay, verdicts
 from tests.node.replica_network import ReplicaNetwork, transaction
-
-
-@pytest.fixture
-def make_bank(tmp_path):
-    with ExitStack() as stack:
-        yield lambda **options: Bank(**options).begin(tmp_path, stack)
-
-
-@pytest.fixture
-def bank(make_bank):
-    return make_bank()
 
 
 def test_concurrent_withdrawals_at_all_members_cannot_overdraw(bank):

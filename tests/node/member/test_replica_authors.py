@@ -1,20 +1,12 @@
 """The author of a request reaches its decision through any replica, also after a failover."""
 
-from contextlib import ExitStack
-
 import pytest
 
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.messages import Forward
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.protocol.outcomes import Wait
-from tests.node.member.replica_bank import Bank, pay
-
-
-@pytest.fixture
-def bank(tmp_path):
-    with ExitStack() as stack:
-        yield Bank().begin(tmp_path, stack)
+from tests.node.member.replica_bank import pay
 
 
 def send(replica, author, *raws, is_ordered=False):

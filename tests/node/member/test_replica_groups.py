@@ -48,11 +48,6 @@ def make_bank(tmp_path):
         yield make
 
 
-@pytest.fixture
-def bank(make_bank):
-    return make_bank()
-
-
 @pytest.fixture(params=["leader", "follower"])
 def at(request):
     return lambda bank: bank.leader if request.param == "leader" else bank.followers()[0]

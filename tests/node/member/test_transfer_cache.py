@@ -1,21 +1,13 @@
 """Follow-ups get the same verdicts whether or not their holds are in memory."""
 
-from contextlib import ExitStack
-
 import pytest
 
 from bitnexus.node.member.books import IndexedBooks
 from bitnexus.node.protocol.input.operations import follow_up_operation
 from bitnexus.storage.index.recent import Lookup
-from tests.node.member.replica_bank import Bank, pay, verdicts
+from tests.node.member.replica_bank import pay, verdicts
 
 HOLDS = [f"hold-{number}" for number in range(12)]
-
-
-@pytest.fixture
-def bank(tmp_path):
-    with ExitStack() as stack:
-        yield Bank().begin(tmp_path, stack)
 
 
 def place(bank):

@@ -1,7 +1,6 @@
 """A proof discloses a decision's author only on request, and binds it to that decision."""
 
 import json
-import subprocess
 
 import pytest
 
@@ -14,6 +13,7 @@ from tests.node.proofs.payments_bank import by_date
 from tests.node.proofs.short_cases import short
 from tests.programs import require_program
 from tests.support.releases import unpack_old_release
+from tests.support.subprocesses import run_captured
 
 TAMPERED = tampered_proofs()
 OLD_PYTHON = """
@@ -93,12 +93,9 @@ def test_verifiers_of_0_8_accept_default_proofs_and_reject_an_author(language, t
         (tmp_path / "package.json").write_text('{"type": "module"}')
         command = [require_program("node"), "--input-type=module", "--eval", OLD_JAVASCRIPT]
     texts = default_proofs()
-    done = subprocess.run(
+    done = run_captured(
         [*command, str(tmp_path), AUTHORS.cluster_id.hex()],
         input=json.dumps([*texts, json.dumps(AUTHORS.with_author("payment"))]),
-        text=True,
-        capture_output=True,
-        check=False,
     )
     assert (0, "") == (done.returncode, done.stderr)
     assert [*[True] * len(texts), False] == json.loads(done.stdout)

@@ -9,10 +9,11 @@ from nacl.signing import SigningKey
 
 from bitnexus.node.proofs.cosignatures import VerifierKey, cosign, parse_vkey, verify_cosignatures
 from bitnexus.node.proofs.signed_head import ED25519, Head, HeadError, parse_head, signature_line
+from tests.house_rules import ROOT
 
 PUBLIC = Path(
     os.environ.get("BITNEXUS_TEST_COSIGNED")
-    or Path(__file__).parents[3] / "../shared/data/cosigned-by-real-witnesses.json"
+    or ROOT / "../shared/data/cosigned-by-real-witnesses.json"
 )
 """A Sigsum log's head with eight cosignatures (github.com/florolf/spic, doc/example.md)."""
 EXAMPLE = "example.com/foo+530d903a+AekyeRrm56hApGFkyQR4ZCbV54Id2LKaANYcrnKv3U2k"

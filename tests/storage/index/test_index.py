@@ -33,11 +33,6 @@ USERS = ("a", "aa", "a\x01", "b" * 256, "日本")
 
 
 @pytest.fixture
-def author():
-    return Author()
-
-
-@pytest.fixture
 def path(tmp_path):
     return tmp_path / "index"
 

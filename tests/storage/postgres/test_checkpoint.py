@@ -26,14 +26,9 @@ from bitnexus.storage.postgres.schema import (
     CheckpointSchemaError,
     MissingPrivilegeError,
 )
-from tests.postgres_fixture import Chain
+from tests.postgres_fixture import Chain, fetch
 
 pytestmark = pytest.mark.postgres
-
-
-async def fetch(store, query):
-    """Return the rows of a query."""
-    return await (await store.connection.execute(query)).fetchall()
 
 
 async def counts(store):

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from tests.house_rules import ROOT
 from tools.bench.guard import VERSION, is_regression, read_baselines
-
-ROOT = Path(__file__).resolve().parents[3]
 
 SLOWER = """\
 import sys

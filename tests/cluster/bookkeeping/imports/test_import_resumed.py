@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -13,9 +12,9 @@ import pytest
 from bitnexus.consensus.block import decode_transaction
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
+from tests.house_rules import ROOT
 from tests.node.cli_stage import DEADLINE_S, run, serving
 
-ROOT = Path(__file__).parents[4]
 TABLE = """who,what,when,where
 alice,tea,2026-03-04,Rome
 alice,jam,2026-03-05,Bern

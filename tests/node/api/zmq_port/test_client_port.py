@@ -25,6 +25,7 @@ from bitnexus.node.protocol.port_messages import (
 )
 from tests.node.port_stage import PortStage, RawClient, port_stage
 from tests.support.http_servers import http_api, http_client
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -262,7 +263,7 @@ async def test_closed_connection_is_freed_without_the_garbage_collector(stage):
             client.request(LookUp(1, bytes(16), is_linearizable=False, timeout_ms=1_000))
             await client.answers_to(1)
             (connection,) = map(weakref.ref, stage.port._connections)
-        await stage.until(lambda: connection() is None)
+        await spin_until(lambda: connection() is None)
     finally:
         gc.enable()
 
@@ -272,7 +273,7 @@ async def test_call_of_a_disconnected_client_is_abandoned(stage):
     async with RawClient(stage) as client:
         await client.shake_hands()
         client.request(submit(1, new_raw()))
-        await stage.until(lambda: bool(stage.node.calls))
+        await spin_until(lambda: bool(stage.node.calls))
     (call,) = stage.node.calls.values()
     await asyncio.wait({call}, timeout=20)
     assert call.cancelled()
@@ -284,7 +285,7 @@ async def test_shutdown_finishes_requests_in_flight_and_accepts_no_new_ones():
         async with RawClient(stage) as client:
             await client.shake_hands()
             client.request(submit(1, new_raw()))
-            await stage.until(lambda: bool(stage.node.calls))
+            await spin_until(lambda: bool(stage.node.calls))
             stopping = asyncio.create_task(stage.port.stop())
             await asyncio.sleep(0)
             client.request(submit(2, new_raw()))
@@ -308,9 +309,9 @@ async def test_shutdown_finishes_running_and_queued_lookups(monkeypatch):
         async with RawClient(stage) as client:
             await client.shake_hands()
             client.request(LookUp(1, bytes(16), False, 1_000), LookUp(2, bytes(16), False, 1_000))
-            await stage.until(lambda: bool(stage.port.requests))
+            await spin_until(lambda: bool(stage.port.requests))
             (connection,) = stage.port._connections
-            await stage.until(lambda: connection._look_up_task is not None)
+            await spin_until(lambda: connection._look_up_task is not None)
             stopping = asyncio.create_task(stage.port.stop())
             await asyncio.sleep(0)
             gate.set()

@@ -13,10 +13,11 @@ from bitnexus.consensus.block import encode_transaction
 from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id
 from bitnexus.node.protocol.outcomes import Wait
-from bitnexus.node.protocol.port_messages import MAX_MESSAGE_BYTES, LookUp, Submit, encode_requests
+from bitnexus.node.protocol.port_messages import MAX_MESSAGE_BYTES, Submit, encode_requests
 from bitnexus.node.system.limits.buffer_limits import RATE_GRACE_S, source_of
 from tests.node.curve_client import greeting
-from tests.node.port_stage import PortStage, RawClient, port_stage
+from tests.node.port_stage import PortStage, RawClient, look_up, port_stage
+from tests.support.waiting import spin_until
 
 pytestmark = pytest.mark.asyncio
 
@@ -37,11 +38,6 @@ def submit(number, count=1, wait=Wait.COMMITTED):
     return Submit(number, wait, 60_000, tuple(raws))
 
 
-def look_up(number):
-    """Return a request that gets an immediate response."""
-    return LookUp(number, bytes(16), is_linearizable=False, timeout_ms=1_000)
-
-
 # Connections
 
 
@@ -57,7 +53,7 @@ async def test_connections_are_limited_in_total_and_per_address(limits):
         assert 3 == stage.port.metrics["client_connections_turned_away_total"]
         assert await second.is_served()
         first.writer.transport.abort()
-        await stage.until(lambda: stage.port.metrics["client_connections"] == 1)
+        await spin_until(lambda: stage.port.metrics["client_connections"] == 1)
         async with RawClient(stage) as third:
             await third.shake_hands()
 
@@ -68,7 +64,7 @@ async def test_unauthenticated_connections_do_not_lock_clients_out():
         known = await stack.enter_async_context(RawClient(stage))
         await known.shake_hands()
         silent = [await stack.enter_async_context(RawClient(stage)) for _ in range(2)]
-        await stage.until(lambda: stage.port.metrics["client_connections"] == 3)
+        await spin_until(lambda: stage.port.metrics["client_connections"] == 3)
         late = await stack.enter_async_context(RawClient(stage))
         await late.shake_hands()
         await silent[0].ended()
@@ -87,7 +83,7 @@ async def test_evicted_client_is_closed_despite_unread_answers():
         transport.set_write_buffer_limits(high=1 << 30)
         transport.write(bytes(32 << 20))  # more than the kernel buffers
         hog.send(b"\x01\0")
-        await stage.until(transport.is_closing)
+        await spin_until(transport.is_closing)
         assert transport.get_write_buffer_size() > 0
         async with RawClient(stage) as late:
             await late.shake_hands()
@@ -109,7 +105,7 @@ async def test_handshakes_are_scheduled_fairly():
         clients = [await stack.enter_async_context(RawClient(stage)) for _ in range(20)]
         await asyncio.gather(*(client.shake_hands() for client in clients))
         late = await stack.enter_async_context(RawClient(stage))
-        await stage.until(lambda: stage.port.metrics["client_connections"] == 21)
+        await spin_until(lambda: stage.port.metrics["client_connections"] == 21)
         connection = list(stage.port._connections)[-1]
         connection.data_received(greeting() + late.curve.hello())
         assert (0, False) == (connection._session.frames_taken, stage.port._awake == {})
@@ -188,9 +184,9 @@ async def test_message_timeout_starts_at_its_first_bytes():
         loop = asyncio.get_running_loop()
         message = client.curve.message(encode_requests([look_up(1)]))
         begins, ends = loop.time() + 0.5, loop.time() + 0.6
-        await stage.until(lambda: loop.time() > begins)
+        await spin_until(lambda: loop.time() > begins)
         client.send(message[:20])
-        await stage.until(lambda: loop.time() > ends)
+        await spin_until(lambda: loop.time() > ends)
         client.send(message[20:])
         assert {1} == set(await client.answers_to(1))
 
@@ -230,9 +226,9 @@ async def test_a_client_with_many_unanswered_requests_is_not_read_from():
         await client.shake_hands()
         for number in range(2_000):
             client.request(submit(number))
-        await stage.until(lambda: len(stage.node.calls) > 0)
+        await spin_until(lambda: len(stage.node.calls) > 0)
         (connection,) = stage.port._connections
-        await stage.until(lambda: connection._is_paused)
+        await spin_until(lambda: connection._is_paused)
         assert sum(len(call.transactions) for call in stage.node.calls) <= 256
         stage.node.gate.set()
         assert set(range(2_000)) == set(await client.answers_to(2_000))
@@ -245,7 +241,7 @@ async def test_a_client_with_many_unanswered_transactions_is_not_read_from():
         stage.node.gate = asyncio.Event()
         await client.shake_hands()
         client.request(*(submit(number, 500) for number in range(20)))
-        await stage.until(lambda: bool(stage.node.calls))
+        await spin_until(lambda: bool(stage.node.calls))
         await stage.at_rest()
         (connection,) = stage.port._connections
         assert (2, True) == (len(stage.node.calls), connection._is_paused)
@@ -260,7 +256,7 @@ async def test_requests_in_one_message_count_one_by_one():
         stage.node.gate = asyncio.Event()
         await client.shake_hands()
         client.request(*(submit(number, 2) for number in range(100)))
-        await stage.until(lambda: bool(stage.node.calls))
+        await spin_until(lambda: bool(stage.node.calls))
         await stage.at_rest()
         assert 8 == len(stage.node.calls)
         stage.node.gate.set()
@@ -302,9 +298,9 @@ async def test_large_messages_share_a_buffer_limit_and_wait_in_order():
         await hog.shake_hands()
         await honest.shake_hands()
         hog.send(head + bytes(1_000))
-        await stage.until(lambda: stage.port.budget.used_bytes > MAX_MESSAGE_BYTES)
+        await spin_until(lambda: stage.port.budget.used_bytes > MAX_MESSAGE_BYTES)
         honest.request(submit(1, 10_000))
-        await stage.until(lambda: len(stage.port.budget._waiting) == 1)
+        await spin_until(lambda: len(stage.port.budget._waiting) == 1)
         small = await RawClient(stage).__aenter__()
         await small.shake_hands()
         small.request(submit(1))
@@ -339,7 +335,7 @@ async def test_consecutive_large_messages_do_not_deadlock():
             client.send(first[:-100])
             ends.append(first[-100:] + client.curve.message(encode_requests([large(2, 75)])))
         sessions = [connection._session for connection in stage.port._connections]
-        await stage.until(lambda: all(one.buffered_bytes > 70 * 60_000 for one in sessions))
+        await spin_until(lambda: all(one.buffered_bytes > 70 * 60_000 for one in sessions))
         assert stage.port.budget.used_bytes > 2 * 70 * 60_000
         for client, end in zip((one, other), ends, strict=True):
             client.send(end)
@@ -354,7 +350,7 @@ async def test_a_large_message_that_comes_slowly_is_dropped():
         await hog.shake_hands()
         (connection,) = stage.port._connections
         hog.send(head + bytes(1_000))
-        await stage.until(lambda: stage.port.budget.used_bytes > MAX_MESSAGE_BYTES)
+        await spin_until(lambda: stage.port.budget.used_bytes > MAX_MESSAGE_BYTES)
         connection.check_timeouts(stage.port.now + RATE_GRACE_S - 1)
         assert 0 == stage.port.dropped["arrival_time"]
         connection.check_timeouts(stage.port.now + RATE_GRACE_S + 1)
@@ -399,7 +395,7 @@ async def test_message_does_not_time_out_while_the_port_is_not_reading(monkeypat
         first = client.curve.message(encode_requests([submit(1)]))
         second = client.curve.message(encode_requests([submit(2, 2_000)]))
         connection.data_received(first + second[:1_000])
-        await stage.until(lambda: bool(stage.node.calls))
+        await spin_until(lambda: bool(stage.node.calls))
         await stage.at_rest()
         assert connection._is_paused
         clock.now += 100
@@ -451,7 +447,7 @@ async def test_end_of_stream_at_any_point_is_not_an_error():
                 client.send((greeting() + client.curve.hello())[:cut])
                 client.writer.write_eof()
                 await client.ended()
-        await stage.until(lambda: stage.port.metrics["client_connections"] == 0)
+        await spin_until(lambda: stage.port.metrics["client_connections"] == 0)
 
 
 async def test_flood_of_pings_with_unread_pongs_is_bounded():

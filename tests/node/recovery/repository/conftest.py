@@ -15,10 +15,7 @@ def small_segments(monkeypatch):
 
 @pytest.fixture
 def member_chain():
-    member_chain = MembershipChain(3)
-    for _ in range(30):
-        member_chain.record()
-    return member_chain
+    return MembershipChain(3, records=30)
 
 
 @pytest.fixture
