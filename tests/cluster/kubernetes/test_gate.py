@@ -193,10 +193,10 @@ def test_waiting_pod_follows_its_claim_but_a_started_pod_needs_no_api_server(wor
 
 
 def test_refused_adoption_removes_no_member_and_trust_cancels_the_join(world, monkeypatch):
-    def refuse(**_):
+    def refuse(*_, **__):
         raise CommandError("the cluster lacks the blocks", ExitCode.OTHER_CLUSTER)
 
-    monkeypatch.setattr(joining, "adopt_command", refuse)
+    monkeypatch.setattr(joining, "adopt", refuse)
     world.start()
     world.new_claim(shutil.copytree(world.volume, world.base / "moved"))
     with pytest.raises(CommandError, match="lacks the blocks"):
