@@ -233,3 +233,8 @@ def transaction(number, payload=None, *, user_id="ada"):
 
 def _ignored(_error):
     """Ignores damage reports, because in-memory chains are never damaged."""
+
+
+def ids(*numbers):
+    """Return the ids that `transaction` assigns to these numbers."""
+    return [number.to_bytes(16, "big") for number in numbers]

@@ -16,17 +16,12 @@ from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import RESEND_US, SEALS_PER_PUMP
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS
 from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
-from tests.node.replica_network import ReplicaNetwork, transaction
+from tests.node.replica_network import ReplicaNetwork, ids, transaction
 
 
 def refusal_reasons(outcomes):
     """Return the reasons of outcomes that must all be refusals."""
     return [outcome.reason for outcome in outcomes if isinstance(outcome, Refusal)]
-
-
-def ids(*numbers):
-    """Return the ids that `transaction` assigns to these numbers."""
-    return [number.to_bytes(16, "big") for number in numbers]
 
 
 def test_receipt_names_the_place_in_the_chain(network, leader):

@@ -2,12 +2,7 @@
 
 from bitnexus.consensus.messages import Heartbeat
 from bitnexus.node.member.reads import ReadBarriers
-from tests.node.replica_network import transaction
-
-
-def ids(*numbers):
-    """Return the ids that `transaction` assigns to these numbers."""
-    return [number.to_bytes(16, "big") for number in numbers]
+from tests.node.replica_network import ids, transaction
 
 
 def test_read_waits_until_its_index_is_applied(network, leader):

@@ -1,26 +1,19 @@
 """Submits in flight: how each call ends, and that it leaves no state behind."""
 
 import asyncio
-import uuid
 
 import pytest
 
-from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
+from bitnexus.consensus.block import InvalidTransactionError
 from bitnexus.node.member.build_outcome import queue_full
 from bitnexus.node.member.pending_submissions import PendingSubmissions, Waiter
 from bitnexus.node.protocol.outcomes import Accepted, NodeReceipt, Refusal, RefusalReason, Wait
 from bitnexus.node.runtime.calls import SubmissionTracker
+from tests.node.replica_network import transaction
 
 pytestmark = pytest.mark.asyncio
 
 LONG_S = 3_600.0
-
-
-def transaction(number):
-    """Return the bytes of a distinct transaction."""
-    return encode_transaction(
-        transaction_id=uuid.UUID(int=number).bytes, user_id="alice", kind="deposit", payload=number
-    )
 
 
 class CallStage:

@@ -17,7 +17,7 @@ from bitnexus.node.runtime.monitors.stall_monitor import STALL_CHECKS, Dependenc
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts import monitors
 from bitnexus.node.system.log import LogQueue
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, record, start_all
 from tests.node.system.pipes import fill
 from tests.support.waiting import spin_until
 
@@ -89,10 +89,6 @@ def leader_of(nodes):
 
 def verdict_of(node):
     return node.status().verdict.text
-
-
-async def record(node):
-    await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=60)
 
 
 @pytest.mark.asyncio
