@@ -6,11 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
-from bitnexus.node.protocol.outcomes import (
-    CheckpointStatus,
-    ClusterStatus,
-    MemberStatus,
-)
+from bitnexus.node.protocol.outcomes import CheckpointStatus, ClusterStatus, MemberStatus
 from bitnexus.node.runtime.monitors.clock_alarm import clock_alarm
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError
 

@@ -76,10 +76,9 @@ class TakeoverMonitor:
         self._fork_alarms: dict[str, Alarm] = {}
 
     @property
-    def alarms(self) -> dict[str, Alarm]:
+    def alarms(self) -> tuple[Alarm, ...]:
         """The SPLITBRAIN alarm of each copy with transactions of the old site, and PENDING."""
-        pending = self._pending_alarm()
-        return self._fork_alarms | ({} if pending is None else {MARKER_FILE: pending})
+        return tuple(filter(None, (*self._fork_alarms.values(), self._pending_alarm())))
 
     @property
     def must_wait(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import secrets
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from bitnexus.consensus.alarms import SUSPECT_CODES
 from bitnexus.consensus.block import Sealer
@@ -16,6 +16,7 @@ from bitnexus.node.index.date_handle import DateIndexer
 from bitnexus.node.index.process_handle import IndexerKilledError
 from bitnexus.node.member.admission import Admission
 from bitnexus.node.member.books import DiskReads
+from bitnexus.node.member.loop_timer import MICROS_PER_MILLI
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.replica import Replica
 from bitnexus.node.recovery.bootstrap import Bootstrap, check_chain_format
@@ -35,8 +36,6 @@ if TYPE_CHECKING:
     from bitnexus.node.runtime.parts.owner import Owner, Send
     from bitnexus.node.runtime.parts.stores import Stores
     from bitnexus.storage.lmdb.environment import Room
-
-MICROS_PER_MILLI: Final = 1_000
 
 
 class Core:
