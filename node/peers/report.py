@@ -41,7 +41,7 @@ class Report(Message, frozen=True):
     disk_total_bytes: Count
     shortage: str
     """The sender's NOSPACE alarm if it is rejecting transactions, else an empty string."""
-    alarms: tuple[Alarm, ...]
+    alarms: Annotated[tuple[Alarm, ...], msgspec.Meta(max_length=MAX_ALARMS)]
     """The sender's alarms about itself, excluding its alarms about other members."""
     version: str
     disk_id: str = ""

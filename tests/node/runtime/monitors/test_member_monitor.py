@@ -157,6 +157,8 @@ def test_a_report_stays_small():
     raw = encode_report(msgspec.structs.replace(REPORT, alarms=("x" * 10_000,) * 100))
     report = decode_report(raw)
     assert [500] * MAX_ALARMS == [len(alarm.text) for alarm in report.alarms]
+    too_many = msgspec.structs.replace(REPORT, alarms=("x",) * (MAX_ALARMS + 1))
+    assert decode_report(msgspec.msgpack.encode(too_many)) is None
 
 
 def report(**fields):
