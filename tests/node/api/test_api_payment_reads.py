@@ -114,7 +114,7 @@ async def test_a_search_lists_every_heir_of_a_reference(ledger, page_size, budge
 
 
 async def test_reading_a_transfer_costs_the_same_after_many_follow_ups(ledger, monkeypatch):
-    queries, counts = node_of(ledger)._parts.core.queries, []
+    queries, counts = node_of(ledger)._services.queries, []
     rows_at = queries.rows_at
 
     async def counted(places, *_):
