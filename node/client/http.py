@@ -41,6 +41,10 @@ _NO_BODY: Final = frozenset({204, 304})
 _FIRST_FINAL_STATUS: Final = 200
 """The lowest status code of a final response. Lower codes are interim responses."""
 _SAFE_IN_PATH: Final = "/%:@!$&'()*+,;="
+_QUOTED: Final = [
+    chr(byte) if bytes([byte]).isalnum() or byte in b"-._~" else f"%{byte:02X}"
+    for byte in range(256)
+]
 _TLS_ALERT: Final = b"\x15\x03"
 """The first bytes that a TLS server sends in response to a plain HTTP request."""
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
@@ -193,20 +197,30 @@ class _Connection:
         self._is_idle, self._block_until = False, monotonic() + block_s
         try:
             self.stream.write(request)
-            version, status, lines = await self._read_head()
+            while True:
+                status_line, *lines = (await self._read_until(b"\r\n\r\n")).split("\r\n")
+                version, status = _parse_status(status_line)
+                if status >= _FIRST_FINAL_STATUS:
+                    break
         except _BROKEN as error:
             raise self._read_error(error) from error
-        headers: dict[str, str] = {}
-        for line in lines:
-            name, _, value = line.partition(":")
-            name = name.strip().lower()
-            if name != "x-request-id" or name not in headers:  # a proxy's id follows the node's id
-                headers[name] = value.strip()
+        headers = dict(map(_parse_field, lines))
+        if len(headers) < len(lines) and "x-request-id" in headers:  # the node's id comes first
+            headers["x-request-id"] = dict(map(_parse_field, reversed(lines)))["x-request-id"]
         options = headers.get("connection", "").lower()
         self._may_stay = "close" not in options and (
             version != "HTTP/1.0" or "keep-alive" in options
         )
         return status, headers
+
+    def take_body(self, status: int, headers: Mapping[str, str]) -> bytes | None:
+        """Return the body if all of it has arrived with the head. Otherwise use `parts`."""
+        has_length = status not in _NO_BODY and "transfer-encoding" not in headers
+        if not has_length or headers.get("content-length") != str(len(self._buffer)):
+            return None
+        body, self._is_idle = bytes(self._buffer), True
+        self._buffer.clear()
+        return body
 
     async def parts(self, status: int, headers: Mapping[str, str]) -> AsyncGenerator[bytes, None]:
         """Yield the chunks of the response body as they arrive. Raises ReadError."""
@@ -235,16 +249,6 @@ class _Connection:
         except _BROKEN as error:
             raise self._read_error(error) from error
         self._is_idle = True
-
-    async def _read_head(self) -> tuple[str, int, list[str]]:
-        """Return the version, the status and the header lines of the final response."""
-        while True:
-            status_line, *lines = (await self._read_until(b"\r\n\r\n")).split("\r\n")
-            version, _, rest = status_line.partition(" ")
-            if not version.startswith("HTTP/1.") or not rest[:3].isdigit():
-                raise ValueError(f"the response is not HTTP/1.1: {status_line[:40]!r}")
-            if (status := int(rest[:3])) >= _FIRST_FINAL_STATUS:
-                return version, status, lines
 
     async def _read_until(self, separator: bytes) -> str:
         """Consume the next separator, and return the text before it."""
@@ -324,7 +328,7 @@ class HttpClient:
         A direct call moves to the loop if the response takes longer than `block_s`.
 
         The connection is reused only if `is_expected` accepts the response. `on_received` gets the
-        size of each part of the body.
+        size of each part of a body that arrives after its head.
         """
         origin, target = origin_of(url, pool), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
@@ -333,12 +337,14 @@ class HttpClient:
         try:
             on_connected()
             status, found = await connection.send(head + (body or b""), block_s)
-            parts = []
-            async for part in connection.parts(status, found):
-                parts.append(part)
-                if on_received is not None:
-                    on_received(len(part))
-            response = Response(hide_passwords(url) + target, status, found, b"".join(parts))
+            if (content := connection.take_body(status, found)) is None:
+                parts = []
+                async for part in connection.parts(status, found):
+                    parts.append(part)
+                    if on_received is not None:
+                        on_received(len(part))
+                content = b"".join(parts)
+            response = Response(hide_passwords(url) + target, status, found, content)
             is_sound = is_expected(response)
         except asyncio.CancelledError as error:
             is_superseded = SUPERSEDED in error.args
@@ -474,14 +480,31 @@ def _describe(error: Exception) -> str:
     return str(error)
 
 
+@lru_cache(maxsize=16)
+def _parse_status(line: str) -> tuple[str, int]:
+    """Return the version and the code in a status line. Raises ValueError."""
+    version, _, rest = line.partition(" ")
+    if not version.startswith("HTTP/1.") or not rest[:3].isdigit():
+        raise ValueError(f"the response is not HTTP/1.1: {line[:40]!r}")
+    return version, int(rest[:3])
+
+
+@lru_cache(maxsize=64)
+def _parse_field(line: str) -> tuple[str, str]:
+    name, _, value = line.partition(":")
+    return name.strip().lower(), value.strip()
+
+
 def _target(path: str, parameters: Mapping[str, str]) -> str:
-    query = "&".join([f"{name}={_quote(plain_text(value))}" for name, value in parameters.items()])
+    query = "&".join([f"{name}={quote(plain_text(value))}" for name, value in parameters.items()])
     return f"{path}?{query}" if query else path
 
 
-def _quote(text: str) -> str:
-    # A node reads `+` as a plus sign, so a space must be `%20`.
-    return text if text.isascii() and text.isalnum() else urllib_parse.quote(text, safe="")
+def quote(text: str) -> str:
+    """Percent-encode all but the unreserved characters. Raises UnicodeEncodeError."""
+    if text.isascii() and text.isalnum():
+        return text
+    return text.encode().decode("latin-1").translate(_QUOTED)
 
 
 def _head(

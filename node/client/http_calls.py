@@ -11,7 +11,7 @@ import msgspec
 
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.node.client.errors import NoHttpError, NotFoundError, ProtocolError, UsageError
-from bitnexus.node.client.lazy_imports import urllib_parse
+from bitnexus.node.client.http import quote
 from bitnexus.node.client.outcomes import refusal, validating
 from bitnexus.node.client.retrying import RETRIED, Attempts, Request, problem_of
 from bitnexus.node.client.threads import to_thread
@@ -200,7 +200,7 @@ def moment_text(moment: Moment | None) -> str | None:
 def path_segment(text: str) -> str:
     """Percent-encode one path segment, including `.` and `..`, which servers would resolve."""
     try:
-        encoded = plain_text(urllib_parse.quote(text, safe=""))  # `quote` returns "" unchanged
+        encoded = quote(str.__str__(text))  # `plain_text`, but only for strings
     except TypeError as error:
         raise UsageError(f"a name must be text, not {text!r:.80}") from error
     except UnicodeEncodeError as error:

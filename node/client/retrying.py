@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from copy import copy
-from functools import partial
+from functools import lru_cache, partial
 from operator import attrgetter
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
@@ -481,8 +481,11 @@ class HttpNodes(NodePicker):
         raise ConnectError(url, f"the node {self._pin.exclude(url, incarnations, among=self.urls)}")
 
     def _pin_header(self) -> dict[str, str]:
-        pins = {CLUSTER_ID_HEADER: self._pin.cluster_id, INCARNATION_HEADER: self._pin.incarnation}
-        return {name: value for name, value in pins.items() if value is not None}
+        pin = self._pin
+        headers = {} if pin.cluster_id is None else {CLUSTER_ID_HEADER: pin.cluster_id}
+        if pin.incarnation is not None:
+            headers[INCARNATION_HEADER] = pin.incarnation
+        return headers
 
     async def _send(self, url: str, request: Request, attempt_s: float) -> Response:
         parameters, incarnation = dict(request.parameters), self._pin.incarnation
@@ -862,6 +865,7 @@ class Attempts:
         return pause_s
 
 
+@lru_cache(maxsize=8)
 def node_timeout_ms(attempt_s: float) -> int:
     """Return the timeout to send to a node: the attempt's timeout minus the round trip."""
     return min(MAX_TIMEOUT_MS, max(1, int(_minus_round_trip(attempt_s) * 1000)))

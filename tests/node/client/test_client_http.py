@@ -1,11 +1,12 @@
 """The client's HTTP layer against nodes, proxies and broken connections."""
 
 import asyncio
+import urllib.parse
 from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
-from bitnexus.node.client.http import ConnectError, HttpClient, ReadError, origin_of
+from bitnexus.node.client.http import ConnectError, HttpClient, ReadError, origin_of, quote
 from bitnexus.node.client.trust import TrustStore
 from tests.node.nowhere import NOWHERE
 from tests.stream_server import stream_server
@@ -220,3 +221,8 @@ async def test_hosts_as_the_header_names_them():
         ("https://a:443", "a"),
     ):
         assert header == origin_of(url).header
+
+
+async def test_quoting_equals_that_of_the_standard_library():
+    for text in ("", "a b+c/é€😀", *map(chr, range(300))):
+        assert urllib.parse.quote(text, safe="") == quote(text)
