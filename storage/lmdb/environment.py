@@ -178,7 +178,7 @@ class Environment:
             DamagedStoreError: the directory holds other files or a damaged environment.
             StorageFailedError: an I/O or LMDB call failed.
         """
-        self.path = path
+        self.path, self._file_path = path, path / _FILE
         self.readonly = readonly
         self.reserve_bytes = reserve_bytes
         self.max_map_bytes = max_map_bytes
@@ -310,7 +310,7 @@ class Environment:
 
         Raises StorageFailedError if the path cannot be checked.
         """
-        file = self.path / _FILE
+        file = self._file_path
         try:
             is_same = os.path.samestat(file.stat(), self._file_status)
         except (FileNotFoundError, NotADirectoryError):
@@ -451,7 +451,7 @@ class Environment:
         info = self._lmdb.info()
         if info["last_txnid"] < self._last_commit:
             raise StoreReplacedError(
-                f"{self.path / _FILE} was overwritten with an older copy while it was open. "
+                f"{self._file_path} was overwritten with an older copy while it was open. "
                 "Replace this node, or restore the cluster from its backup (docs/restoring.md)"
             )
         present_bytes = map_bytes = info["map_size"]

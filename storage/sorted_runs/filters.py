@@ -29,9 +29,13 @@ if TYPE_CHECKING:
     Cells = NDArray[np.uint64]
     Sieve = Callable[[int, bytearray], list[bytes]]
     """Returns the keys that may be in a filter, given its cell count and a non-empty prefix."""
+    Summary = tuple[bytes, bytes, Sequence[int]]
+    """A run's least and greatest key, and either all cells of its filter or `NO_FILTER`."""
 
 CELL_BYTES: Final = 8
 MANY_KEYS: Final = 64
+NO_FILTER: Final = (-1,)
+"""A filter that matches every key, because all of its bits are set."""
 PART_CELLS: Final = 1 << 16
 """The number of cells per stored part. A part is written, read and verified as a whole."""
 
@@ -122,13 +126,28 @@ def make_sieve(keys: Sequence[bytes]) -> Sieve:
     return _sieve_few(keys)
 
 
-def _sieve_few(keys: Sequence[bytes]) -> Sieve:
+def are_absent(keys: Sequence[bytes], runs: Sequence[Summary]) -> bool:
+    """Return True if the summaries prove that no run has any of a few keys."""
+    for key, chosen, mask in _choose_few(keys):
+        for least, greatest, cells in runs:
+            if cells[chosen % len(cells)] & mask == mask and least <= key <= greatest:
+                return False
+    return True
+
+
+def _choose_few(keys: Sequence[bytes]) -> list[tuple[bytes, int, int]]:
+    """Return each key with the number that selects its cell, and with its mask."""
     wanted = []
     for key in keys:
         high, low = _KEY_HALVES.unpack(key)
         mixed = high >> 32 ^ high ^ low  # as in `_choose`
         mask = _MASKS[mixed & _MASK_COUNT - 1] | _MASKS[mixed >> _MASK_BITS & _MASK_COUNT - 1]
         wanted.append((key, mixed >> 2 * _MASK_BITS, mask))
+    return wanted
+
+
+def _sieve_few(keys: Sequence[bytes]) -> Sieve:
+    wanted = _choose_few(keys)
 
     def sieve(size: int, prefix: bytearray) -> list[bytes]:
         cells = memoryview(prefix).cast("Q")

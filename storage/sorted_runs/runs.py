@@ -47,7 +47,9 @@ from bitnexus.storage.sorted_runs import lazy_numpy as np
 from bitnexus.storage.sorted_runs.columns import bytes_of
 from bitnexus.storage.sorted_runs.filters import (
     CELL_BYTES,
+    NO_FILTER,
     PART_CELLS,
+    are_absent,
     count_cells,
     fitting_cells,
     locate_bits,
@@ -61,6 +63,7 @@ if TYPE_CHECKING:
 
     from bitnexus.storage.lmdb.environment import BufferTransaction, Databases, Transaction
     from bitnexus.storage.sorted_runs.columns import Columns
+    from bitnexus.storage.sorted_runs.filters import Summary
 
     ReadSlice = Callable[[str, bytes, int, int], bytes]
     """See `Environment.read_slice`."""
@@ -77,6 +80,8 @@ DEFAULT_FILTER_BYTES: Final = 100_000_000
 
 _LOADED_BYTES_PER_KEY: Final = 4_096
 """A lookup loads no further part after this much, which is the cost of searching one run."""
+_FEW_KEYS: Final = 8
+"""Up to this many keys are first tested against all filters, which rarely match a new key."""
 _PROBED_KEYS: Final = 16
 """With this many keys or more, checking a run's key range is cheaper than using its filter."""
 _RECORD_TYPE: Final = f"S{RECORD_BYTES}"
@@ -175,6 +180,8 @@ class RunReader:
         self._filter_bytes = 0 if sum_key is None else filter_bytes
         self._loaded: dict[bytes, _LoadedFilter] = {}
         """The filter of each run in the manifest, by the run's salt."""
+        self._summaries: list[Summary] = []
+        """The summary of each run. The list is emptied whenever a run or a filter changes."""
 
     def manifest(self, txn: Transaction | BufferTransaction) -> Manifest:
         """Return the verified manifest as of `txn`. Raises CorruptRunError."""
@@ -185,6 +192,7 @@ class RunReader:
             manifest = self._decode_manifest(applied, raw)
             self._read = (applied, raw), manifest
             self._divide_budget(manifest.runs)
+            self._summaries = []
         if applied[:_APPLIED_BYTES] < self.min_applied:
             raise CorruptRunError("the index was rolled back to an older state")
         self.min_applied = applied[:_APPLIED_BYTES]
@@ -198,6 +206,7 @@ class RunReader:
     def unload_filters(self) -> None:
         """Free the memory of all filters."""
         self._loaded = {salt: _LoadedFilter() for salt in self._loaded}
+        self._summaries = []
 
     def find(
         self, txn: BufferTransaction, keys: Sequence[bytes], *, max_level: int | None = None
@@ -210,10 +219,15 @@ class RunReader:
         found: dict[bytes, bytes] = {}
         if not keys:
             return found
+        runs = self.manifest(txn).runs
+        if len(keys) <= _FEW_KEYS:
+            self._summaries = self._summaries or list(map(self._summarize, runs))
+            if are_absent(keys, self._summaries):
+                return found
         sieve, least, greatest = None, min(keys), max(keys)
         loadable_bytes = _LOADED_BYTES_PER_KEY * len(keys)
         with txn.cursor(self.chunks) as cursor:
-            for run in reversed(self.manifest(txn).runs):
+            for run in reversed(runs):
                 if max_level is not None and run.level > max_level:
                     break  # all older runs have this level or a higher level
                 if len(found) == len(keys):
@@ -319,6 +333,11 @@ class RunReader:
             loaded.max_bytes = share_bytes
             self._loaded[run.salt] = loaded
 
+    def _summarize(self, run: Run) -> Summary:
+        prefix = self._loaded[run.salt].prefix
+        cells = memoryview(prefix).cast("Q") if len(prefix) == run.filter_bytes > 0 else NO_FILTER
+        return run.first[:KEY_BYTES], run.last[:KEY_BYTES], cells
+
     def _load_filter(self, txn: BufferTransaction, run: Run, wanted_bytes: int) -> int:
         """Copy and verify about `wanted_bytes` more of a filter, and return the bytes copied."""
         loaded, copied_bytes = self._loaded[run.salt], 0
@@ -332,6 +351,7 @@ class RunReader:
                 raise CorruptRunError(f"the filter of run {run.number} fails its checksum")
             loaded.prefix += part
             loaded.parts += 1
+            self._summaries = []
             copied_bytes += len(part)
         return copied_bytes
 

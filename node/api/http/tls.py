@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ssl
-from typing import TYPE_CHECKING, Final, NoReturn, cast
+import threading
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from bitnexus.node.config import ConfigError
 
@@ -15,6 +16,16 @@ _RECORD_BYTES: Final = 1 << 14
 """The most plaintext in a TLS record (RFC 8446 §5.1), and therefore in one read."""
 
 
+class _Buffers(threading.local):
+    """The buffer that all connections of one thread decrypt into."""
+
+    def __init__(self) -> None:
+        self.record = memoryview(bytearray(_RECORD_BYTES))
+
+
+_buffers: Final = _Buffers()
+
+
 class _CopyingSSLObject(ssl.SSLObject):
     """Returns a copy of each read, so that requests do not fragment the heap.
 
@@ -22,12 +33,14 @@ class _CopyingSSLObject(ssl.SSLObject):
     cached object reuses the shrunken chunk, the gap after it is just too small for the next read.
     """
 
+    _sslobj: Any
+    """The C object. Every second read finds no data, and its exception is costly in each frame."""
+
     def read(self, size: int = 1024, buffer: bytearray | None = None) -> bytes:  # type: ignore[override] # the event loops pass positional arguments
         if buffer is not None:
             return super().read(size, buffer)
-        record = bytearray(min(size, _RECORD_BYTES))
-        count = cast("int", super().read(len(record), record))
-        return bytes(memoryview(record)[:count])
+        record = _buffers.record
+        return record[: self._sslobj.read(size, record)].tobytes() if size else b""
 
 
 def tls_context(certificate: Path, key: Path | None) -> ssl.SSLContext:

@@ -75,6 +75,17 @@ def test_an_old_filter_gives_up_its_memory_to_new_runs(table):
         assert FILTER_BYTES - PART_BYTES < used_bytes <= FILTER_BYTES
 
 
+@pytest.mark.parametrize("share", [2, 0.6, 0])
+def test_a_single_key_is_found_whenever_the_runs_or_their_filters_change(table, share):
+    table.restart(filter_bytes=int(share * FILTER_BYTES))
+    for run in range(4, 9):
+        table.add(added := new_records(Random(run), run * RUN_RECORDS, 100))
+        for record in (added[0], added[-1], *RECORDS[run % 4][::500]):
+            assert {record[:16]: record[16:]} == table.find([record[:16]])
+        table.environment.read_buffers(table.reader.load_filters)
+        look_up_new_keys(table, 1)
+
+
 def test_lookups_load_the_filter_of_a_merged_run_gradually(table, reads):
     list(merge(table))
     loaded = []
