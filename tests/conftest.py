@@ -28,6 +28,7 @@ pytest_plugins = [
     "tests.node.books_stage",
     "tests.node.cli_stage",
     "tests.node.books_thread",
+    "tests.support.secured_cluster",
 ]
 
 ROOT = Path(__file__).resolve().parents[1]

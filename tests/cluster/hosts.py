@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -68,5 +67,6 @@ class Hosts:
         self.addresses[name] = address
         self.write()
 
-    def command(self, name, *arguments):
-        return ["ip", "netns", "exec", self.places[name], sys.executable, "-m", *arguments]
+    def prefix(self, name):
+        """Return the command prefix that runs a program on a host."""
+        return "ip", "netns", "exec", self.places[name]

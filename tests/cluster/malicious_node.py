@@ -13,7 +13,6 @@ from unittest import mock
 from msgspec.structs import replace
 from nacl.signing import SigningKey
 
-from bitnexus.cluster.local.supervisor import node_command
 from bitnexus.consensus import leadership, quorum
 from bitnexus.consensus.accounts import checks
 from bitnexus.consensus.accounts.blocks import decide_block
@@ -186,13 +185,6 @@ COMMITS_ALONE = tuple(
     (module, "majority_of", lambda _right: lambda _voters: 1) for module in (quorum, leadership)
 )
 """The plants for a member that elects itself and commits without the other members."""
-
-
-def node1_is_malicious(data_dir):
-    """The `command` of a local cluster."""
-    if data_dir.name != "node1":
-        return node_command(data_dir)
-    return sys.executable, "-P", __file__, "--data-dir", str(data_dir)
 
 
 if __name__ == "__main__":

@@ -141,7 +141,7 @@ class Terminal:
     def __init__(self, stack, machines, where=None):
         self.machines = machines
         self.where = where
-        command = ["ip", "netns", "exec", machines.hosts.places["client0"], "sh"]
+        command = [*machines.hosts.prefix("client0"), "sh"]
         if where is not None:
             command = [machines.base / "machines" / where, "sh"]
         path = f"{machines.base}/bin:{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -208,10 +208,9 @@ def load(machines, desk):
     lines = desk.ask("env").splitlines()
     env = dict(line.split("=", 1) for line in lines if line.startswith(("BITNEXUS", "SSL")))
     program = Path(__file__).with_name("run_recorder.py")
-    inside = ("ip", "netns", "exec", machines.hosts.places["client0"])
     recorded = []
     with subprocess.Popen(
-        [*inside, sys.executable, program],
+        [*machines.hosts.prefix("client0"), sys.executable, program],
         env=env,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

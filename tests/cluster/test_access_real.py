@@ -1,27 +1,26 @@
 """A cluster with access control, set up manually as the documentation describes."""
 
 import shutil
-import subprocess
-import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 from bitnexus.cluster.offline import force_recovery
 from bitnexus.node.process.errors import ExitCode
 from tests.node.access_stage import CERTIFICATE, write_clients
 from tests.node.cli_stage import run as run_plain
 from tests.node.real_nodes import free_ports
+from tests.support.node_process import NodeProcess
+from tests.support.secured_cluster import NAMES, SUBMIT, expect
+from tests.support.waiting import block_until
 
-NAMES = ("node1", "node2", "node3")
 TIMEOUT_S = 120
 """By default, `status` waits only 0.5 s for the other members, including their TLS handshakes."""
 
 
 class Site:
-    """Three node processes and an operator with a token."""
+    """Three data directories and an operator with a token."""
 
     def __init__(self, base):
         """Create the data directories without starting the nodes."""
-        self.base = base
         self.access = base / "access.toml"
         ports = free_ports(6)
         self.urls = [f"https://127.0.0.1:{port}" for port in ports[3:]]
@@ -46,22 +45,7 @@ class Site:
     def run(self, *arguments, code=0, **env):
         """Run a command and assert its exit code."""
         timeout = () if arguments[0] == "node" else ("--timeout", TIMEOUT_S)
-        result = run_plain(*arguments, *timeout, env=self.env | env)
-        assert code == result.code, result.stderr
-        return result
-
-    @contextmanager
-    def running(self, name):
-        """Run a node for the duration of the `with` block."""
-        command = (sys.executable, "-m", "bitnexus.node", "--data-dir", str(self.base / name))
-        with (
-            (self.base / f"{name}.log").open("wb") as log,
-            subprocess.Popen(command, stderr=log) as process,
-        ):
-            try:
-                yield
-            finally:
-                process.terminate()
+        return expect(*arguments, *timeout, code=code, env=self.env | env)
 
 
 def test_a_cluster_admits_only_its_listed_clients(tmp_path, monkeypatch):
@@ -69,33 +53,27 @@ def test_a_cluster_admits_only_its_listed_clients(tmp_path, monkeypatch):
     monkeypatch.setattr(force_recovery, "PROBE_TIMEOUT_S", TIMEOUT_S)
     site = Site(tmp_path)
     with ExitStack() as stack:
-        running = {name: ExitStack() for name in NAMES}
-        for name, one in running.items():
-            stack.enter_context(one)
-            one.enter_context(site.running(name))
-        submit = ("submit", "--user", "alice", "--kind", "deposit", "--payload", "1")
-        site.run(*submit)
+        nodes = [stack.enter_context(NodeProcess(tmp_path / name)) for name in NAMES]
+        site.run(*SUBMIT)
         # With several nodes, a slow node would make the outcome of a hedged request unknown.
-        site.run(*submit, "--node", site.urls[0], code=ExitCode.NOT_ALLOWED, BITNEXUS_TOKEN="")
+        site.run(*SUBMIT, "--node", site.urls[0], code=ExitCode.NOT_ALLOWED, BITNEXUS_TOKEN="")
         site.run("status", code=ExitCode.NOT_ALLOWED, BITNEXUS_TOKEN="wrong")
         for url in site.urls:  # two of them forward the call
             site.run("transfer-leadership", "--node", url)
-            site.run(*submit)  # the new leader has no successor until a follower has responded
+            site.run(*SUBMIT)  # the new leader has no successor until a follower has responded
         status = site.run("status", "--json", "--node", site.urls[0]).document
         assert set(NAMES) == {one["name"] for one in status["nodes"] if one["reachable"]}
-        running["node1"].close()
+        nodes[0].stop()
         recover = ("node", "recover", "--unsafe", "--json", "--data-dir", tmp_path / "node1")
         assert ["node2", "node3"] == site.run(*recover).document["answering"]
 
         write_clients(tmp_path / "new.toml")
         (tmp_path / "new.toml").replace(site.access)  # nodes must not read a partial file
         ask = ("transactions", "alice", "--node", site.urls[1])
-        while ExitCode.OK == (refused := run_plain(*ask, env=site.env)).code:
-            pass
-        assert ExitCode.NOT_ALLOWED == refused.code
+        assert ExitCode.NOT_ALLOWED == block_until(lambda: run_plain(*ask, env=site.env).code)
 
     # Logs are written asynchronously, so they are complete only after the nodes have stopped.
-    logs = "".join((tmp_path / f"{name}.log").read_text() for name in NAMES)
+    logs = "".join(node.log.read_text() for node in nodes)
     assert "event=change_made client=ops change=transfer-leadership leader=node" in logs
     assert "credentials_renewed clients=6" in logs
     assert site.env["BITNEXUS_TOKEN"] not in logs

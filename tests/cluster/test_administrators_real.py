@@ -1,10 +1,6 @@
 """Two administrators of a real node, after the shared token was revoked."""
 
 import shutil
-import subprocess
-import sys
-import time
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -12,38 +8,23 @@ import pytest
 from bitnexus.node.keys.access import load_clients
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
-from tests.node.real_nodes import free_ports
+from tests.support.node_process import NodeProcess
+from tests.support.secured_cluster import SecuredCluster, command, free_address
+from tests.support.waiting import block_until
 
 COPY = "--file ada/access.toml --copy-to machine/access.toml"
-
-
-def command(line, code=0, token=""):
-    result = run(*line.split(), env={"BITNEXUS_TOKEN": token})
-    assert code == result.code, result.stderr
-    return result
 
 
 def names(directory):
     return [client.name for client in load_clients(Path(directory, "access.toml")).values()]
 
 
-@contextmanager
-def running(directory):
-    with subprocess.Popen([sys.executable, "-m", "bitnexus.node", "--data-dir", directory]) as node:
-        try:
-            command(f"node wait --data-dir {directory}")
-            yield
-        finally:
-            node.terminate()
-
-
 @pytest.fixture
 def tokens(tmp_path, monkeypatch):
     """Creates the cluster directories ada and bob, and returns the shared and a personal token."""
     monkeypatch.chdir(tmp_path)
-    peer, http = free_ports(2)
-    command(f"cluster new ada --nodes 127.0.0.1 --peer-port {peer} --http-port {http}")
-    monkeypatch.setenv("BITNEXUS_NODES", f"https://127.0.0.1:{http}")
+    monkeypatch.setenv("BITNEXUS_NODES", SecuredCluster.new("ada", size=1).urls[0])
+    monkeypatch.setenv("BITNEXUS_TOKEN", "")
     monkeypatch.setenv("SSL_CERT_FILE", "ada/ca.crt")
     shutil.copytree("ada/node1", "machine")
     Path("ada/node1/identity.key.unused").unlink()
@@ -54,15 +35,13 @@ def tokens(tmp_path, monkeypatch):
 
 def test_node_from_an_older_directory_gets_no_revoked_token(tokens):
     shared, personal = tokens
-    peer, http = free_ports(2)
-    add = f"cluster add --node 127.0.0.1 --peer-port {peer} --http-port {http}"
-    with running("machine"):
+    add = f"cluster add {' '.join(free_address())}"
+    with NodeProcess("machine") as node:
+        node.wait_ready()
         assert "" == command(f"{add} ada", token=personal[::-1]).stderr
         reader = command(f"token new reader --may read --json {COPY}").document["token"]
         command(f"token remove administrator {COPY}")
-        deadline_s = time.monotonic() + 60
-        while run("member", "list", env={"BITNEXUS_TOKEN": shared}).code == 0:
-            assert time.monotonic() < deadline_s
+        block_until(lambda: run("member", "list", env={"BITNEXUS_TOKEN": shared}).code)
         command(f"{add} bob", ExitCode.NOT_ALLOWED)
         warnings = command(f"{add} bob", token=personal).stderr
         assert ["ops"] == names("bob/node2")
@@ -75,7 +54,8 @@ def test_node_from_an_older_directory_gets_no_revoked_token(tokens):
 
 def test_restore_with_a_members_key_uses_the_current_tokens(tokens):
     shared, personal = tokens
-    with running("machine"):
+    with NodeProcess("machine") as node:
+        node.wait_ready()
         command(f"token remove administrator {COPY}")
     command("backup --data-dir machine --repository repository")
     recover = "node recover --unsafe --from-backup repository --data-dir"
@@ -88,6 +68,7 @@ def test_restore_with_a_members_key_uses_the_current_tokens(tokens):
     assert "removed administrator; removed shop; added ops" in changes
     saved = load_clients(Path("ada/node1/access.toml.old"))
     assert ["shop"] == [client.name for client in saved.values()]
-    with running("ada/node1"):
+    with NodeProcess("ada/node1") as node:
+        node.wait_ready()
         command("member list", token=personal)
         command("member list", ExitCode.NOT_ALLOWED, token=shared)

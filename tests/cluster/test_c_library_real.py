@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.consensus.compiled import LIBRARY
 from bitnexus.node.client.ledger import LedgerClient
+from tests.support.local_cluster import local_cluster
 
 pytestmark = [
     pytest.mark.asyncio,
@@ -29,8 +28,7 @@ def mapped_libraries(directory):
 
 
 async def test_nodes_load_the_same_library_as_the_tests(tmp_path):
-    options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(nodes=1, http_port=0))
-    async with LocalCluster(options, report=print) as cluster, LedgerClient(cluster.urls) as ledger:
+    async with local_cluster(tmp_path, nodes=1) as cluster, LedgerClient(cluster.urls) as ledger:
         await ledger.record_transaction(user_id="ada", kind="order", payload=1)
         found = list(mapped_libraries(tmp_path))
     assert found

@@ -1,6 +1,5 @@
 """Real nodes with `max_chain_format` and `read_replica`, in the test's own process."""
 
-import asyncio
 from unittest import mock
 
 import msgspec
@@ -14,19 +13,13 @@ from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
 from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, Load, voters
 from tests.node.cli_stage import run
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 
 def configure(cluster, name, **settings):
     cluster.configs[name] = msgspec.structs.replace(cluster.configs[name], **settings)
-
-
-async def reported(condition):
-    """Wait for a condition that depends on the status reports, which arrive every second."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while not condition():  # noqa: ASYNC110 - a report triggers no event
-            await asyncio.sleep(0.05)
 
 
 def has_alarm(node, start):
@@ -55,7 +48,7 @@ async def test_max_chain_format_prevents_the_switch_and_cannot_undo_it(tmp_path)
         await cluster.stop("node3")
         configure(cluster, "node3", max_chain_format=2)
         await cluster.start("node3")
-        await reported(lambda: "only format 2" in format_advice(cluster_shape(first.status())))
+        await until(lambda: "only format 2" in format_advice(cluster_shape(first.status())))
         await first.open_account("ada", currency="EUR", timeout_s=TIMEOUT_S)
         with pytest.raises(ChangeError, match=r"has format 2.* node3 accepts only format 2"):
             await first.administration.upgrade(timeout_s=TIMEOUT_S)
@@ -102,14 +95,14 @@ async def test_a_joiner_that_rejects_the_format_is_reported_until_it_accepts(tmp
         leader = cluster.nodes["node1"]
         await leader.administration.upgrade(timeout_s=TIMEOUT_S)
         member = await add(cluster, "late", max_chain_format=2)
-        await reported(lambda: has_alarm(leader, "FORMAT: late accepts only chain format 2"))
-        await reported(lambda: has_alarm(cluster.nodes["late"], "REJECTED: this node rejected"))
+        await until(lambda: has_alarm(leader, "FORMAT: late accepts only chain format 2"))
+        await until(lambda: has_alarm(cluster.nodes["late"], "REJECTED: this node rejected"))
         assert member.public_key not in voters(leader)
 
         await cluster.stop("late")
         configure(cluster, "late", max_chain_format=4)
         await cluster.start("late")
-        await reported(lambda: member.public_key in voters(leader) and not leader.alarms)
+        await until(lambda: member.public_key in voters(leader) and not leader.alarms)
 
 
 async def test_a_read_replica_serves_clients_and_votes_only_after_its_promotion(tmp_path):
@@ -119,7 +112,7 @@ async def test_a_read_replica_serves_clients_and_votes_only_after_its_promotion(
         leader, replica = cluster.nodes["node1"], cluster.nodes["replica"]
         receipt = await replica.record_transaction(user_id="ada", kind="note", payload=1)
         assert receipt.index <= await replica.read_barrier(timeout_s=TIMEOUT_S)
-        await reported(lambda: cluster_shape(leader.status()).members[1].read_replica)
+        await until(lambda: cluster_shape(leader.status()).members[1].read_replica)
         assert await cluster.stays_quiet()
         assert member.public_key not in voters(leader)
 

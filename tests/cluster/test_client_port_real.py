@@ -7,12 +7,11 @@ from contextlib import closing
 
 import pytest
 
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.consensus.block import transaction_id
 from bitnexus.node.client.ledger import ConflictError, LedgerClient, NewTransaction
 from bitnexus.storage.chain.store import ChainStore
 from tests.cluster.callers import Callers
+from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.asyncio
 
@@ -49,8 +48,7 @@ def check_chains(folders, callers):
 @pytest.mark.thorough
 async def test_killed_nodes_lose_nothing_and_record_nothing_twice(tmp_path):
     """The leader is killed first, and then another node."""
-    options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(http_port=0))
-    async with asyncio.timeout(TIMEOUT_S * 2), LocalCluster(options) as cluster:
+    async with asyncio.timeout(TIMEOUT_S * 2), local_cluster(tmp_path / "data") as cluster:
         callers = Callers()
         urls = cluster.client_urls
         async with (
@@ -80,8 +78,7 @@ async def test_killed_nodes_lose_nothing_and_record_nothing_twice(tmp_path):
 
 async def test_http_and_client_port_know_the_same_ids(tmp_path):
     """Retries, conflicts and batches are recognized across both protocols."""
-    options = ClusterOptions(data_dir=tmp_path / "data", shape=Shape(nodes=1, http_port=0))
-    async with LocalCluster(options) as cluster:
+    async with local_cluster(tmp_path / "data", nodes=1) as cluster:
         batch = [
             NewTransaction(id=uuid.uuid4(), user_id="alice", kind="note", payload={"n": n})
             for n in range(1_500)

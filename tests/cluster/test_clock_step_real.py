@@ -1,36 +1,22 @@
 """Real nodes whose processes see a wall clock that steps forward by a day."""
 
-import sys
 import time
-from contextlib import ExitStack
 from datetime import datetime
-from subprocess import Popen
 
-from bitnexus import Ledger
 from bitnexus.cluster.chaos.world import World
-from tests.support.secured_cluster import NAMES, TIMEOUT_S, Site
+from tests.support.node_process import NodeProcess
+from tests.support.secured_cluster import NAMES, TIMEOUT_S, SecuredCluster
 from tests.support.waiting import block_until
 
 DAY_S = 86_400
 
 
 def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_path):
-    site = Site(tmp_path / "shop")
-    with ExitStack() as stack:
-        worlds = [stack.enter_context(World(tmp_path / name)) for name in NAMES]
-        ledger = stack.enter_context(
-            Ledger(site.urls, token=site.token, ca_file=site.folder / "ca.crt", timeout_s=TIMEOUT_S)
-        )
-
-        def start():
-            command = (sys.executable, "-m", "bitnexus.cluster.chaos.world", "--world")
-            nodes = [
-                stack.enter_context(Popen([*command, world.file, "--data-dir", site.folder / name]))
-                for name, world in zip(NAMES, worlds, strict=True)
-            ]
-            for node in nodes:
-                stack.callback(node.kill)
-            return nodes
+    with SecuredCluster.new(tmp_path / "shop") as site, site.ledger() as ledger:
+        worlds = [site.enter_context(World(tmp_path / name)) for name in NAMES]
+        for name, world in zip(NAMES, worlds, strict=True):
+            program = ("-m", "bitnexus.cluster.chaos.world", "--world", world.file)
+            site.nodes[name] = site.enter_context(NodeProcess(site.folder / name, program=program))
 
         def step(offsets_s):
             for world, offset_s in zip(worlds, offsets_s, strict=True):
@@ -45,7 +31,6 @@ def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_pa
             receipt = ledger.record_transaction(user_id="ada", kind="note", payload=1)
             return datetime.fromisoformat(receipt.timestamp).timestamp() - time.time()
 
-        nodes = start()
         block_until(lambda: ledger.cluster().chain_format == 4)
         ledger.open_account("bank", currency="EUR", floor=None)
         ledger.open_account("shop", currency="EUR")
@@ -53,10 +38,9 @@ def test_holds_survive_a_glitch_and_a_restart_until_the_step_is_confirmed(tmp_pa
         step([0, DAY_S, 0])
         step([DAY_S] * 3)
         assert abs(block_time_error_s()) < TIMEOUT_S
-        for node in nodes:
-            node.kill()
-            node.wait()
-        start()
+        site.kill()
+        for node in site.nodes.values():
+            node.start()
         assert abs(block_time_error_s()) < TIMEOUT_S
         step([0] * 3)
         short = ledger.transfer("bank", "shop", "5", "EUR", hold_s=1)

@@ -4,19 +4,16 @@ import json
 import os
 import shutil
 import subprocess
-import sys
-import tempfile
-from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
 from bitnexus.node.config import load_config
-from tests.cluster.hosts import may_mount
+from tests.cluster.hosts import NAMESPACE, may_mount
 from tests.node.access_stage import CERTIFICATE
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
-from tests.support.secured_cluster import AS_NOBODY, NOBODY, TIMEOUT_S
+from tests.support.node_process import PYTHON, NodeProcess
+from tests.support.secured_cluster import AS_NOBODY, NOBODY, SUBMIT, TIMEOUT_S
 
 pytestmark = [
     pytest.mark.skipif(not may_mount(), reason="needs root and mount namespaces"),
@@ -27,6 +24,7 @@ NAMELESS = 12_345
 FS_GROUP = 2_000
 CONTAINER = """
 set -eu
+cd /
 mount --bind "$1" /mnt
 mount -t tmpfs -o size=4k,mode=1777 tmpfs /media
 dd if=/dev/zero of=/media/full bs=4k count=1 status=none
@@ -44,33 +42,15 @@ a Python that is installed in root's home.
 """
 
 
-@pytest.fixture
-def base():
-    """Yield a directory that other users can enter, unlike pytest's `tmp_path`."""
-    with tempfile.TemporaryDirectory(prefix="bitnexus-") as name:
-        Path(name).chmod(0o755)
-        yield Path(name)
-
-
-def command_in(volume, *arguments):
-    namespace = ("unshare", "--mount", "--propagation", "private", "sh", "-c", CONTAINER, "sh")
-    return [str(one) for one in (*namespace, volume, sys.executable, "-m", *arguments)]
+def container(volume):
+    return *NAMESPACE, "sh", "-c", CONTAINER, "sh", volume
 
 
 def run_in(volume, *arguments):
-    command = command_in(volume, "bitnexus.cluster", *arguments)
-    done = subprocess.run(command, cwd="/", capture_output=True, text=True, check=False)
+    command = [*container(volume), *PYTHON, "-m", "bitnexus.cluster", *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert 0 == done.returncode, done.stderr
     return done.stdout
-
-
-@contextmanager
-def running(command):
-    with subprocess.Popen(command, cwd="/") as process:
-        try:
-            yield
-        finally:
-            process.kill()  # also kills PID 1 of its namespace
 
 
 def apply_fs_group(volume):
@@ -92,7 +72,7 @@ def test_containers_share_a_fresh_volume(base):
     run_in(volume, "node", "genesis", "--cluster", "a", f"{VOLUME}/member.json", "-o", genesis)
     apply_fs_group(volume)
     (volume / "in.jsonl").write_text('{"user_id": "ada", "kind": "a", "payload": 1}\n')
-    with running(command_in(volume, "bitnexus.node", "--data-dir", VOLUME)):
+    with NodeProcess(VOLUME, prefix=container(volume), log=base / "log") as node:
         url = ("--node", f"http://{http}")
         run_in(volume, "submit", "--file", f"{VOLUME}/in.jsonl", *url, "--timeout", TIMEOUT_S)
         # Each command runs as PID 1, like the node.
@@ -100,6 +80,7 @@ def test_containers_share_a_fresh_volume(base):
         run_in(volume, "verify", "--data-dir", VOLUME)
         run_in(volume, "export", "--data-dir", VOLUME, "--output", f"{VOLUME}/out.jsonl")
         status = json.loads(run_in(volume, "status", "--json", *url))
+        node.kill()  # unshare does not forward SIGTERM
     assert [] == status["nodes"][0]["alarms"]
     assert '"ada"' in (volume / "out.jsonl").read_text()
 
@@ -122,8 +103,7 @@ def test_folder_of_node_init_moves_to_another_path_and_user(base, monkeypatch):
     for place in (moved, *moved.iterdir()):
         os.chown(place, NOBODY, NOBODY)
     assert moved / "access.toml" == load_config(moved).access_file
-    with running((*AS_NOBODY, sys.executable, "-m", "bitnexus.node", "--data-dir", str(moved))):
-        submit = ("submit", "--user", "ada", "--kind", "a", "--payload", "1")
+    with NodeProcess(moved, prefix=AS_NOBODY):
         env = {"SSL_CERT_FILE": str(CERTIFICATE), "BITNEXUS_TOKEN": token}
-        sent = run(*submit, "--node", f"https://{http}", "--timeout", TIMEOUT_S, env=env)
+        sent = run(*SUBMIT, "--node", f"https://{http}", "--timeout", TIMEOUT_S, env=env)
     assert 0 == sent.code, sent.stderr

@@ -8,16 +8,9 @@ from pathlib import Path
 
 import httpx
 
-from tests.cluster.up_stage import DEADLINE_S, running
+from tests.cluster.up_stage import DEADLINE_S, ONE_NODE, up
 from tests.node.cli_stage import run
 from tests.support.manual import examples
-
-
-def demo(data_dir):
-    options = ("--nodes", "1", "--http-port", "0", "--postgres", "none", "--json")
-    return running(
-        data_dir, "-m", "bitnexus.cluster", "up", "--demo", "--data-dir", data_dir, *options
-    )
 
 
 def reconcile_as_the_guide_does(data_dir, node):
@@ -32,10 +25,10 @@ def reconcile_as_the_guide_does(data_dir, node):
 
 
 def transfers_of_one_run(data_dir, *, reconciles=False):
-    with demo(data_dir) as up:
-        node = up.next_line()["explorer"]
+    with up(data_dir, "--demo", *ONE_NODE) as demo:
+        node = demo.next_line()["explorer"]
         url = f"{node}api/v1/ledger/activity"
-        assert "recorded a year of transfers" in up.next_line()["event"]
+        assert "recorded a year of transfers" in demo.next_line()["event"]
         if reconciles:
             reconcile_as_the_guide_does(data_dir, node)
         transfers, query = [], {"limit": 1000}
@@ -45,8 +38,8 @@ def transfers_of_one_run(data_dir, *, reconciles=False):
             query["after"] = page["next"]
         records = run("transactions", "courier", "--node", node, "--json").document
         assert 3 == len(records["transactions"])
-        up.process.terminate()
-        assert 0 == up.process.wait(DEADLINE_S)
+        demo.process.terminate()
+        assert 0 == demo.process.wait(DEADLINE_S)
     return transfers
 
 
@@ -73,8 +66,8 @@ def test_demo_records_a_year_once(tmp_path, tmp_path_factory, monkeypatch):
 
 def test_demo_refuses_a_directory_with_other_data(tmp_path):
     (tmp_path / "cluster.toml").write_text("")
-    with demo(tmp_path) as up:
-        output = "".join(up.process.communicate(timeout=DEADLINE_S))
-    assert 0 != up.process.returncode
+    with up(tmp_path, "--demo", *ONE_NODE) as demo:
+        output = "".join(demo.process.communicate(timeout=DEADLINE_S))
+    assert 0 != demo.process.returncode
     assert "--demo needs a new ledger" in output
     assert ["cluster.toml"] == [path.name for path in tmp_path.iterdir()]

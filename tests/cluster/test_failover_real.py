@@ -3,17 +3,14 @@
 import pytest
 
 from bitnexus import LedgerClient
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
+from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.asyncio
 
 
 async def test_payments_survive_the_death_of_the_leader(tmp_path):
-    options = ClusterOptions(
-        data_dir=tmp_path, shape=Shape(nodes=3, http_port=0), restart=False, new_chain_format=3
-    )
-    async with LocalCluster(options) as cluster, LedgerClient(cluster.urls, timeout_s=60) as ledger:
+    cluster = local_cluster(tmp_path, restart=False, new_chain_format=3)
+    async with cluster, LedgerClient(cluster.urls, timeout_s=60) as ledger:
         await ledger.open_account("ada", currency="EUR", floor=None)
         await ledger.open_account("shop", currency="EUR")
         first = await ledger.transfer("ada", "shop", "19.99", "EUR", id="order-1")

@@ -8,15 +8,16 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 
 import pytest
 
 from tests.node.cli_stage import run
 from tests.programs import require_program
+from tests.support.node_process import NODE_RUN, PYTHON, NodeProcess
+from tests.support.secured_cluster import NAMES, SecuredCluster
+from tests.support.waiting import block_until
 
-NAMES = ("node1", "node2", "node3")
 UNSHARE = ("unshare", "--net", "--mount")
 IPV6_ONLY = ("::1", "bindv6only")
 IPV6_DISABLED = ("127.0.0.1", "conf/all/disable_ipv6")
@@ -55,30 +56,19 @@ class Network:
         )
         assert b"ready\n" == owner.stdout.readline()
         self.enter = ("nsenter", "--net", "--mount", f"--target={owner.pid}", f"--wd={self.home}")
-        self.env = os.environ | {
-            "SSL_CERT_FILE": "ca.crt",
-            "BITNEXUS_TOKEN": (self.home / "administrator.token").read_text().strip(),
-            "BITNEXUS_NODES": "https://node1:8001",
-        }
-
-    def command(self, line):
-        return [*self.enter, sys.executable, "-m", "bitnexus.cluster", *line.split()]
+        self.env = os.environ | SecuredCluster(self.home).env
+        self.env["BITNEXUS_NODES"] = "https://node1:8001"
 
     def start(self, name):
-        node = subprocess.Popen(self.command(f"node run --data-dir {name}"), env=self.env)
-        self.stack.enter_context(node)
-        self.stack.callback(node.kill)
-        return node
+        node = NodeProcess(self.home / name, program=NODE_RUN, prefix=self.enter, env=self.env)
+        return self.stack.enter_context(node)
 
     def run(self, line):
-        return subprocess.run(
-            self.command(line), env=self.env, capture_output=True, text=True, check=False
-        )
+        command = [*self.enter, *PYTHON, "-m", "bitnexus.cluster", *line.split()]
+        return subprocess.run(command, env=self.env, capture_output=True, text=True, check=False)
 
     def until(self, line, text=""):
-        deadline_s = time.monotonic() + 90
-        while (done := self.run(line)).returncode or text not in done.stdout:
-            assert time.monotonic() < deadline_s, done
+        block_until(lambda: (done := self.run(line)).returncode == 0 and text in done.stdout)
 
     def configure(self, name, old, new):
         file = self.home / name / "node.toml"
@@ -98,8 +88,7 @@ def test_cluster_with_only_ipv6_names_forms_and_reports_a_stopped_voter(stack, t
     *_, third = map(network.start, NAMES)
     assert 0 == network.run("node wait --data-dir node1").returncode
     network.until("status --strict --timeout 20")
-    third.terminate()
-    third.wait()
+    third.stop()
     network.until("status")
     strict = network.run("status --strict --timeout 4")
     assert (15, True) == (strict.returncode, "voter node3 is not ready" in strict.stderr)
@@ -109,7 +98,7 @@ def test_cluster_with_only_ipv6_names_forms_and_reports_a_stopped_voter(stack, t
 
 
 @pytest.mark.parametrize("has_ipv6_sockets", [True, False])
-def test_named_node_runs_without_ipv6(stack, tmp_path, capfd, has_ipv6_sockets):
+def test_named_node_runs_without_ipv6(stack, tmp_path, has_ipv6_sockets):
     network = Network(stack, tmp_path, *IPV6_DISABLED, size=1)
     if not has_ipv6_sockets:
         (tmp_path / "sitecustomize.py").write_text(KERNEL_WITHOUT_IPV6)
@@ -122,9 +111,8 @@ def test_named_node_runs_without_ipv6(stack, tmp_path, capfd, has_ipv6_sockets):
     assert has_ipv6_sockets == (f":{7001:X} " in sockets)
     network.env["BITNEXUS_TOKEN"] = "invalid"
     assert 28 == network.run("member list").returncode
-    node.terminate()
-    node.wait()
-    denial = next(line for line in capfd.readouterr().err.splitlines() if "denied" in line)
+    node.stop()
+    denial = next(line for line in node.log.read_text().splitlines() if "denied" in line)
     assert (True, False) == ("127.0.0.1" in denial, "::ffff:" in denial)
 
 
@@ -133,12 +121,11 @@ def test_stopped_voter_is_silent_while_its_clone_runs(stack, tmp_path):
     network = Network(stack, tmp_path, *IPV6_DISABLED)
     *_, third = map(network.start, NAMES)
     network.until("status", "All 3 nodes in sync")
-    third.terminate()
-    third.wait()
+    third.stop()
     shutil.copytree(network.home / "node3", network.home / "clone")
     network.configure("clone", "7003", "7004")
     network.configure("clone", "8003", "8004")
     clone = network.start("clone")
     assert 0 == network.run("node wait --live --data-dir clone").returncode
     network.until("status", "SILENT: no response from node3")
-    assert clone.poll() is None
+    assert clone.is_running

@@ -2,14 +2,13 @@
 
 import re
 
-import httpx
 import pytest
 import pytest_asyncio
 
 from bitnexus import FileSigner, LedgerClient
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
-from tests.cluster.malicious_node import ATTACKS, FORWARDS_A_FORGERY, THIEF, node1_is_malicious
+from tests.cluster import malicious_node
+from tests.cluster.malicious_node import ATTACKS, FORWARDS_A_FORGERY, THIEF
+from tests.support.local_cluster import alarms, local_cluster, metric
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -19,10 +18,8 @@ async def stage(tmp_path_factory):
     """Yields the cluster, and ada's clients of node1 and of the honest nodes."""
     base = tmp_path_factory.mktemp("malicious")
     signer = FileSigner.create(base / "ada.key")
-    shape = Shape(nodes=3, http_port=0)
-    options = ClusterOptions(data_dir=base / "data", shape=shape, command=node1_is_malicious)
     async with (
-        LocalCluster(options) as cluster,
+        local_cluster(base / "data", node1=malicious_node.__file__) as cluster,
         LedgerClient(cluster.urls[0], signer=signer) as malicious,
         LedgerClient(cluster.urls[1:], signer=signer) as honest,
     ):
@@ -40,8 +37,7 @@ async def balances(url):
 
 
 async def rejections(url):
-    async with LedgerClient(url) as node:
-        return {one for one in (await node.cluster()).alarms if one.startswith("REJECTED")}
+    return set(await alarms(url, "REJECTED"))
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
@@ -68,17 +64,15 @@ async def test_the_leader_keeps_its_place_if_a_follower_forwards_a_forged_signat
         await honest.transfer_leadership("node2")
     ada, shop, _ = await balances(cluster.urls[0])
     leader, follower = cluster.urls[1:]
-    alarms, dropped = await rejections(follower), await dropped_messages(leader)
+    earlier, dropped = await rejections(follower), await dropped_messages(leader)
 
     await malicious.transfer("ada", "shop", "5", "EUR", memo=FORWARDS_A_FORGERY)
 
     assert [ada - 5, shop + 5, 0] == await balances(follower)
-    assert alarms == await rejections(follower)
+    assert earlier == await rejections(follower)
     assert await dropped_messages(leader) > dropped
     assert await cluster.leader() == "node2"
 
 
 async def dropped_messages(url):
-    async with httpx.AsyncClient() as http:
-        metrics = (await http.get(f"{url}/metrics")).text
-    return float(re.search(r"\nbitnexus_peer_messages_dropped_total\S* (\S+)", metrics)[1])
+    return await metric(url, "peer_messages_dropped_total")

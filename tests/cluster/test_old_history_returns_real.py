@@ -4,56 +4,24 @@ import json
 import os
 import subprocess
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 
 import httpx
 import pytest
 
-from bitnexus import DeclinedError, Ledger, UnavailableError
+from bitnexus import DeclinedError, UnavailableError
 from bitnexus.node.recovery.repository.repository import open_repository
 from tests.node.cli_stage import run
-from tests.node.real_nodes import free_ports
 from tests.programs import require_program
 from tests.support.manual import examples
-from tests.support.secured_cluster import TIMEOUT_S, Site, running
+from tests.support.node_process import configure
+from tests.support.secured_cluster import SecuredCluster, expect, free_address
 from tests.support.waiting import block_until
 
 HISTORY = "/api/v1/cluster/history"
 
 
-class Bank(Site):
-    """A cluster directory and its running nodes."""
-
-    def __init__(self, folder, *options, is_new=True):
-        self.folder, self.processes, self.stack = folder, {}, ExitStack()
-        if is_new:
-            super().__init__(folder, *options)
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.stack.close()
-
-    def start(self, *names):
-        for name in names:
-            self.processes[name] = self.stack.enter_context(running(self.folder / name))
-        for name in names:
-            self.run("node", "wait", "--live", "--data-dir", self.folder / name)
-
-    def kill(self, *names):
-        killed = [self.processes.pop(name) for name in names or tuple(self.processes)]
-        for process in killed:
-            process.kill()
-        for process in killed:
-            process.wait()
-
-    def ledger(self, urls=None):
-        env = self.env
-        trust = {"token": env["BITNEXUS_TOKEN"], "ca_file": env["SSL_CERT_FILE"]}
-        return Ledger(urls or env["BITNEXUS_NODES"], timeout_s=TIMEOUT_S, **trust)
-
+class Bank(SecuredCluster):
     def fund(self):
         """Start the three nodes, and give ada 100 EUR on each of them."""
         self.start("node1", "node2", "node3")
@@ -84,14 +52,8 @@ class Bank(Site):
     def overrule(self, incarnation, *names):
         self.kill(*names)
         for name in names:
-            with (self.folder / name / "node.toml").open("a") as file:
-                file.write(f'ignored_recoveries = ["{incarnation}"]\n')
+            configure(self.folder / name, ignored_recoveries=[incarnation])
         self.start(*names)
-
-
-def new_place():
-    peer, http = free_ports(2)
-    return "--node", "127.0.0.1", "--peer-port", peer, "--http-port", http
 
 
 def reconcile(bank, directory, *, abandoned, kept_url):
@@ -105,7 +67,7 @@ def reconcile(bank, directory, *, abandoned, kept_url):
 
 def test_old_majority_stops_is_reported_and_is_reconciled(tmp_path):
     require_program("jq")
-    with Bank(tmp_path / "shop") as bank:
+    with Bank.new(tmp_path / "shop") as bank:
         bank.fund()
         bank.kill("node1")
         with bank.ledger(bank.urls[1:]) as ledger:
@@ -166,11 +128,10 @@ def test_drill_stops_nothing_but_a_restore_stops_the_old_cluster_through_its_rep
     def restore(name, *options):
         source = ("--from-backup", repository, "--recovery-key", bank.folder / "recovery.key")
         command = ("cluster", "restore", tmp_path / name, "--unsafe", "--json")
-        made = run(*command, *source, *new_place(), *options)
-        assert 0 == made.code, made.stderr
-        return Bank(tmp_path / name, is_new=False), made.document["incarnation"]
+        made = expect(*command, *source, *free_address(), *options)
+        return Bank(tmp_path / name), made.document["incarnation"]
 
-    with Bank(tmp_path / "shop", "--backup-repository", repository) as bank:
+    with Bank.new(tmp_path / "shop", "--backup-repository", repository) as bank:
         bank.fund()
         bank.run("backup", "--data-dir", bank.folder / "node1", "--repository", repository)
         for place in repository, bank.folder / "node1":
@@ -207,9 +168,9 @@ def test_drill_stops_nothing_but_a_restore_stops_the_old_cluster_through_its_rep
 
 @pytest.mark.thorough
 def test_running_voters_stop_when_a_promoted_replica_responds(tmp_path):
-    with Bank(tmp_path / "shop") as bank:
+    with Bank.new(tmp_path / "shop") as bank:
         bank.fund()
-        bank.run("cluster", "add", bank.folder, *new_place(), "--read-replica")
+        bank.add("--read-replica")
         bank.start("node4")
         bank.run("member", "add", "--file", bank.folder / "node4/member.json", "--wait")
         bank.kill("node4")
@@ -223,7 +184,7 @@ def test_running_voters_stop_when_a_promoted_replica_responds(tmp_path):
 
 @pytest.mark.thorough
 def test_rival_recovery_stops_itself_until_it_overrules_the_first_recovery(tmp_path):
-    with Bank(tmp_path / "shop") as bank:
+    with Bank.new(tmp_path / "shop") as bank:
         bank.fund()
         bank.kill()
         first, second = bank.recover("node1"), bank.recover("node2")

@@ -13,6 +13,7 @@ import psycopg
 import pytest
 import uvloop
 
+from bitnexus.cluster.bench.processes import with_children
 from bitnexus.cluster.local import postgres as module
 from bitnexus.cluster.local.postgres import (
     EmbeddedPostgres,
@@ -24,6 +25,7 @@ from bitnexus.cluster.local.postgres import (
     copy_programs,
     find_programs,
 )
+from tests.support.waiting import spin_until, until
 
 pytestmark = pytest.mark.postgres
 
@@ -95,17 +97,9 @@ def identity_of(pid):
     return {name: values.split() for name, _, values in (line.partition(":") for line in lines)}
 
 
-def processes_of(pid):
-    """List a server's process and its children."""
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii")
-    return [pid, *map(int, children.split())]
-
-
 async def gone(pids):
     """Wait until none of the processes is alive."""
-    async with asyncio.timeout(30):
-        while any(map(is_alive, pids)):  # noqa: ASYNC110 - they are not our children
-            await asyncio.sleep(0)
+    await until(lambda: not any(map(is_alive, pids)), timeout_s=30)
 
 
 @pytest.mark.asyncio
@@ -168,7 +162,7 @@ async def test_it_never_runs_as_root(data_dir, further_groups):
     server = EmbeddedPostgres(data_dir)
     async with started(server):
         account = pwd.getpwnam("nobody") if IS_ROOT else pwd.getpwuid(os.geteuid())
-        for pid in processes_of(server.pid):
+        for pid in with_children([server.pid]):
             identity = identity_of(pid)
             assert [str(account.pw_uid)] * 4 == identity["Uid"]
             assert [str(account.pw_gid)] * 4 == identity["Gid"]
@@ -218,7 +212,7 @@ async def test_kill_9_of_everything_does_not_block_the_next_start(data_dir):
     """The start succeeds even if another process has reused the stale process id."""
     server = EmbeddedPostgres(data_dir)
     dsn = await server.start()
-    pids = processes_of(server.pid)
+    pids = with_children([server.pid])
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
@@ -266,7 +260,7 @@ def start_supervisor(data_dir):
 async def test_no_process_outlives_a_killed_supervisor(data_dir):
     """SIGKILL of the supervisor ends the server, and the next start finds the folder free."""
     with start_supervisor(data_dir) as supervisor:
-        pids = processes_of(int(supervisor.stdout.readline()))
+        pids = with_children([int(supervisor.stdout.readline())])
         supervisor.kill()
     async with started(EmbeddedPostgres(data_dir)) as dsn:
         assert [] == [pid for pid in pids if is_alive(pid)]
@@ -367,7 +361,7 @@ async def test_a_server_that_hangs_is_killed(data_dir, monkeypatch):
     monkeypatch.setattr(module, "_QUIT_TIMEOUT_S", 0.1)
     server = EmbeddedPostgres(data_dir, stop_timeout_s=0.1)
     await server.start()
-    pids = processes_of(server.pid)
+    pids = with_children([server.pid])
     os.kill(server.pid, signal.SIGSTOP)
     await server.stop()
     await gone(pids)
@@ -390,10 +384,7 @@ async def test_a_stop_during_a_start_ends_the_server(data_dir):
 async def test_a_start_that_is_cancelled_leaves_nothing_running(tmp_path):
     """The start is cancelled during initdb, and the next start runs initdb again."""
     start = asyncio.create_task(EmbeddedPostgres(tmp_path / "data").start())
-    async with asyncio.timeout(30):
-        begun = tmp_path / "data" / "cluster.new" / "PG_VERSION"
-        while not begun.exists():  # noqa: ASYNC110 - initdb triggers no event
-            await asyncio.sleep(0)
+    await spin_until((tmp_path / "data" / "cluster.new" / "PG_VERSION").exists)
     start.cancel()
     with pytest.raises(asyncio.CancelledError):
         await start

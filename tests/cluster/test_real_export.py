@@ -1,14 +1,13 @@
 """An auditor's documented commands, run against a real node."""
 
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.up_stage import up
+from tests.cluster.up_stage import ONE_NODE, up
 from tests.node.cli_stage import run
 
 
 def test_an_auditor_can_check_what_a_real_node_exports(tmp_path):
     """Saves a head, exports and verifies the chain, resumes, and compares with the head."""
-    options = ("--nodes", "1", "--http-port", "0", "--postgres", "none")
-    with up(tmp_path / "data", *options) as started:
+    with up(tmp_path / "data", *ONE_NODE) as started:
         (node,) = started.next_line()["nodes"]
         at = ("--node", node["http"])
         submit = ("submit", "--user", "ada", "--kind", "deposit", "--payload", '{"amount":100}')

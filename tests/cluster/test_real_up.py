@@ -2,8 +2,6 @@
 
 import os
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import httpx
@@ -11,7 +9,15 @@ import pytest
 
 from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import ExitCode
-from tests.cluster.up_stage import DEADLINE_S, ROOT, descendants_of, up, wait_for_ends
+from tests.cluster.up_stage import (
+    DEADLINE_S,
+    ONE_NODE,
+    UP,
+    descendants_of,
+    running,
+    up,
+    wait_for_ends,
+)
 from tests.node.cli_stage import run
 
 pytestmark = pytest.mark.postgres
@@ -60,8 +66,7 @@ def test_a_cluster_records_survives_and_resumes(tmp_path):
 
 def test_cors_origin_allows_a_web_page(tmp_path):
     origin = "http://localhost:3000"
-    options = ("--nodes", "1", "--http-port", "0", "--postgres", "none", "--cors-origin", origin)
-    with up(tmp_path / "data", *options) as cluster:
+    with up(tmp_path / "data", *ONE_NODE, "--cors-origin", origin) as cluster:
         url = cluster.next_line()["nodes"][0]["http"] + "/api/v1/cluster"
         response = httpx.get(url, headers={"Origin": origin}, trust_env=False, timeout=DEADLINE_S)
     assert origin == response.headers["access-control-allow-origin"]
@@ -85,28 +90,14 @@ def test_invalid_arguments_give_one_line_of_error(tmp_path, arguments, code, wor
 
 def test_up_prints_the_next_commands(tmp_path):
     """Without a terminal, the addresses, directories and commands are printed as plain text."""
-    command = [
-        sys.executable,
-        "-m",
-        "bitnexus.cluster.cli.app",
-        "up",
-        "--nodes",
-        "1",
-        "--http-port",
-        "0",
-    ]
-    with subprocess.Popen(
-        [*command, "--postgres", "none", "--data-dir", str(tmp_path / "data")],
-        cwd=ROOT,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as process:
-        lines = []
+    with running(tmp_path, *UP, *ONE_NODE, "--data-dir", tmp_path / "data") as started:
+        process, lines = started.process, []
         while not lines or not lines[-1].startswith("Press Ctrl-C to stop the cluster"):
             lines.append(process.stdout.readline().rstrip())
             assert process.poll() is None, lines
         process.send_signal(signal.SIGTERM)
         rest = process.stdout.read().splitlines()
+        process.wait(DEADLINE_S)
     text = "\n".join(lines)
     assert lines[0] == "A cluster of 1 node is up."
     assert f"{tmp_path / 'data' / 'node1'}" in text

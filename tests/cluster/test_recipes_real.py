@@ -10,7 +10,6 @@ import json
 import shlex
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -31,9 +30,7 @@ from tests.cluster.operator_shell import (
     say,
 )
 from tests.s3_fixture import BUCKET, KEY, SECRET, S3Proxy
-from tests.support.secured_cluster import base
-
-__all__ = ["base"]
+from tests.support.waiting import block_until
 
 pytestmark = [*NEEDS_NAMESPACES, pytest.mark.thorough, pytest.mark.timeout(1_800)]
 
@@ -140,12 +137,13 @@ def install_fresh_machines(machines, s3):
 
 def await_backup(desk, beyond):
     """Wait until the repository has a block after `beyond`, and return its last block."""
-    while True:
+
+    def later_block():
         nodes = json.loads(desk.ask("bitnexus status --json --timeout 20"))["nodes"]
         through = max(node["backup"]["index"] for node in nodes if node["reachable"])
-        if through > beyond:
-            return through
-        time.sleep(1)
+        return through if through > beyond else None
+
+    return block_until(later_block, timeout_s=600, every_s=1)
 
 
 def test_the_ledger_survives_the_loss_of_all_machines(base, s3_port):

@@ -2,8 +2,6 @@
 
 import json
 import shutil
-import time
-from contextlib import ExitStack
 from functools import partial
 from types import SimpleNamespace
 from uuid import uuid4
@@ -15,9 +13,9 @@ from bitnexus.node.process.errors import ExitCode
 from tests.cluster.mixed_releases import bitnexus
 from tests.node.cli_stage import run
 from tests.node.crashing import crash
-from tests.node.real_nodes import free_ports
 from tests.support.releases import unpack_old_release
-from tests.support.secured_cluster import NAMES, SUBMIT, TIMEOUT_S, Site, running
+from tests.support.secured_cluster import NAMES, SUBMIT, TIMEOUT_S, SecuredCluster, free_address
+from tests.support.waiting import block_until
 
 WAIT = ("--timeout", TIMEOUT_S)
 
@@ -26,18 +24,15 @@ WAIT = ("--timeout", TIMEOUT_S)
 def lost(tmp_path_factory):
     """A lost cluster's repository, its replaced and its current key, a receipt and its proof."""
     base = tmp_path_factory.mktemp("lost")
-    site = Site(base / "shop")
+    site = SecuredCluster.new(base / "shop")
     lost = SimpleNamespace(repository=base / "backups", proof=base / "proof.json")
     lost.first_key, lost.key = base / "first.key", base / "second.key"
     shutil.move(site.folder / "recovery.key", lost.first_key)
-    with ExitStack() as stack:
-        for name in NAMES:
-            stack.enter_context(running(site.folder / name))
+    with site:
+        site.start(*NAMES)
         site.run(*SUBMIT, *WAIT)
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while (status := site.run("status", "--json").document)["recovery_key"] is None:
-            assert time.monotonic() < deadline_s, status
-        lost.cluster_id = status["cluster_id"]
+        block_until(lambda: site.run("status", "--json").document["recovery_key"])
+        lost.cluster_id = site.run("status", "--json").document["cluster_id"]
         refused = run("cluster", "recovery-key", lost.key, env=site.env)
         assert (21, False) == (refused.code, lost.key.exists())
         replaced = site.run("cluster", "recovery-key", lost.key, "--replace", "--json")
@@ -70,25 +65,22 @@ def lost(tmp_path_factory):
 
 
 def restore(lost, directory, key, *options, run=run):
-    peer, http = free_ports(2)
-    place = ("--node", "127.0.0.1", "--peer-port", peer, "--http-port", http)
     source = ("--from-backup", lost.repository, "--recovery-key", key)
-    return run("cluster", "restore", directory, "--unsafe", *source, *place, *options)
+    return run("cluster", "restore", directory, "--unsafe", *source, *free_address(), *options)
 
 
 def test_the_restored_cluster_keeps_its_id_and_receipts_and_shows_the_recovery(lost, tmp_path):
     made = restore(lost, tmp_path / "new", lost.key, "--cluster-id", lost.cluster_id, "--json")
     assert 0 == made.code, made.stderr
-    site = Site.__new__(Site)
-    site.folder, proof = tmp_path / "new", tmp_path / "proof.json"
+    site, proof = SecuredCluster(tmp_path / "new"), tmp_path / "proof.json"
     node = site.folder / "node1"
     site.run("export", "--data-dir", node, "--output", tmp_path / "all.jsonl")
     site.run("verify", "--export", tmp_path / "all.jsonl", "--cluster-id", lost.cluster_id)
-    with ExitStack() as stack:
-        stack.enter_context(running(node))
+    with site:
+        site.start("node1")
         site.run(*SUBMIT, *WAIT)
-        site.run("cluster", "add", site.folder, "--node", "127.0.0.1", *ports(), "--read-replica")
-        stack.enter_context(running(site.folder / "node2"))
+        site.add("--read-replica")
+        site.start("node2")
         added = site.run("member", "add", "--file", site.folder / "node2/member.json", "--wait")
         assert "node2 has caught up and is now a read replica" in added.stdout
         assert "read replica" in site.run("status").stdout
@@ -112,11 +104,6 @@ def test_the_restored_cluster_keeps_its_id_and_receipts_and_shows_the_recovery(l
     assert "recovery key" in shown
     verified = site.run("verify", "--data-dir", site.folder / "node2").stdout
     assert "node1 forced a recovery with the recovery key" in verified
-
-
-def ports():
-    peer, http = free_ports(2)
-    return "--peer-port", peer, "--http-port", http
 
 
 @pytest.mark.asyncio

@@ -3,10 +3,9 @@
 import pytest
 
 from bitnexus import LedgerClient, RejectedError
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.search import SearchFilters
 from tests.cluster.mixed_releases import DEADLINE_S
+from tests.support.local_cluster import local_cluster
 from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio
@@ -14,13 +13,8 @@ pytestmark = pytest.mark.asyncio
 
 async def test_an_older_node_rejects_every_filter(tmp_path):
     python = unpack_old_release(tmp_path, "0.5.0")
-    options = ClusterOptions(
-        data_dir=tmp_path / "data",
-        shape=Shape(nodes=1, http_port=0),
-        command=lambda data_dir: (*python, "-m", "bitnexus.node", "--data-dir", str(data_dir)),
-    )
     async with (
-        LocalCluster(options) as cluster,
+        local_cluster(tmp_path / "data", nodes=1, python=python) as cluster,
         LedgerClient(cluster.urls, timeout_s=DEADLINE_S) as ledger,
     ):
         assert [] == (await ledger.activity_page(metadata={}, memo=None)).transfers

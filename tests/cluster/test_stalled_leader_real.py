@@ -1,17 +1,14 @@
 """A leader whose event loop is busy keeps its office for 3 s, but not forever."""
 
 import asyncio
-import re
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import httpx
 import pytest
 
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.mixed_releases import DEADLINE_S, NEW
+from tests.support.local_cluster import local_cluster, metric
 from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio
@@ -19,15 +16,8 @@ pytestmark = pytest.mark.asyncio
 
 @asynccontextmanager
 async def led_by_node1(directory, followers=NEW):
-    def command(data_dir):
-        if data_dir.name != "node1":
-            return (*followers, "-m", "bitnexus.node", "--data-dir", str(data_dir))
-        program = Path(__file__).with_name("run_stalling_node.py")
-        return (*NEW, str(program), "--data-dir", str(data_dir))
-
-    shape = Shape(nodes=3, http_port=0)
-    options = ClusterOptions(data_dir=directory, shape=shape, command=command, restart=False)
-    async with LocalCluster(options) as cluster:
+    script = Path(__file__).with_name("run_stalling_node.py")
+    async with local_cluster(directory, python=followers, node1=script, restart=False) as cluster:
         for url in cluster.urls:  # the cluster has started as soon as a majority runs
             async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
                 await ledger.record_transaction(user_id="ada", kind="pay", payload=0)
@@ -36,12 +26,6 @@ async def led_by_node1(directory, followers=NEW):
                 await ledger.transfer_leadership("node1")
             await ledger.record_transaction(user_id="ada", kind="pay", payload=0)
         yield cluster
-
-
-async def metric(url, name):
-    async with httpx.AsyncClient(trust_env=False, timeout=DEADLINE_S) as http:
-        text = (await http.get(f"{url}/metrics")).text
-    return float(re.search(rf"^bitnexus_{name}(?:{{.*}})? (\S+)", text, re.MULTILINE)[1])
 
 
 async def stall(url, seconds):

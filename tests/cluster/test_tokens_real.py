@@ -3,9 +3,6 @@
 import json
 import re
 import shutil
-import subprocess
-import sys
-from contextlib import contextmanager
 from os import environ
 from pathlib import Path
 
@@ -13,37 +10,22 @@ import pytest
 
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
-from tests.node.real_nodes import free_ports
+from tests.support.node_process import NodeProcess
+from tests.support.secured_cluster import SecuredCluster, command, free_address
 
 SUBMIT = "submit --user ada --kind k --payload 1 --timeout 60"
 
 
-def command(line, code=0, token=None):
-    result = run(*line.split(), env={} if token is None else {"BITNEXUS_TOKEN": token})
-    assert code == result.code, result.stderr
-    return result
+def add_standby(token=None):
+    """Create the directory of a read replica, and return its URL."""
+    address = free_address()
+    command(f"cluster add shop {' '.join(address)} --read-replica", token=token)
+    return f"https://127.0.0.1:{address[-1]}"
 
 
-def ports():
-    peer, http = free_ports(2)
-    return f"--peer-port {peer} --http-port {http}", f"https://127.0.0.1:{http}"
-
-
-@contextmanager
-def running(directory, *, waits=True):
-    with subprocess.Popen([sys.executable, "-m", "bitnexus.node", "--data-dir", directory]) as node:
-        try:
-            if waits:
-                command(f"node wait --data-dir {directory}")
-            yield
-        finally:
-            node.terminate()
-
-
-def connect(monkeypatch, directory, url):
-    monkeypatch.setenv("BITNEXUS_NODES", url)
-    monkeypatch.setenv("SSL_CERT_FILE", f"{directory}/ca.crt")
-    monkeypatch.setenv("BITNEXUS_TOKEN", Path(directory, "administrator.token").read_text().strip())
+def connect(monkeypatch, cluster):
+    for name, value in cluster.env.items():
+        monkeypatch.setenv(name, value)
 
 
 def issue(line):
@@ -53,10 +35,9 @@ def issue(line):
 @pytest.fixture
 def _shop(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    options, url = ports()
-    command(f"cluster new shop --nodes 127.0.0.1 {options}")
-    connect(monkeypatch, "shop", url)
-    with running("shop/node1"):
+    connect(monkeypatch, SecuredCluster.new("shop", size=1))
+    with NodeProcess("shop/node1") as node:
+        node.wait_ready()
         command("cluster upgrade")
         yield
 
@@ -72,10 +53,9 @@ def test_revocation_holds_at_a_standby_from_an_older_directory():
     assert "by ops" in command("token revoke administrator", token=ops).stdout
     warning = command(f"token revoke sha256:{'ab' * 32}", token=ops).stderr
     assert "typo, unless you copied it from a `# revoked` line" in warning
-    options, url = ports()
-    command(f"cluster add shop --node 127.0.0.1 {options} --read-replica", token=ops)
+    url = add_standby(token=ops)
     assert "[administrator]" in Path("shop/node2/access.toml").read_text()
-    with running("shop/node2", waits=False):
+    with NodeProcess("shop/node2"):
         command("member add --file shop/node2/member.json --wait", token=ops)
         command(f"{SUBMIT} --node {url}", ExitCode.NOT_ALLOWED, token=shared)
         command(f"{SUBMIT} --node {url}", token=till)
@@ -95,17 +75,15 @@ def test_revocation_holds_at_a_standby_from_an_older_directory():
 def test_revocation_holds_after_an_adoption():
     thief, till = issue("thief --may record"), issue("till --may record")
     command("token revoke thief")
-    options, url = ports()
-    command(f"cluster add shop --node 127.0.0.1 {options} --read-replica")
-    with running("shop/node2", waits=False):
+    url = add_standby()
+    with NodeProcess("shop/node2"):
         command("member add --file shop/node2/member.json --wait")
         command(f"{SUBMIT} --node {url}")
-    options, url = ports()
-    command(f"cluster add shop --node 127.0.0.1 {options} --read-replica")
+    url = add_standby()
     adopt = f"node adopt --data-dir shop/node3 --from shop/node2 --node {environ['BITNEXUS_NODES']}"
     assert command(f"{adopt} --json").document["has_index"]
     command("member remove node2")
-    with running("shop/node3", waits=False):
+    with NodeProcess("shop/node3"):
         command("member add --file shop/node3/member.json --wait")
         command(f"{SUBMIT} --node {url}", ExitCode.NOT_ALLOWED, token=thief)
         command(f"{SUBMIT} --node {url}", token=till)
@@ -138,20 +116,20 @@ def test_restore_keeps_revocations_even_if_it_rewinds_them(monkeypatch):
     secrets["late"] = issue("late --may record")
     command(SUBMIT)
     command("backup --data-dir shop/node1 --repository repository")
-    restore = "--unsafe --from-backup repository --recovery-key shop/recovery.key --node 127.0.0.1"
-    restore += " --although-they-answer"
-    whole = command(f"cluster restore whole {restore} {ports()[0]} --json").document
+    restore = "--unsafe --from-backup repository --recovery-key shop/recovery.key"
+    restore += f" {' '.join(free_address())} --although-they-answer"
+    whole = command(f"cluster restore whole {restore} --json").document
     assert (["till", "late"], []) == (whole["valid_tokens"], whole["blocked_tokens"])
     shutil.rmtree("whole")
-    options, url = ports()
-    plan = command(f"cluster restore new {restore} {options} --until {before} --defer-audit").stdout
+    plan = command(f"cluster restore new {restore} --until {before} --defer-audit").stdout
     assert ("valid tokens    till," in plan, "thief, revoked by administrator" in plan) == (
         True,
         True,
     )
     digest = re.search("sha256:[0-9a-f]+", plan)[0]
-    connect(monkeypatch, "new", url)
-    with running("new/node1"):
+    connect(monkeypatch, SecuredCluster("new"))
+    with NodeProcess("new/node1") as node:
+        node.wait_ready()
         for name, token in secrets.items():
             command(SUBMIT, 0 if name == "till" else ExitCode.NOT_ALLOWED, token=token)
         assert "is revoked in block" in command(f"token revoke {digest}").stdout

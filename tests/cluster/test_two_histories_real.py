@@ -12,13 +12,13 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import FileSigner, LedgerClient, Policy, PolicyError, verify_decision
-from bitnexus.cluster.local.directory import Shape
-from bitnexus.cluster.local.supervisor import ClusterOptions, LocalCluster
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.proofs.witness.protocol import ADD_CHECKPOINT, encode_submission
-from tests.cluster.malicious_node import ALONE_FILE, node1_is_malicious
+from tests.cluster import malicious_node
+from tests.cluster.malicious_node import ALONE_FILE
 from tests.node.cli_stage import run
 from tests.node.witness_stage import new_witness, witness_process
+from tests.support.local_cluster import local_cluster
 
 ALONE, RECOVERY, SPLIT = "commits-alone", "seals-a-recovery", "splits-the-followers"
 
@@ -40,9 +40,7 @@ async def fork(tmp_path_factory):
     """Returns the first history, and the second history of each attack."""
     base = tmp_path_factory.mktemp("fork")
     signer = FileSigner.create(base / "ada.key")
-    shape = Shape(nodes=3, http_port=0)
-    options = ClusterOptions(data_dir=base / "data", shape=shape, command=node1_is_malicious)
-    async with LocalCluster(options) as cluster:
+    async with local_cluster(base / "data", node1=malicious_node.__file__) as cluster:
         own, genesis = cluster.data_dirs["node1"], cluster.directory.genesis
         majority = Policy(genesis_block(genesis).hash)
         async with LedgerClient(cluster.urls[0]) as ledger:

@@ -5,13 +5,18 @@ import os
 import select
 import subprocess
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from bitnexus.cluster.bench.processes import with_children
+from tests.support.waiting import block_until
+
 ROOT = Path(__file__).parents[2]
 DEADLINE_S = 30.0
+UP = ("-m", "bitnexus.cluster.cli.app", "up")
+ONE_NODE = ("--nodes", "1", "--http-port", "0", "--postgres", "none")
 
 
 class Up:
@@ -38,12 +43,8 @@ class Up:
 
 def wait_for_file(file):
     """Wait for another process to create a file, and return its content."""
-    poller = select.poll()
-    for _ in range(int(DEADLINE_S / 0.01)):
-        if file.exists():
-            return file.read_text()
-        poller.poll(10)
-    pytest.fail(f"{file} was not made")
+    block_until(file.exists, every_s=0.01)
+    return file.read_text()
 
 
 @contextmanager
@@ -65,18 +66,7 @@ def running(data_dir, *command):
 
 def descendants_of(supervisor):
     """Return pidfds for all descendants of a supervisor."""
-    parents = {}
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            with suppress(FileNotFoundError, ProcessLookupError):
-                # The state and the parent follow the name, which may contain anything. See proc(5).
-                parents[int(entry.name)] = int(
-                    (entry / "stat").read_text().rpartition(")")[2].split()[1]
-                )
-    found = [supervisor]
-    for pid in found:
-        found += [child for child, parent in parents.items() if parent == pid]
-    return [os.pidfd_open(pid) for pid in found[1:]]
+    return [os.pidfd_open(pid) for pid in with_children([supervisor])[1:]]
 
 
 def wait_for_ends(descriptors):
@@ -89,13 +79,4 @@ def wait_for_ends(descriptors):
 
 def up(data_dir, *arguments):
     """Start `bitnexus up` with real nodes."""
-    return running(
-        data_dir,
-        "-m",
-        "bitnexus.cluster.cli.app",
-        "up",
-        "--data-dir",
-        data_dir,
-        "--json",
-        *arguments,
-    )
+    return running(data_dir, *UP, "--data-dir", data_dir, "--json", *arguments)

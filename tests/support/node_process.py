@@ -15,6 +15,8 @@ from tests.support.waiting import TIMEOUT_S, block_until
 
 PYTHON = (sys.executable, "-P")
 NODE = ("-m", "bitnexus.node")
+NODE_RUN = ("-m", "bitnexus.cluster", "node", "run")
+"""The command of a service. It starts more slowly than `NODE`."""
 
 
 class NodeProcess:

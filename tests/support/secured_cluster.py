@@ -1,18 +1,17 @@
-"""A cluster that `cluster new` creates, with a process for each node."""
+"""A cluster with TLS and tokens, with a process for each node, and its operator's commands."""
 
-import socket
-import ssl
+import signal
 import subprocess
-import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
 
+from bitnexus import Ledger
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
+from tests.support.node_process import NodeProcess
 
 NAMES = ("node1", "node2", "node3")
 SUBMIT = ("submit", "--user", "alice", "--kind", "deposit", "--payload", "1")
@@ -33,20 +32,22 @@ def base():
         yield Path(name)
 
 
-class Site:
-    def __init__(self, folder, *options):
-        self.folder = folder
-        ports = [str(port) for port in free_ports(6)]
-        hosts = ",".join(["127.0.0.1"] * 3)
-        places = ("--peer-port", ",".join(ports[:3]), "--http-port", ",".join(ports[3:]))
-        places += ("--tls-san", "ledger.example", *options)
-        made = run(
-            "cluster", "new", "shop", "--nodes", hosts, *places, "--folder", folder, "--json"
-        )
-        assert (0, "") == (made.code, made.stderr)
-        self.nodes = made.document["nodes"]
-        self.urls = [f"https://{node['http']}" for node in self.nodes]
-        self.token = (folder / "administrator.token").read_text().strip()
+class SecuredCluster(ExitStack):
+    """A directory of `cluster new` or `cluster restore`. Leaving `with` stops its nodes."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.folder, self.nodes = Path(folder), {}
+        self.urls = self.env["BITNEXUS_NODES"].split(",")
+
+    @classmethod
+    def new(cls, folder, *options, size=3):
+        """Create the directory of a new cluster on free ports. No node runs yet."""
+        peer, http = (",".join(map(str, free_ports(size))) for _ in range(2))
+        hosts = ("--nodes", ",".join(["127.0.0.1"] * size), "--tls-san", "ledger.example")
+        options = (*hosts, "--peer-port", peer, "--http-port", http, *options)
+        assert "" == expect("cluster", "new", "shop", *options, "--folder", folder, "--json").stderr
+        return cls(folder)
 
     @property
     def env(self):
@@ -58,36 +59,46 @@ class Site:
         lines = (line.partition("=") for line in done.stdout.splitlines())
         return {name: value for name, _, value in lines if name.startswith(("BITNEXUS", "SSL"))}
 
+    def start(self, *names, prefix=()):
+        """Start nodes, and wait until they listen."""
+        for name in names:
+            self.nodes[name] = self.enter_context(NodeProcess(self.folder / name, prefix=prefix))
+        for name in names:
+            self.nodes[name].wait_listening()
+
+    def kill(self, *names):
+        """Kill these nodes, or all nodes. They freeze first, so that none starts an election."""
+        for number in signal.SIGSTOP, signal.SIGKILL:
+            for name in names or self.nodes:
+                self.nodes[name].signal(number)
+
     def run(self, *arguments):
-        result = run(*arguments, env=self.env)
-        assert 0 == result.code, result.stderr
-        return result
+        """Run a command as the administrator, and assert that it succeeds."""
+        return expect(*arguments, env=self.env)
 
-    def served_certificate(self, url):
-        """Return the certificate that a node serves to a client that trusts only ca.crt."""
-        parts = urlsplit(url)
-        address = (parts.hostname, parts.port)
-        with (
-            socket.create_connection(address, timeout=TIMEOUT_S) as plain,
-            strict_context(self.folder / "ca.crt").wrap_socket(
-                plain, server_hostname=parts.hostname
-            ) as encrypted,
-        ):
-            return encrypted.getpeercert(binary_form=True)
+    def add(self, *options):
+        """Create the directory of another node on free ports."""
+        return self.run("cluster", "add", self.folder, *free_address(), *options)
+
+    def ledger(self, urls=None):
+        env = self.env
+        trust = {"token": env["BITNEXUS_TOKEN"], "ca_file": env["SSL_CERT_FILE"]}
+        return Ledger(urls or env["BITNEXUS_NODES"], timeout_s=TIMEOUT_S, **trust)
 
 
-def strict_context(ca_file):
-    context = ssl.create_default_context(cafile=ca_file)
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
-    return context
+def free_address():
+    """Return the options of `cluster add` or `cluster restore` for a node on free ports."""
+    peer, http = map(str, free_ports(2))
+    return "--node", "127.0.0.1", "--peer-port", peer, "--http-port", http
 
 
-@contextmanager
-def running(folder, *, prefix=()):
-    """Run the node in `folder`, under the command `prefix` if given."""
-    command = (*prefix, sys.executable, "-m", "bitnexus.node", "--data-dir", str(folder))
-    with subprocess.Popen(command, cwd="/") as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
+def expect(*arguments, code=0, env=None):
+    """Run `bitnexus` in this process, assert its exit code, and return the result."""
+    result = run(*arguments, env=env)
+    assert code == result.code, result.stderr
+    return result
+
+
+def command(line, code=0, token=None):
+    """Run a command line like `expect`. `token` replaces the token of the environment."""
+    return expect(*line.split(), code=code, env={} if token is None else {"BITNEXUS_TOKEN": token})

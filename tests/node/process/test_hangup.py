@@ -2,28 +2,23 @@
 
 import asyncio
 import signal
-import subprocess
-import sys
 
 import pytest
 
 from bitnexus.node.system.aio.hangup import on_hangup
 from tests.node.real_nodes import cluster_folders
+from tests.support.node_process import NodeProcess, configure
 
 
 def test_a_node_shuts_down_cleanly_although_the_signal_is_repeated(tmp_path):
     (config,) = cluster_folders(tmp_path, 1)
-    (config.data_dir / "node.toml").write_text(f'name = "{config.name}"\nhttp_port = 0\n')
-    command = [sys.executable, "-m", "bitnexus.node", "--data-dir", config.data_dir]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
-        try:
-            assert any("leader_elected" in line for line in node.stderr)
-            node.send_signal(signal.SIGHUP)
-            assert any("node_stopped" in line for line in node.stderr)
-            node.send_signal(signal.SIGHUP)
-            assert 0 == node.wait(120)
-        finally:
-            node.kill()
+    configure(config.data_dir, http_port=0)
+    with NodeProcess(config.data_dir) as node:
+        node.wait_logged("leader_elected")
+        node.process.send_signal(signal.SIGHUP)
+        node.wait_logged("node_stopped")
+        node.process.send_signal(signal.SIGHUP)
+        assert 0 == node.process.wait(120)
 
 
 @pytest.mark.asyncio
