@@ -19,6 +19,7 @@ from bitnexus.storage.errors import DamagedStoreError
 from tests.node.real_nodes import cluster_folders, free_ports
 from tests.programs import require_program
 from tests.support.node_process import NodeProcess, configure
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -113,6 +114,7 @@ async def test_an_fsync_that_fails_ends_the_node_and_is_not_tried_again(members,
     victim.prefix = (*strace, "-e", f"inject={inject}")
     for member in members:
         member.start()
+    await until(victim.log.read_text)  # strace makes the imports slow
     receipts = []
     async with (
         asyncio.timeout(TIMEOUT_S),
