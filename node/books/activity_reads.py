@@ -73,6 +73,7 @@ class ActivityReader:
                     is_match = is_shown and await wanted.matches(recorded, related)
                     count += is_match
                     yield cursor, recorded if is_match else None
+                    del recorded  # before the next set is read
 
         return await self._transfers.page(select(), scope, budget)
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 STEP_ROWS: Final = 100
 """The number of decisions that are read from the chain at once."""
-READ_AHEAD_BYTES: Final = 256 << 10
+READ_AHEAD_BYTES: Final = 96 << 10
 _STEP_IDS: Final = 10
 
 Placed = tuple[Place, Recorded]

@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 
 SET_BYTES: Final = 96 << 10
 """A set ends after `STEP_ROWS` decisions, or after decisions of this size."""
-_LARGE_BYTES: Final = 16 << 10
-"""A larger decision ends its set and is not kept for other rows. It can take 1 MB as objects."""
+_LARGE_BYTES: Final = 4 << 10
+"""A larger decision ends its set and is not kept for other rows, because its objects are large."""
 _STEP_FOLLOW_UPS: Final = 10
 _GROWTH: Final = 4
 

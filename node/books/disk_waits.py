@@ -11,9 +11,11 @@ from time import monotonic
 from typing import Final
 
 COLD_S: Final = 1.0
-"""How long rows are read on a thread after the event loop has waited."""
+"""How long rows are read on a thread after the event loop has waited for the disk."""
 BLOCKED_S: Final = 0.005
 """A read that slept and took longer has waited too, such as for the lock of another reader."""
+_BACKOFF: Final = 10
+"""Rows then use a thread for only this multiple of the wait, because the GIL can cause it too."""
 _THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)  # macOS lacks it
 
 
@@ -25,7 +27,7 @@ class DiskWaits:
 
     @property
     def is_cold(self) -> bool:
-        """True if a read has waited within the last `COLD_S`."""
+        """True if a read has waited recently."""
         return monotonic() < self._cold_until_s
 
     def __enter__(self) -> None:
@@ -33,6 +35,8 @@ class DiskWaits:
 
     def __exit__(self, *_: object) -> None:
         before, after, now_s = self._before, resource.getrusage(_THREAD), monotonic()
-        has_read = after.ru_inblock > before.ru_inblock or after.ru_majflt > before.ru_majflt
-        if has_read or (after.ru_nvcsw > before.ru_nvcsw and now_s - self._began_s > BLOCKED_S):
+        took_s = now_s - self._began_s
+        if after.ru_inblock > before.ru_inblock or after.ru_majflt > before.ru_majflt:
             self._cold_until_s = now_s + COLD_S
+        elif after.ru_nvcsw > before.ru_nvcsw and took_s > BLOCKED_S:
+            self._cold_until_s = now_s + min(COLD_S, _BACKOFF * took_s)

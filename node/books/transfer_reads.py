@@ -222,6 +222,7 @@ class TransferReader:
                     yield place, match
                     if (count := count + (match is not None)) == limit:
                         return
+                    del recorded, match  # before the next set is read
             yield None, None
 
         return await self.page(select(), scope, budget)
