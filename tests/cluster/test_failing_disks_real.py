@@ -27,11 +27,13 @@ TIMEOUT_S = 20.0
 PAYLOAD = "x" * 50_000
 FIRST_FAILURE = 12
 """Allows a start, an election and some blocks. Only the writer thread makes this many calls."""
+OWN_SESSION = ("setsid",)
+"""Linux divides the processors among sessions, so the test cannot starve a node under strace."""
 
 
 class Member(NodeProcess):
     def __init__(self, directory):
-        super().__init__(directory)
+        super().__init__(directory, prefix=OWN_SESSION)
         (port,) = free_ports(1)
         configure(directory, http_port=port)
         self.url = f"http://127.0.0.1:{port}"
@@ -111,7 +113,7 @@ async def test_an_fsync_that_fails_ends_the_node_and_is_not_tried_again(members,
     """A retry could succeed although the kernel has dropped the dirty pages."""
     victim, *others = members
     inject = f"fdatasync:error=EIO:when={FIRST_FAILURE}"  # fails only this call
-    victim.prefix = (*strace, "-e", f"inject={inject}")
+    victim.prefix += (*strace, "-e", f"inject={inject}")
     for member in members:
         member.start()
     await until(victim.log.read_text)  # strace makes the imports slow
@@ -127,7 +129,7 @@ async def test_an_fsync_that_fails_ends_the_node_and_is_not_tried_again(members,
     assert ExitCode.DISK_FAILED == code, victim.log.read_text(encoding="utf-8")
     assert "storage failed: " in last
     assert "Input/output error" in last
-    victim.prefix = ()
+    victim.prefix = OWN_SESSION
     victim.start()
     for member in members:
         await check(member, receipts)
