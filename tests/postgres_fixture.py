@@ -7,7 +7,6 @@ checkpoints.
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -18,7 +17,7 @@ import pytest_asyncio
 
 from bitnexus.cluster.local.postgres import EmbeddedPostgres
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
+from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.storage.builders import Author, make_genesis
 
 if TYPE_CHECKING:
@@ -119,21 +118,3 @@ async def store(database: str, chain: Chain) -> AsyncIterator[CheckpointStore]:
     async with await CheckpointStore.connect(database, cluster_id=chain.cluster_id) as store:
         await store.ensure_schema()
         yield store
-
-
-async def fetch(store, query):
-    """Return the rows of a query."""
-    return await (await store.connection.execute(query)).fetchall()
-
-
-@asynccontextmanager
-async def as_node(database):
-    """Yield the DSN of a temporary role that may only copy blocks."""
-    with psycopg.connect(database, autocommit=True) as owner:
-        owner.execute('CREATE ROLE "a node\'s" LOGIN')
-        try:
-            await prepare(database, role="a node's")
-            yield f"{database} user='a node\\'s'"
-        finally:
-            owner.execute('DROP OWNED BY "a node\'s"')
-            owner.execute('DROP ROLE "a node\'s"')

@@ -76,5 +76,5 @@ async def record(node):
     return await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=120)
 
 
-def codes(node):
+def alarm_codes(node):
     return [alarm.partition(":")[0] for alarm in node.alarms]

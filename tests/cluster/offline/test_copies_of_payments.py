@@ -18,9 +18,8 @@ from bitnexus.storage.postgres.checkpoint import prepare
 from bitnexus.storage.postgres.schema import CheckpointSchemaError
 from tests.node.archive_stage import export_blocks, json_lines, proof_format
 from tests.node.payment_books import blocks_of, payment_ledger
-from tests.postgres_fixture import as_node
 from tests.storage.bank import Bank
-from tests.storage.postgres.copies import compare_and_restore, copy_blocks
+from tests.storage.postgres.copies import as_node, compare_and_restore, copy_blocks
 from tests.support.manual import examples
 
 

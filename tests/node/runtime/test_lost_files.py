@@ -19,7 +19,7 @@ from bitnexus.node.runtime.monitors import halt_guard
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts import core
 from bitnexus.storage.errors import IndexMismatchError
-from tests.node.real_nodes import cluster_folders, codes, record, start_all
+from tests.node.real_nodes import alarm_codes, cluster_folders, record, start_all
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -44,7 +44,7 @@ async def test_no_write_into_a_lost_chain_file_is_acknowledged_and_the_file_is_r
         lose(config.chain_dir)
         write = asyncio.create_task(record(node))
         await until(lambda: node.obstacle or write.done())
-        assert (["CORRUPT"], False) == (codes(node), node.ready)
+        assert (["CORRUPT"], False) == (alarm_codes(node), node.ready)
         config.chain_dir.mkdir(exist_ok=True)
         shutil.copy(re.search(r"/proc/\S+", node.obstacle)[0], config.chain_dir / "data.mdb")
     with pytest.raises(RefusedError):
@@ -52,7 +52,10 @@ async def test_no_write_into_a_lost_chain_file_is_acknowledged_and_the_file_is_r
     (config.data_dir / "alarms/CORRUPT").unlink()
     async with Node(config) as node:
         await record(node)
-        assert (receipt.block_hash, []) == ((await node.block(receipt.index)).hash, codes(node))
+        assert (receipt.block_hash, []) == (
+            (await node.block(receipt.index)).hash,
+            alarm_codes(node),
+        )
 
 
 async def test_no_write_into_a_chain_file_that_was_overwritten_in_place_is_acknowledged(node):
@@ -79,7 +82,7 @@ async def test_idle_node_notices_a_replaced_chain_file_and_stays_corrupt_after_a
         replace_file(config.chain_dir)
         await until(lambda: node.obstacle)
     async with Node(config) as node:
-        assert ["CORRUPT"] == codes(node)
+        assert ["CORRUPT"] == alarm_codes(node)
         with pytest.raises(RefusedError, match=r"deleted or replaced.*alarms/CORRUPT"):
             await record(node)
 
@@ -96,7 +99,7 @@ async def test_lost_index_file_is_rebuilt(tmp_path, lose):
     assert prepare_restart(config, node.failed)
     async with Node(config) as node:
         await node.read_barrier(timeout_s=120)
-        assert (receipt, []) == ((await node.receipt_status(receipt.id)).receipt, codes(node))
+        assert (receipt, []) == ((await node.receipt_status(receipt.id)).receipt, alarm_codes(node))
 
 
 async def test_node_keeps_a_deleted_chain_open_if_its_index_fails_first(tmp_path):
@@ -106,7 +109,7 @@ async def test_node_keeps_a_deleted_chain_open_if_its_index_fails_first(tmp_path
         await node._parts.core.loop._disk_space.close()
         shutil.rmtree(config.data_dir)
         node.fail(IndexerFailedError("the index is gone"))
-        assert (None, ["CORRUPT", "DISKFAULT"]) == (node.failed, codes(node))
+        assert (None, ["CORRUPT", "DISKFAULT"]) == (node.failed, alarm_codes(node))
         shutil.copy(re.search(r"/proc/\S+", node.obstacle)[0], tmp_path / "rescued")
 
 
@@ -140,12 +143,12 @@ async def test_alarm_is_saved_when_the_disk_allows_it(tmp_path, monkeypatch, ret
         await record(node)
         (config.data_dir / "alarms").touch()
         node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("two blocks differ"))
-        await until(lambda: "DISKFAULT" in codes(node))
+        await until(lambda: "DISKFAULT" in alarm_codes(node))
         node.fail(IndexerFailedError("a restart would forget the alarm"))
         assert None is node.failed
         (config.data_dir / "alarms").unlink()
         if retry_s < 1:
-            await until(lambda: ["CORRUPT"] == codes(node))
+            await until(lambda: ["CORRUPT"] == alarm_codes(node))
     async with Node(config) as node:
         assert "two blocks differ" in node.obstacle
 
@@ -157,12 +160,12 @@ async def test_index_ahead_of_its_chain_raises_an_alarm_that_outlasts_the_index(
     shutil.copy(config.chain_dir / "data.mdb", tmp_path / "old")
     async with Node(config) as node:
         await record(node)
-        assert [] == codes(node)
+        assert [] == alarm_codes(node)
     (tmp_path / "old").replace(config.chain_dir / "data.mdb")
     for _ in range(2):
         async with Node(config) as node:
             await record(node)
-            assert ["INDEXAHEAD"] == codes(node)
+            assert ["INDEXAHEAD"] == alarm_codes(node)
 
 
 async def test_follower_is_not_ready_while_it_lacks_a_block_from_before_its_start(

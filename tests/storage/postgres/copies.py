@@ -1,8 +1,11 @@
 """Copies blocks into the database of `postgres_fixture`, and reads that copy."""
 
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
-from bitnexus.storage.postgres.checkpoint import CheckpointStore
+import psycopg
+
+from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from bitnexus.storage.postgres.read import stored_blocks
 from bitnexus.storage.postgres.schema import installed_version
@@ -26,3 +29,21 @@ async def compare_and_restore(dsn, blocks):
         found = await compare(store, chain, through=last)
         restored = stored_blocks(store, through=last, on_change=lambda _: None)
         return found.difference, [one async for one in restored]
+
+
+async def fetch(store, query):
+    """Return the rows of a query."""
+    return await (await store.connection.execute(query)).fetchall()
+
+
+@asynccontextmanager
+async def as_node(database):
+    """Yield the DSN of a temporary role that may only copy blocks."""
+    with psycopg.connect(database, autocommit=True) as owner:
+        owner.execute('CREATE ROLE "a node\'s" LOGIN')
+        try:
+            await prepare(database, role="a node's")
+            yield f"{database} user='a node\\'s'"
+        finally:
+            owner.execute('DROP OWNED BY "a node\'s"')
+            owner.execute('DROP ROLE "a node\'s"')

@@ -26,7 +26,8 @@ from bitnexus.storage.postgres.schema import (
     CheckpointSchemaError,
     MissingPrivilegeError,
 )
-from tests.postgres_fixture import Chain, fetch
+from tests.postgres_fixture import Chain
+from tests.storage.postgres.copies import fetch
 
 pytestmark = pytest.mark.postgres
 

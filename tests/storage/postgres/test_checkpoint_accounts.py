@@ -11,8 +11,8 @@ from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from bitnexus.storage.postgres.read import stored_block, stored_blocks
 from bitnexus.storage.postgres.schema import CheckpointSchemaError, installed_version
-from tests.postgres_fixture import as_node, fetch
 from tests.storage.bank import ANN, BALANCES, BEN, EVE, Bank
+from tests.storage.postgres.copies import as_node, fetch
 from tests.support.manual import examples_in, text_of
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]

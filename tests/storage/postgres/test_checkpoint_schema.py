@@ -28,8 +28,8 @@ from bitnexus.storage.postgres.schema import (
     installed_version,
 )
 from tests.node.money_cases import CASES, ONE_OF_EACH_CURRENCY
-from tests.postgres_fixture import as_node, fetch
 from tests.storage.builders import ROOT
+from tests.storage.postgres.copies import as_node, fetch
 
 pytestmark = pytest.mark.postgres
 

@@ -20,8 +20,8 @@ from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from tests.node.archive_stage import make_folder
-from tests.postgres_fixture import as_node, fetch
 from tests.storage.bank import ANN, Bank
+from tests.storage.postgres.copies import as_node, fetch
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
 

@@ -6,8 +6,8 @@ import pytest
 from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.schema import OutdatedViewsError, installed_version
-from tests.postgres_fixture import as_node, fetch
 from tests.storage.bank import Bank
+from tests.storage.postgres.copies import as_node, fetch
 from tools.bench.tokens import records
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]

@@ -31,7 +31,7 @@ from bitnexus.node.runtime.monitors import history_watch, rollback_monitor, take
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.recovery_marker import MARKER_FILE, Marker, save_marker
 from tests.node.cli_stage import run
-from tests.node.real_nodes import cluster_folders, codes, free_ports, record
+from tests.node.real_nodes import alarm_codes, cluster_folders, free_ports, record
 from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,
@@ -140,7 +140,7 @@ async def test_halted_recovery_leaves_the_old_site_and_its_other_copy_alone(site
     async with Node(replace(sites.old, **both)) as node:
         index, ends = (await record(node)).index, ("backup_index", "checkpointed_index")
         await until(lambda: node.alarms or all(node.metrics[end] >= index for end in ends))
-        assert [] == codes(node)
+        assert [] == alarm_codes(node)
 
 
 async def test_the_advice_ends_the_halt_and_keeps_the_old_sites_write(sites, tmp_path):
@@ -159,7 +159,10 @@ async def test_the_advice_ends_the_halt_and_keeps_the_old_sites_write(sites, tmp
     sites.recover("--yes", "--from-backup", tmp_path / "repository")
     async with Node(replace(sites.new, **sites.repository)) as node:
         await record(node)
-        assert (receipt.block_hash, []) == ((await node.block(receipt.index)).hash, codes(node))
+        assert (receipt.block_hash, []) == (
+            (await node.block(receipt.index)).hash,
+            alarm_codes(node),
+        )
         await until(lambda: sites.published)
         assert (1, 1) == (node.metrics["voters"], node.metrics["forced_recoveries"])
 
@@ -186,7 +189,7 @@ async def test_a_site_that_may_be_the_only_one_never_halts(sites, copy, case):
     elif case == "has paid":
         await write_session([sites.new])
     async with Node(replace(sites.new, **copy)) as node:
-        assert "SPLITBRAIN" in codes(node)
+        assert "SPLITBRAIN" in alarm_codes(node)
         await record(node)
         assert sites.evidence_from(node)
 
@@ -202,7 +205,7 @@ async def test_a_second_recovery_does_not_halt_for_the_site_that_the_first_repla
     await write_session([sites.old], **sites.repository)
     async with Node(replace(sites.new, **sites.repository)) as node:
         assert receipt.block_hash == (await node.block(receipt.index)).hash
-        assert "SPLITBRAIN" in codes(node)
+        assert "SPLITBRAIN" in alarm_codes(node)
         await record(node)
 
 
@@ -216,7 +219,7 @@ async def test_a_running_node_ignores_forged_blocks_and_continues_after_its_firs
             sealer = Sealer(key, node.cluster_id, Random(1))
             block = sealer.seal(parent, term=tip.term, transactions=(), wall_us=0)
             await parts.histories.rollbacks._compare(CopyEndingWith(block))
-            return codes(node)
+            return alarm_codes(node)
 
         assert [] == await find(make_key(9), tip)
         assert [] == await find(key, replace(tip, hash=bytes(32)))
@@ -252,7 +255,7 @@ async def test_a_node_that_halts_at_its_start_submits_no_head(sites, heads, code
     async with Node(replace(second, **sites.repository, **WITNESS)) as node:
         async with asyncio.TaskGroup() as tasks:
             node.witnessing.start_round(tasks)
-        assert (True, []) == (code in codes(node), heads)
+        assert (True, []) == (code in alarm_codes(node), heads)
 
 
 async def test_a_ready_old_site_halts_the_node_until_the_alarm_is_deleted(sites):
@@ -275,7 +278,7 @@ async def test_an_old_site_that_returns_after_the_start_halts_a_pending_node(sit
     async with Node(replace(sites.new, **sites.repository)) as node:
         await until(lambda: node.ready)
         async with sites.at_other_address(sites.old) as old:
-            await until(lambda: "ROLLEDBACK" in codes(node))
+            await until(lambda: "ROLLEDBACK" in alarm_codes(node))
             assert [] == sites.evidence_from(node)
             await record(old)
 
@@ -322,7 +325,7 @@ async def test_no_evidence_is_released_before_a_slow_copy_halts_the_node(
                 node.witnessing.start_round(tasks)
             assert ([], []) == (sites.evidence_from(node), heads)
             responding.set()
-            await until(lambda: "ROLLEDBACK" in codes(node))
+            await until(lambda: "ROLLEDBACK" in alarm_codes(node))
 
 
 @pytest.mark.postgres
@@ -332,7 +335,7 @@ async def test_an_empty_repository_keeps_the_node_pending_and_comparing(sites, d
         await until(lambda: node.ready)
         assert [] == sites.evidence_from(node)
         await write_session([sites.old], postgres_dsn=database)
-        await until(lambda: "ROLLEDBACK" in codes(node))
+        await until(lambda: "ROLLEDBACK" in alarm_codes(node))
     assert [] == list(sites.backup.parent.glob("repository/*"))
 
 
@@ -352,7 +355,7 @@ async def test_an_active_node_never_halts_for_the_old_site_even_before_it_pays(s
     assert [] == marker["copies"], "version 0.7 would halt for these copies after a downgrade"
     await write_session([sites.old], **sites.repository)
     async with Node(replace(sites.new, **sites.repository)) as node:
-        assert "SPLITBRAIN" in codes(node)
+        assert "SPLITBRAIN" in alarm_codes(node)
         await record(node)
 
 
@@ -378,7 +381,7 @@ async def test_a_node_with_an_unsynced_marker_neither_halts_nor_publishes(sites,
     monkeypatch.setattr(takeover_monitor, "save_marker", fail_after_rename)
     async with Node(replace(sites.new, **sites.repository)) as node:
         await write_session([sites.old], **sites.repository)
-        await until(lambda: {"ROLLEDBACK", "SPLITBRAIN"} & set(codes(node)))
+        await until(lambda: {"ROLLEDBACK", "SPLITBRAIN"} & set(alarm_codes(node)))
         assert (None, []) == (node.obstacle, sites.evidence_from(node))
     async with Node(sites.new) as node:
         assert sites.evidence_from(node)
@@ -390,7 +393,7 @@ async def test_a_halt_logs_that_its_override_cannot_be_saved(sites, monkeypatch)
     (sites.new.data_dir / f"{MARKER_FILE}.new").mkdir()
     monkeypatch.setattr(takeover_monitor, "_log", log := Mock())
     async with sites.at_other_address(sites.old), Node(sites.new) as node:
-        assert "ROLLEDBACK" in codes(node)
+        assert "ROLLEDBACK" in alarm_codes(node)
     log.error.assert_called_once_with("recovery_marker_not_saved", error=ANY)
 
 
@@ -399,7 +402,7 @@ async def test_the_initial_recovery_key_is_registered_only_by_an_active_node(sit
     await write_session([sites.old], **sites.repository)
     config = replace(sites.new, initial_recovery_key=bytes(make_key(7).verify_key).hex())
     async with Node(replace(config, **sites.repository)) as node:
-        assert "ROLLEDBACK" in codes(node)
+        assert "ROLLEDBACK" in alarm_codes(node)
     (config.data_dir / "alarms/ROLLEDBACK").unlink()
     async with Node(config) as node:
         await until(lambda: node._parts.core.raft.log.roster.recovery_key)
@@ -431,11 +434,11 @@ async def test_an_expiry_in_a_copy_halts_a_rollback_but_no_takeover(sites, copy,
     async with Node(replace(sites.old, **copy)) as node:
         await until(lambda: node.metrics[metric] >= hold.index + 2)  # an election and the expiry
     async with Node(replace(sites.old, data_dir=snapshot, **copy)) as node:
-        assert "ROLLEDBACK" in codes(node)
+        assert "ROLLEDBACK" in alarm_codes(node)
     async with Node(replace(sites.new, **copy)) as node:
         await until(lambda: node.obstacle or "postgres_dsn" in copy or sites.published)
         await record(node)
-        assert "SPLITBRAIN" not in codes(node)
+        assert "SPLITBRAIN" not in alarm_codes(node)
 
 
 async def restore_with_overdue_holds(sites, count):
@@ -455,7 +458,7 @@ async def restore_with_overdue_holds(sites, count):
 
 async def wait_pending_with_due_holds(node):
     schedule = node._parts.core.replica.books.expiries
-    await until(lambda: node.ready and "PENDING" in codes(node) and schedule._due_holds())
+    await until(lambda: node.ready and "PENDING" in alarm_codes(node) and schedule._due_holds())
     await node.read_barrier(timeout_s=120)  # the leader has had a chance to seal
 
 
@@ -466,8 +469,11 @@ async def test_an_overdue_hold_does_not_end_the_pending_state(sites, tmp_path):
     async with Node(replace(sites.new, **sites.repository)) as node:
         await wait_pending_with_due_holds(node)
         volume.rename(sites.repository["backup_repository"])
-        await until(lambda: "PENDING" not in codes(node))
-        assert ("ROLLEDBACK" in codes(node), "SPLITBRAIN" in codes(node)) == (True, False)
+        await until(lambda: "PENDING" not in alarm_codes(node))
+        assert ("ROLLEDBACK" in alarm_codes(node), "SPLITBRAIN" in alarm_codes(node)) == (
+            True,
+            False,
+        )
 
 
 async def test_a_revocation_does_not_end_the_pending_state(sites):
@@ -477,7 +483,7 @@ async def test_a_revocation_does_not_end_the_pending_state(sites):
     async with Node(replace(sites.new, **sites.repository)) as node:
         await wait_pending_with_due_holds(node)
         await node.token_registry.record(change, timeout_s=120)
-        assert "PENDING" in codes(node)
+        assert "PENDING" in alarm_codes(node)
     async with Node(replace(sites.new, **sites.repository)) as node:
         await wait_pending_with_due_holds(node)
         assert node.token_state.chain.is_revoked(b"\x11" * 32)
@@ -494,9 +500,9 @@ async def test_the_first_payment_can_spend_the_money_of_all_overdue_holds(
         if is_compared:
             monkeypatch.setattr(expiries, "TIME_PER_WORK", 1 << 30)  # no slice follows a pause
             sites.backup.rename(sites.repository["backup_repository"])
-            await until(lambda: "PENDING" not in codes(node))
+            await until(lambda: "PENDING" not in alarm_codes(node))
         await node.transfer("ada", "bank", str(holds), "EUR")
-        assert "PENDING" not in codes(node)
+        assert "PENDING" not in alarm_codes(node)
         await until(lambda: sites.published)
 
 

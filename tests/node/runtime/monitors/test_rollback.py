@@ -17,7 +17,7 @@ from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.runtime.monitors import rollback_monitor
 from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
-from tests.node.real_nodes import cluster_folders, codes, record, start_all
+from tests.node.real_nodes import alarm_codes, cluster_folders, record, start_all
 from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,
@@ -64,7 +64,7 @@ async def test_rolled_back_node_refuses_writes_until_it_is_overruled(tmp_path, c
     (config.data_dir / "alarms/ROLLEDBACK").unlink()
     async with Node(config) as node:
         await record(node)
-        assert [] == codes(node)
+        assert [] == alarm_codes(node)
 
 
 async def test_recovery_from_the_copy_restores_the_lost_write(tmp_path, copy):
@@ -84,7 +84,10 @@ async def test_recovery_from_the_copy_restores_the_lost_write(tmp_path, copy):
     await command(*recover, "--from-backup", repository)
     async with Node(replace(config, **copy)) as node:
         await record(node)
-        assert (receipt.block_hash, []) == ((await node.block(receipt.index)).hash, codes(node))
+        assert (receipt.block_hash, []) == (
+            (await node.block(receipt.index)).hash,
+            alarm_codes(node),
+        )
 
 
 async def test_no_successive_leader_of_a_rolled_back_cluster_seals_a_waiting_write(tmp_path, copy):
@@ -95,7 +98,7 @@ async def test_no_successive_leader_of_a_rolled_back_cluster_seals_a_waiting_wri
         for config in reversed(configs):
             nodes += await start_all(stack, [replace(config, **copy)])
             writes.append(asyncio.create_task(record(nodes[-1])))
-        await until(lambda: sum("ROLLEDBACK" in codes(node) for node in nodes) >= 2)
+        await until(lambda: sum("ROLLEDBACK" in alarm_codes(node) for node in nodes) >= 2)
         assert [0, 0, 0] == [node.metrics["blocks_sealed_total"] for node in nodes]
     outcomes = await asyncio.gather(*writes, return_exceptions=True)
     assert {RefusedError} == set(map(type, outcomes))
@@ -110,7 +113,7 @@ async def test_repository_that_becomes_readable_later_stops_the_node(tmp_path):
     async with Node(replace(config, **copy)) as node:
         await record(node)
         (tmp_path / "unmounted").rename(mount)
-        await until(lambda: "ROLLEDBACK" in codes(node))
+        await until(lambda: "ROLLEDBACK" in alarm_codes(node))
 
 
 async def test_alarm_advises_a_recovery_from_the_copy_only_if_that_loses_nothing(tmp_path, copy):
@@ -218,7 +221,7 @@ async def test_only_a_valid_block_of_a_member_stops_the_node(node, defect):
     await node._parts.histories.rollbacks._compare(
         CopyEndingWith(replace_fields(block, **changes.get(defect, {})))
     )
-    assert ([] if defect else ["ROLLEDBACK"]) == codes(node)
+    assert ([] if defect else ["ROLLEDBACK"]) == alarm_codes(node)
 
 
 async def test_node_that_was_behind_compares_again_after_it_has_caught_up(node):
