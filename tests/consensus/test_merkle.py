@@ -23,8 +23,6 @@ PROPERTY = settings(deadline=None, derandomize=True, database=None)
 LEAVES = [leaf_hash(b"leaf %d" % number) for number in range(600)]
 # Sizes up to 65 cover all shapes of up to seven levels. The rest surround powers of two.
 SIZES = [*range(66), 127, 128, 129, 255, 256, 257, 511, 512, 513]
-# Sizes for forged proofs: complete trees, nearly complete trees, and those in between.
-PAIRS = [(old, new) for new in (2, 3, 5, 6, 7, 8, 13) for old in range(1, new)]
 
 trees = st.integers(1, len(LEAVES)).map(lambda size: LEAVES[:size])
 

@@ -1,4 +1,4 @@
-"""Runs the manual's payment examples in virtual time, and interrupts them."""
+"""Runs the payment examples in virtual time, interrupts them, and reads their declines."""
 
 from itertools import count
 

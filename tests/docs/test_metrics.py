@@ -4,15 +4,12 @@ import json
 import re
 import subprocess
 import time
-from pathlib import Path
 
-import httpx
 import msgspec
 import pytest
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.api.metric_help import METRIC_GROUPS
 from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.keys.identity import load_identity
@@ -21,12 +18,12 @@ from bitnexus.node.runtime.node import Node
 from tests.node.cli_stage import run
 from tests.node.real_nodes import cluster_folders, free_ports
 from tests.programs import require_program
+from tests.support.http_servers import http_api, http_client
+from tests.support.manual import DOCS, text_of
 from tools.public_api import alarm_codes
 
-ROOT = Path(__file__).resolve().parents[2]
-DOCS = ROOT / "docs"
-PAGE = (DOCS / "metrics.md").read_text(encoding="utf-8")
-ALERTS = (DOCS / "alerts.yml").read_text(encoding="utf-8")
+PAGE = text_of("metrics.md")
+ALERTS = text_of("alerts.yml")
 DESCRIBED = [f"bitnexus_{name}" for group in METRIC_GROUPS.values() for name in group]
 
 
@@ -35,13 +32,11 @@ async def metrics_of(config):
     async with Node(config) as running:
         identity = load_identity(config.identity_file)
         port = ClientPort(running, host="127.0.0.1", port=0, identity=identity)
-        server = HttpServer(running, "127.0.0.1", 0, more_metrics=lambda: port.metrics)
-        await server.start()
-        try:
-            async with httpx.AsyncClient(base_url=server.url, trust_env=False) as http:
-                return (await http.get("/metrics")).text
-        finally:
-            await server.stop()
+        async with (
+            http_api(running, more_metrics=lambda: port.metrics) as server,
+            http_client(server.url) as http,
+        ):
+            return (await http.get("/metrics")).text
 
 
 @pytest.mark.asyncio
@@ -90,13 +85,11 @@ async def test_metrics_name_each_alarm_and_the_next_expiry_of_a_token(tmp_path, 
     async with Node(config) as node:
         node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("for a test"))
         node._parts.halts.saved.append(Alarm("FATAL: a message from another program"))
-        server = HttpServer(node, "127.0.0.1", 0, credentials=Credentials(config))
-        await server.start()
-        try:
-            async with httpx.AsyncClient(base_url=server.url, trust_env=False) as http:
-                text = (await http.get("/metrics", headers=headers)).text
-        finally:
-            await server.stop()
+        async with (
+            http_api(node, credentials=Credentials(config)) as server,
+            http_client(server.url) as http,
+        ):
+            text = (await http.get("/metrics", headers=headers)).text
     assert ["CORRUPT", "OTHER"] == re.findall(r'alarm_active\{code="(\w+)"\} 1', text)
     assert "\nbitnexus_alarms 2.0\n" in text
     expiry_s = float(re.search(r"(?m)^bitnexus_token_expiry_unix_s (\S+)", text)[1])

@@ -9,12 +9,12 @@ from shutil import copy
 import pytest
 
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.identity import create_identity
 from bitnexus.node.recovery.bootstrap import Invitation, dump_invitation, dump_member
-from tests.house_rules import ROOT
 from tests.node.real_nodes import cluster_folders, free_ports, start_all
+from tests.support.http_servers import http_api
+from tests.support.manual import text_of
 
 
 async def add_replica(stack, voter, directory):
@@ -35,7 +35,7 @@ async def add_replica(stack, voter, directory):
 
 @pytest.mark.asyncio
 async def test_a_replica_serves_the_reports(tmp_path, monkeypatch):
-    page = (ROOT / "docs/members.md").read_text("utf-8")
+    page = text_of("members.md")
     first, second = re.findall(r"(?s)```python\n(.*?)```", page)
     async with AsyncExitStack() as stack:
         (voter,) = await start_all(stack, cluster_folders(tmp_path, 1))
@@ -43,9 +43,7 @@ async def test_a_replica_serves_the_reports(tmp_path, monkeypatch):
             await voter.open_account(name, currency="EUR", floor=None)
         replica = await add_replica(stack, voter, tmp_path / "standby")
         for site, node in enumerate((voter, replica)):
-            server = HttpServer(node, "127.0.0.1", 0)
-            await server.start()
-            stack.push_async_callback(server.stop)
+            server = await stack.enter_async_context(http_api(node))
             first = re.sub(rf'https://10\.0\.{site}\.[^"]*', server.url, first)
         assert "https:" not in first + second
         for read in ("entries", "trial_balance"):

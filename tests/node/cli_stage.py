@@ -1,4 +1,4 @@
-"""Runs CLI commands against in-memory ledgers behind the real HTTP API."""
+"""Runs commands in this process, and serves fake nodes for them to call."""
 
 import json
 from contextlib import asynccontextmanager, contextmanager

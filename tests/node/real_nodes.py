@@ -3,6 +3,7 @@
 import atexit
 import socket
 from collections import deque
+from contextlib import AsyncExitStack, asynccontextmanager
 
 from bitnexus.consensus.membership.members import Genesis, Member, dump_genesis
 from bitnexus.node.config import NodeConfig
@@ -64,8 +65,15 @@ def cluster_folders(base, size, *, hosts=("127.0.0.1",) * 9, **settings):
     ]
 
 
+@asynccontextmanager
+async def started_nodes(configs):
+    """Yield a running node for each existing data directory."""
+    async with AsyncExitStack() as stack:
+        yield await start_all(stack, configs)
+
+
 async def start_all(stack, configs):
-    """Starts every node; they stop with the stack."""
+    """Start the nodes in order. They stop with the stack."""
     nodes = [Node(config) for config in configs]
     for node in nodes:
         await stack.enter_async_context(node)
@@ -74,7 +82,3 @@ async def start_all(stack, configs):
 
 async def record(node):
     return await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=120)
-
-
-def alarm_codes(node):
-    return [alarm.partition(":")[0] for alarm in node.alarms]

@@ -13,7 +13,7 @@ from bitnexus.consensus.membership.members import Member
 from bitnexus.node.protocol.outcomes import UnknownChangeError
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
-from tests.node.real_nodes import cluster_folders, free_ports, start_all
+from tests.node.real_nodes import cluster_folders, free_ports, started_nodes
 from tests.support.waiting import spin_until
 
 KEY = bytes(SigningKey(b"4" * 32).verify_key)
@@ -70,8 +70,7 @@ async def test_refusal_names_the_member_that_has_a_name_or_address(node):
 @pytest.mark.asyncio
 async def test_mistyped_address_cannot_break_the_quorum(tmp_path):
     """A quorum of two needs both members, and only a quorum can correct the address."""
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 2))
+    async with started_nodes(cluster_folders(tmp_path, 2)) as nodes:
         await nodes[0].read_barrier(timeout_s=5)
         leader = next(node for node in nodes if node.status().role == "leader")
         other = next(node for node in nodes if node is not leader)
@@ -93,8 +92,7 @@ async def test_leader_initializes_the_format_and_the_key(tmp_path, initial, newe
         replace(config, max_chain_format=limit, **settings)
         for config, limit in zip(cluster_folders(tmp_path, 2), newest, strict=True)
     ]
-    async with AsyncExitStack() as stack:
-        node, _ = await start_all(stack, configs)
+    async with started_nodes(configs) as (node, _):
         await spin_until(lambda: node.status().recovery_key is not None)
         await node.read_barrier(timeout_s=5)
         assert (KEY, expected) == (node.status().recovery_key, node.status().chain_format)
@@ -146,8 +144,7 @@ async def test_log_names_the_requester_and_the_outcome_of_a_change(tmp_path):
 
 @pytest.mark.asyncio
 async def test_log_reports_a_transfer_and_a_change_with_an_unknown_outcome(tmp_path):
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 2))
+    async with started_nodes(cluster_folders(tmp_path, 2)) as nodes:
         await nodes[0].read_barrier(timeout_s=5)
         leader, other = sorted(nodes, key=lambda node: node.status().role != "leader")
         with capture_logs() as lines:
@@ -189,8 +186,7 @@ async def test_single_node_stops_without_a_leadership_transfer_or_warning(tmp_pa
 @pytest.mark.asyncio
 async def test_a_stopping_follower_applies_the_blocks_that_it_has_acknowledged(tmp_path):
     """Without clients, it would learn of the last commit only from the next heartbeat."""
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 2))
+    async with started_nodes(cluster_folders(tmp_path, 2)) as nodes:
         await nodes[0].record_transaction(user_id="ada", kind="note", payload=0)
         leader, follower = sorted(nodes, key=lambda node: node.status().role != "leader")
         leadership = leader._parts.core.raft.leadership

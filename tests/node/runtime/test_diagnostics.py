@@ -12,7 +12,7 @@ from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError, RefusedE
 from bitnexus.node.runtime.monitors import members_watch
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES
 from bitnexus.node.runtime.node import Node
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, start_all, started_nodes
 from tests.node.runtime.small_disks import RESERVE_BYTES, limited, submit
 from tests.support.waiting import spin_until
 
@@ -64,8 +64,7 @@ def samples_of(node):
 
 
 async def test_metrics_have_latencies_round_trips_and_the_version(tmp_path):
-    async with AsyncExitStack() as stack:
-        node, _ = await start_all(stack, cluster_folders(tmp_path, 2))
+    async with started_nodes(cluster_folders(tmp_path, 2)) as (node, _):
         await submit(node, 3)
         await node.read_barrier(timeout_s=60)
         await spin_until(lambda: node.round_trips)

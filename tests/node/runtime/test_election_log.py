@@ -1,12 +1,10 @@
 """Real nodes log each election, change of leader and loss of quorum."""
 
-from contextlib import AsyncExitStack
-
 import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.node.runtime.node import Node
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, started_nodes
 from tests.support.waiting import spin_until
 
 
@@ -27,8 +25,7 @@ async def test_single_node_logs_its_election(tmp_path):
 
 @pytest.mark.asyncio
 async def test_change_of_leader_and_loss_of_quorum_are_logged(tmp_path):
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 3))
+    async with started_nodes(cluster_folders(tmp_path, 3)) as nodes:
 
         def leaders():
             return [node for node in nodes if node.failed is None and node.metrics["is_leader"]]

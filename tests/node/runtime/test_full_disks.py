@@ -8,7 +8,6 @@ import os
 import resource
 import shutil
 import subprocess
-from contextlib import AsyncExitStack
 
 import msgspec
 import pytest
@@ -23,7 +22,8 @@ from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES, RESUME_BYTES
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.errors import NoSpaceError
 from bitnexus.storage.index.store import INDEXED_BYTES, remove_index
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.probes import leader_of
+from tests.node.real_nodes import cluster_folders, started_nodes
 from tests.node.runtime.small_disks import (
     DEADLINE_S,
     MIB,
@@ -53,11 +53,6 @@ async def fill(node):
             receipts.append(outcome)
 
 
-def leading(nodes):
-    """Return the node that considers itself the leader."""
-    return next((node for node in nodes if node.metrics["is_leader"]), None)
-
-
 def is_out_of_space(node):
     """Return whether a node reports a lack of free space."""
     return any(alarm.startswith("NOSPACE: ") for alarm in node.alarms)
@@ -74,13 +69,12 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
     """No acknowledged transaction is lost, and free space restores normal operation."""
     folders = cluster_folders(tmp_path, 3)
     small = AHEAD_BYTES + 8 * RESERVE_BYTES
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [limited(one, max_map_bytes=small) for one in folders])
+    async with started_nodes([limited(one, max_map_bytes=small) for one in folders]) as nodes:
         receipts = await fill(nodes[0])
         assert receipts
         await spin_until(lambda: all(map(is_out_of_space, nodes)))
-        await spin_until(lambda: leading(nodes) is not None)
-        first = leading(nodes)
+        await spin_until(lambda: leader_of(nodes) is not None)
+        first = leader_of(nodes)
         assert first is not None
         (refusal,) = await submit(first, 1)
         assert RefusalReason.NO_SPACE is refusal.reason
@@ -91,12 +85,11 @@ async def test_reads_votes_and_heartbeats_continue_when_all_disks_are_full(tmp_p
             await assert_recorded(node, receipts)
         await first.stop()
         others = [node for node in nodes if node is not first]
-        await spin_until(lambda: leading(others) is not None)
+        await spin_until(lambda: leader_of(others) is not None)
         for node in others:
             await assert_recorded(node, receipts)
             assert node.failed is None
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [limited(one, max_map_bytes=0) for one in folders])
+    async with started_nodes([limited(one, max_map_bytes=0) for one in folders]) as nodes:
         receipts += [one for one in await submit(nodes[0], 3) if isinstance(one, NodeReceipt)]
         assert [False] * 3 == list(map(is_out_of_space, nodes))
         for node in nodes:
@@ -178,7 +171,7 @@ async def fill_and_recover(nodes, victim):
     ballast.fill(but_bytes=RESERVE_BYTES // 2)
     receipts = [one for one in await submit(others[0], 16) if isinstance(one, NodeReceipt)]
     assert 16 == len(receipts)
-    await spin_until(lambda: is_out_of_space(victim) and leading(others) is not None)
+    await spin_until(lambda: is_out_of_space(victim) and leader_of(others) is not None)
     (refusal,) = await submit(victim, 1)
     assert RefusalReason.NO_SPACE is refusal.reason
     await spin_until(lambda: victim.status().leader is not None)
@@ -193,15 +186,14 @@ async def fill_and_recover(nodes, victim):
 async def test_one_full_disk_does_not_block_the_cluster(tmp_path, disks):
     """A follower lags and catches up, and a leader transfers leadership, both without a restart."""
     configs = [onto(*pair) for pair in zip(disks, cluster_folders(tmp_path, 3), strict=True)]
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
-        await spin_until(lambda: leading(nodes) is not None)
-        follower = next(node for node in nodes if node is not leading(nodes))
+    async with started_nodes(configs) as nodes:
+        await spin_until(lambda: leader_of(nodes) is not None)
+        follower = next(node for node in nodes if node is not leader_of(nodes))
         receipts = await fill_and_recover(nodes, follower)
-        leader = leading(nodes)
+        leader = leader_of(nodes)
         assert leader is not None
         receipts += await fill_and_recover(nodes, leader)
-        assert leader is not leading(nodes)
+        assert leader is not leader_of(nodes)
         for node in nodes:
             await assert_recorded(node, receipts)
 

@@ -1,26 +1,18 @@
 """Real nodes exchange health reports, so that followers can report problems too."""
 
-from contextlib import AsyncExitStack
-
 import pytest
 
 from bitnexus.node import VERSION
 from bitnexus.node.protocol.outcomes import VerdictState
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.probes import verdict_of
+from tests.node.real_nodes import cluster_folders, started_nodes
 from tests.support.waiting import spin_until
-
-
-def verdict_of(node):
-    """Return a node's verdict."""
-    verdict = node.status().verdict
-    return verdict.text
 
 
 @pytest.mark.asyncio
 async def test_each_node_reports_the_health_of_the_cluster(tmp_path):
     """The cluster is healthy, then loses one node, then loses its majority."""
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 3))
+    async with started_nodes(cluster_folders(tmp_path, 3)) as nodes:
         await spin_until(lambda: {"All 3 nodes in sync"} == {verdict_of(node) for node in nodes})
         for member in nodes[0].status().members:
             assert member.health.version == VERSION

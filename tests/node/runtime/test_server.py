@@ -5,8 +5,6 @@ import math
 import re
 import socket
 import uuid
-from contextlib import AsyncExitStack
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -31,10 +29,9 @@ from bitnexus.node.runtime.loop import MemberLoop
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.folder_lock import DataFolderInUseError
 from bitnexus.storage.errors import BlockNotFoundError, StorageFailedError
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, started_nodes
+from tests.support.manual import text_of
 from tests.support.waiting import spin_until
-
-ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.asyncio
@@ -50,8 +47,7 @@ async def test_direct_call_records_and_returns_the_history(node):
 
 @pytest.mark.asyncio
 async def test_every_member_accepts_transactions_and_serves_all_after_a_barrier(tmp_path):
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 3))
+    async with started_nodes(cluster_folders(tmp_path, 3)) as nodes:
         receipts = await asyncio.gather(
             *(
                 node.record_transaction(user_id="ada", kind="note", payload={"n": n})
@@ -130,8 +126,7 @@ async def test_a_peer_that_cannot_be_connected_to_is_an_alarm(tmp_path, monkeypa
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     *configs, gone = cluster_folders(tmp_path, 3, hosts=("127.0.0.1", "127.0.0.1", "gone.test"))
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
+    async with started_nodes(configs) as nodes:
         receipt = await nodes[0].record_transaction(user_id="ada", kind="note", payload=1)
         await spin_until(lambda: all(node.alarms for node in nodes))
         address = next(
@@ -273,7 +268,7 @@ async def test_accepted_commits_later_without_a_waiter(node):
 @pytest.mark.asyncio
 async def test_alert_rules_use_existing_metrics(tmp_path):
     """An alert on a missing metric would never fire."""
-    rules = (ROOT / "docs" / "alerts.yml").read_text(encoding="utf-8")
+    rules = text_of("alerts.yml")
     wanted = set(re.findall(r"\bbitnexus_\w+", rules))
     config = msgspec.structs.replace(
         cluster_folders(tmp_path, 1)[0],

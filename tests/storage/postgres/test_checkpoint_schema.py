@@ -28,8 +28,9 @@ from bitnexus.storage.postgres.schema import (
     installed_version,
 )
 from tests.node.money_cases import CASES, ONE_OF_EACH_CURRENCY
-from tests.storage.builders import ROOT
 from tests.storage.postgres.copies import as_node, fetch
+from tests.support.manual import text_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.postgres
 
@@ -201,7 +202,7 @@ async def test_the_partitions_of_a_quiet_ledger_widen_to_ten_million_blocks(stor
 
 def documented_queries():
     """Return the queries for plain records in docs/examples/records.sql."""
-    text = (ROOT / "docs/examples/records.sql").read_text(encoding="utf-8")
+    text = text_of("examples/records.sql")
     return re.findall(r"(?ms)^SELECT .*?;$", text)
 
 
@@ -309,9 +310,7 @@ async def copy_all(dsn, chain):
     """Run a checkpointer until it has copied every block or raises an alarm."""
     checkpointer = Checkpointer(dsn, chain, cluster_id=chain.cluster_id, random=Random(1))
     task = asyncio.create_task(checkpointer.run())
-    async with asyncio.timeout(60):
-        while checkpointer.lag > 0 and checkpointer.alarm is None:  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(0.001)
+    await until(lambda: checkpointer.lag <= 0 or checkpointer.alarm is not None)
     task.cancel()
     await asyncio.wait([task])
     return checkpointer

@@ -7,7 +7,7 @@ from bitnexus.storage.postgres import checkpoint
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.schema import OutdatedViewsError, installed_version
 from tests.storage.bank import Bank
-from tests.storage.postgres.copies import as_node, fetch
+from tests.storage.postgres.copies import as_node, copy_blocks, fetch
 from tools.bench.tokens import records
 
 pytestmark = [pytest.mark.postgres, pytest.mark.asyncio]
@@ -51,23 +51,17 @@ async def connected(dsn):
     return await CheckpointStore.connect(dsn, cluster_id=BLOCKS[0].hash)
 
 
-async def copy(dsn):
-    async with await connected(dsn) as store:
-        await store.ensure_schema()
-        await store.append(BLOCKS)
-
-
 async def copy_like_0_3(dsn, monkeypatch):
     async def keep_views(_connection):
         pass
 
     with monkeypatch.context() as patch:
         patch.setattr(checkpoint, "update_views", keep_views)
-        await copy(dsn)
+        await copy_blocks(dsn, BLOCKS)
 
 
 async def test_a_search_finds_the_follow_ups_through_the_indexes(database):
-    await copy(database)
+    await copy_blocks(database, BLOCKS)
     async with await connected(database) as store:
         assert INHERITED == await fetch(store, FOLLOW_UPS)
         assert [(1009,)] == await fetch(store, "SELECT count(*) FROM bitnexus.transfers")

@@ -1,14 +1,14 @@
 """Three real nodes with accounts: damaged decisions are repaired, and the index is rebuilt."""
 
 import shutil
-from contextlib import AsyncExitStack, closing
+from contextlib import closing
 from decimal import Decimal
 
 import pytest
 
 from bitnexus.cluster.cli.audits.verify import verify_directory
 from bitnexus.consensus.decisions import decode_stored
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, started_nodes
 from tests.node.recovery.startup_repair.stage import DEADLINE_S, quiet
 from tests.storage.chain_folder import edit, flip, key_of, open_store
 from tests.support.waiting import until
@@ -25,8 +25,7 @@ async def balances_at(node):
 async def test_damaged_decisions_and_deleted_indexes_leave_the_same_balances(tmp_path):
     configs = [quiet(config) for config in cluster_folders(tmp_path, 3)]
     patient = {"timeout_s": DEADLINE_S}
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
+    async with started_nodes(configs) as nodes:
         await nodes[0].open_account("bank", currency="EUR", floor=None, **patient)
         for name in ("ada", "shop"):
             await nodes[0].open_account(name, currency="EUR", **patient)
@@ -52,8 +51,7 @@ async def test_damaged_decisions_and_deleted_indexes_leave_the_same_balances(tmp
     shutil.rmtree(configs[2].index_dir)
     assert paid.index == verify_directory(configs[0].data_dir)[0].finding.index
 
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [configs[2], configs[0], configs[1]])
+    async with started_nodes([configs[2], configs[0], configs[1]]) as nodes:
         await until(lambda: all(node.applied_index > second + 1 for node in nodes))
         assert [BALANCES] * 3 == [await balances_at(node) for node in nodes]
         assert paid == await nodes[1].block(paid.index)

@@ -1,7 +1,7 @@
 """Bit rot in the files of running nodes is never served, and is repaired."""
 
 import asyncio
-from contextlib import AsyncExitStack, closing
+from contextlib import closing
 from functools import partial
 from random import Random
 
@@ -14,7 +14,7 @@ from bitnexus.node.protocol.outcomes import RefusedError, TransactionState
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError
-from tests.node.real_nodes import start_all
+from tests.node.real_nodes import started_nodes
 from tests.node.recovery.startup_repair.stage import DEADLINE_S, damage, quick, rows_of, written
 from tests.storage.chain_folder import edit, flip, open_store
 from tests.support.waiting import until
@@ -26,8 +26,7 @@ async def test_one_read_leads_to_the_repair_of_neighbours_whose_headers_are_dama
     configs, indexes = written(tmp_path, 3, 12)
     bad = [indexes[3] + number for number in range(3)]
     damage(configs[0], "headers", bad)
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
+    async with started_nodes(configs) as nodes:
         with pytest.raises(DamagedBlockError):
             await nodes[0].block(bad[0])
         assert nodes[0].metrics["blocks_damaged"] > 0
@@ -46,8 +45,7 @@ async def test_scrubber_repairs_blocks_that_are_never_read(tmp_path):
         damage(config, "bodies", indexes[1:4])
         damage(config, "headers", indexes[6:7])
         edit(config.chain_dir, "history", b"\x02" + bytes(8), flip(3))
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [quick(config) for config in configs])
+    async with started_nodes([quick(config) for config in configs]) as nodes:
         await until(
             lambda: all(node.metrics["blocks_repaired_total"] >= 4 for node in nodes[:2]),
         )
@@ -74,8 +72,7 @@ async def test_block_that_is_readable_again_is_no_longer_missing(tmp_path, monke
         return read(chain, index, body_sum=body_sum)
 
     loop = asyncio.get_running_loop()
-    async with AsyncExitStack() as stack:
-        (node,) = await start_all(stack, [config])
+    async with started_nodes([config]) as (node,):
         monkeypatch.setattr(ChainStore, "stored_block", fail)
         node._parts.stores.repairs.fault(DamagedBlockError(bad, "the disk does badly"))
         await asyncio.wait_for(tried.wait(), DEADLINE_S)
@@ -95,8 +92,7 @@ async def test_block_damaged_on_all_nodes_is_reported_and_kept(tmp_path):
     bad = indexes[2]
     for config in configs:
         damage(config, "bodies", [bad])
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [quick(config) for config in configs])
+    async with started_nodes([quick(config) for config in configs]) as nodes:
         await until(
             lambda: all(
                 any(f"no intact copy of block {bad}" in alarm for alarm in node.alarms)

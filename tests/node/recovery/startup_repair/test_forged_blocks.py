@@ -13,7 +13,7 @@ from bitnexus.node.member.catchup import serve
 from bitnexus.node.member.effects import ServeRequest
 from bitnexus.storage.chain.salvage import Salvage
 from bitnexus.storage.errors import DamagedBlockError, StorageError
-from tests.node.real_nodes import start_all
+from tests.node.real_nodes import start_all, started_nodes
 from tests.node.recovery.startup_repair.stage import DEADLINE_S, quick, rows_of, written
 from tests.storage.builders import Author
 from tests.storage.chain_folder import MIB, open_store
@@ -92,8 +92,7 @@ async def test_forged_block_is_never_served_raises_the_alarm_and_is_repaired(tmp
     bad = {"block": indexes[2], "proof": indexes[4], "events": indexes[8], "history": indexes[6]}
     before = rows_of(configs[0])
     forged = put_forged(configs[0].chain_dir, sorted(bad.values()))
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
+    async with started_nodes(configs) as nodes:
         for number, (way, index) in enumerate(bad.items(), start=1):
             right = await nodes[1].block(index)
             assert right.hash not in {each.hash for each in forged}

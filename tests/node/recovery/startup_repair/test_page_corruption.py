@@ -13,7 +13,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.write_marker import WRITE_MARKER_KEY
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.lmdb.pages import BRANCH, LEAF, META_PAGE, OVERFLOW, PageFile
-from tests.node.real_nodes import start_all
+from tests.node.real_nodes import started_nodes
 from tests.node.recovery.startup_repair.stage import (
     DEADLINE_S,
     PAYLOAD,
@@ -39,8 +39,7 @@ KINDS = (
 async def cluster(tmp_path_factory):
     """Three stopped members with enough data for pages of every kind."""
     configs, indexes = written(tmp_path_factory.mktemp("cluster"), 3, 50)
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
+    async with started_nodes(configs) as nodes:
         await nodes[0].record_transaction(user_id="ada", kind="n", payload="x" * 9_000)
         indexes += await record(nodes[0], 5)
         for node in nodes:
@@ -177,8 +176,7 @@ async def test_node_that_lost_its_durable_state_never_votes_again(folders):
     """The node refuses to start and names the recovery commands, and the others continue."""
     configs, _ = folders
     flip_pages(configs[0], pages_of(configs[0], "marker"))
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs[1:])
+    async with started_nodes(configs[1:]) as nodes:
         words = f"its vote and its last block.*member replace {configs[0].name}"
         with pytest.raises(LostChainError, match=words):
             await Node(configs[0]).start()
@@ -189,8 +187,7 @@ async def test_node_that_lost_its_durable_state_never_votes_again(folders):
 async def test_bit_rot_on_running_members_is_never_served(folders):
     """Reads of two damaged open files are correct or refused, and the files are then repaired."""
     configs, indexes = folders
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [quick(config) for config in configs])
+    async with started_nodes([quick(config) for config in configs]) as nodes:
         right = await blocks_of(nodes[2], indexes[-1])
         for config in configs[:2]:
             flip_payloads(config.chain_dir / "data.mdb")

@@ -1,7 +1,6 @@
 """Copies of a chain in a repository or in PostgreSQL, with which a node compares its history."""
 
 import socket
-from contextlib import AsyncExitStack
 
 import pytest
 from msgspec.structs import replace
@@ -9,7 +8,7 @@ from msgspec.structs import replace
 from bitnexus.node.recovery.repository.divergence import divergence_at
 from bitnexus.node.runtime import checkpointer, continuous_backup
 from bitnexus.node.runtime.monitors import postgres_divergence, rollback_monitor, takeover_monitor
-from tests.node.real_nodes import record, start_all
+from tests.node.real_nodes import record, started_nodes
 from tests.support.waiting import until
 
 
@@ -33,8 +32,7 @@ def copy(request, tmp_path):
 
 async def write_session(configs, **copy):
     """Run the nodes until each has one more transaction, and the copy has it too."""
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, [replace(config, **copy) for config in configs])
+    async with started_nodes([replace(config, **copy) for config in configs]) as nodes:
         receipt = await record(nodes[0])
         await until(lambda: all(node.applied_index >= receipt.index for node in nodes))
         if copy:

@@ -17,7 +17,8 @@ from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.runtime.monitors import rollback_monitor
 from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
-from tests.node.real_nodes import alarm_codes, cluster_folders, record, start_all
+from tests.node.probes import alarm_codes
+from tests.node.real_nodes import cluster_folders, record, start_all, started_nodes
 from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,
@@ -177,8 +178,7 @@ async def test_node_is_not_ready_while_it_could_not_seal_as_leader(tmp_path, dea
 async def test_failover_does_not_wait_for_hanging_copies(tmp_path, dead_store):
     store, copies = dead_store
     configs = [replace(config, **copies) for config in cluster_folders(tmp_path, 3)]
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, configs)
+    async with started_nodes(configs) as nodes:
         await until(lambda: all(node.ready for node in nodes))
         store.listen()
         await until(lambda: any(node._parts.core.raft.leadership for node in nodes))
@@ -189,8 +189,7 @@ async def test_failover_does_not_wait_for_hanging_copies(tmp_path, dead_store):
 
 
 async def test_deposed_leader_that_finds_its_successors_block_continues(tmp_path):
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 3))
+    async with started_nodes(cluster_folders(tmp_path, 3)) as nodes:
         await until(lambda: any(node.ready and node._parts.core.raft.leadership for node in nodes))
         old = next(node for node in nodes if node.ready and node._parts.core.raft.leadership)
         with pytest.MonkeyPatch.context() as partition:
