@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from tests.cluster.up_stage import wait_for_ends
-from tests.programs import run_pytest
+from tests.support.subprocesses import run_pytest
 
 FAILING_TEST = """
 import signal
