@@ -58,11 +58,15 @@ async def running_client(python, name, *arguments):
 class Releases:
     """A local cluster in which each node runs the old or the new release."""
 
-    def __init__(self, base, dsn, *, old, version):
+    def __init__(self, base, dsn, *, old, version, **options):
         self.base, self.old, self.version = base, old, version
         self.reports = []
         self.cluster = local_cluster(
-            base / "data", postgres=dsn, command=self._command, report=self.reports.append
+            base / "data",
+            postgres=dsn,
+            command=self._command,
+            report=self.reports.append,
+            **options,
         )
 
     def _command(self, data_dir):
