@@ -14,7 +14,7 @@ from bitnexus.node.keys.identity import create_identity
 from bitnexus.node.recovery.bootstrap import Invitation, dump_invitation, dump_member
 from tests.node.real_nodes import cluster_folders, free_ports, start_all
 from tests.support.http_servers import http_api
-from tests.support.manual import text_of
+from tests.support.manual import examples_in, text_of
 
 
 async def add_replica(stack, voter, directory):
@@ -36,7 +36,7 @@ async def add_replica(stack, voter, directory):
 @pytest.mark.asyncio
 async def test_a_replica_serves_the_reports(tmp_path, monkeypatch):
     page = text_of("members.md")
-    first, second = re.findall(r"(?s)```python\n(.*?)```", page)
+    first, second = examples_in(page, "python")
     async with AsyncExitStack() as stack:
         (voter,) = await start_all(stack, cluster_folders(tmp_path, 1))
         for name in ("ada", "shop"):
