@@ -197,13 +197,13 @@ def moment_text(moment: Moment | None) -> str | None:
     return moment.isoformat()
 
 
-def path_segment(text: str) -> str:
+def path_segment(text: str | bytes) -> str:
     """Percent-encode one path segment, including `.` and `..`, which servers would resolve."""
     try:
-        encoded = quote(str.__str__(text))  # `plain_text`, but only for strings
+        encoded = quote(text.decode() if isinstance(text, bytes) else str.__str__(text))
     except TypeError as error:
         raise UsageError(f"a name must be text, not {text!r:.80}") from error
-    except UnicodeEncodeError as error:
+    except UnicodeError as error:
         raise UsageError(f"{text!r} cannot be encoded as UTF-8") from error
     return encoded.replace(".", "%2E") if text in {".", ".."} else encoded
 
