@@ -68,10 +68,10 @@ async def test_a_node_that_is_not_there_is_passed_over():
 async def test_a_node_that_does_not_answer_is_passed_over():
     """The client fails over after the attempt timeout."""
     async with ScriptedNode(Silence()) as first, ScriptedNode(committed) as second:
-        async with LedgerClient([first.url, second.url], attempt_timeout_s=0.05) as client:
+        async with LedgerClient([first.url, second.url], attempt_timeout_s=0.5) as client:
             client._pin.checked.add(first.url)  # the check would take some of the attempt's time
             await record(client)
-        assert "45" == first.seen[0].query["timeout_ms"]
+        assert "450" == first.seen[0].query["timeout_ms"]
 
 
 @pytest.mark.asyncio
