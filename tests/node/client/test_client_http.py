@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, closing, suppress
 import pytest
 
 from bitnexus.node.client.http import ConnectError, HttpClient, ReadError, origin_of, quote
+from bitnexus.node.client.http_calls import path_segment
 from bitnexus.node.client.trust import TrustStore
 from tests.node.nowhere import NOWHERE
 from tests.stream_server import stream_server
@@ -226,3 +227,4 @@ async def test_hosts_as_the_header_names_them():
 async def test_quoting_equals_that_of_the_standard_library():
     for text in ("", "a b+c/é€😀", *map(chr, range(300))):
         assert urllib.parse.quote(text, safe="") == quote(text)
+    assert "a%20%C3%A9" == path_segment("a é".encode())
