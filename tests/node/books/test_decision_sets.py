@@ -180,3 +180,13 @@ async def test_a_scoped_token_reads_only_its_own_balances_in_a_batch(books, monk
             single = await books.get(path, token="ada", at_index=books.node.applied_index)
             assert single.content == response.content
     assert [PAYER.encode(), b"ada-wallet", b"ada-none"] == batched
+
+
+async def test_uncached_balances_of_two_tokens_at_one_address_queue_separately(books, monkeypatch):
+    sources, fetch = set(), AccountBatch._fetch_in_slot
+    monkeypatch.setattr(
+        AccountBatch, "_fetch_in_slot", lambda *call: sources.add(call[-1]) or fetch(*call)
+    )
+    for token in ("ada", "admin"):
+        assert 404 == (await books.get("accounts/ada-none", token=token)).status_code
+    assert 2 == len(sources)
