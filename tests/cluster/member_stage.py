@@ -7,34 +7,13 @@ import uuid
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from bitnexus.node.config import NodeConfig
 from bitnexus.node.protocol.outcomes import NodeFailedError, RefusedError
-from bitnexus.node.runtime.shared_settings import shared_settings
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
-from tests.support.in_process_cluster import (
-    CHANGE_S,
-    TIMEOUT_S,
-    InProcessCluster,
-    apply_until,
-    voters,
-)
+from tests.support.in_process_cluster import TIMEOUT_S, InProcessCluster
 
 if TYPE_CHECKING:
     from bitnexus.node.protocol.outcomes import NodeReceipt
-
-__all__ = ["CHANGE_S", "InProcessCluster", "apply_until", "voters"]
-
-SHARED = {
-    "audit_all_writes": True,
-    "allowed_hosts": ("ledger.example",),
-    "cors_origins": ("https://app.example",),
-    "clock_grace_s": 0,
-    "queue_wait_ms": 900,
-    "heartbeat_ms": 200,
-    "election_timeout_min_ms": 1_200,
-    "election_timeout_max_ms": 2_400,
-}
 
 
 def has_removed_alarm(node):
@@ -92,10 +71,6 @@ class Load:
             for task in self._tasks:
                 task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=error is not None)
-
-
-def reported(**settings):
-    return shared_settings(NodeConfig(data_dir=".", name="node1", http_port=0, **settings))
 
 
 def recover(cluster, name):

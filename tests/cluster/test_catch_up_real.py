@@ -7,7 +7,8 @@ import pytest
 
 from bitnexus.node.member.fetching import BlockFetcher
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import InProcessCluster, Load, apply_until, key_of
+from tests.cluster.member_stage import Load, key_of
+from tests.support.in_process_cluster import InProcessCluster, apply_until
 
 pytestmark = pytest.mark.asyncio
 

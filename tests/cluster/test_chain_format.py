@@ -11,8 +11,9 @@ from bitnexus.node.api.serializers import cluster_shape
 from bitnexus.node.config import ConfigError
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, Load, voters
+from tests.cluster.member_stage import Load
 from tests.node.cli_stage import run
+from tests.support.in_process_cluster import CHANGE_S, TIMEOUT_S, InProcessCluster, voters
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio

@@ -23,7 +23,7 @@ from bitnexus.node.runtime.shared_settings import (
     LOCAL,
     shared_settings,
 )
-from tests.cluster.member_stage import SHARED, reported
+from tests.cluster.shared_settings import SHARED, reported
 from tests.node.cli_stage import run
 
 NODES = "10.0.0.1,10.0.0.2,10.0.0.3"

@@ -9,16 +9,17 @@ import msgspec
 import pytest
 
 from bitnexus import LedgerClient, NotProvedError, Policy, verify_proof
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.signatures import SignedChanges, SignRequest, Subject
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs.errors import NoMajorityError
 from bitnexus.node.proofs.signed_head import Head, origin_of, parse_head
 from bitnexus.node.runtime.approvals import APPROVALS_FILE
-from tests.cluster.member_stage import CHANGE_S, TIMEOUT_S, InProcessCluster, recover
+from tests.cluster.member_stage import recover
 from tests.cluster.mixed_releases import bitnexus
 from tests.node.cli_stage import run
+from tests.support.http_servers import http_api
+from tests.support.in_process_cluster import CHANGE_S, TIMEOUT_S, InProcessCluster
 from tests.support.releases import unpack_old_release
 
 pytestmark = pytest.mark.asyncio
@@ -27,13 +28,8 @@ pytestmark = pytest.mark.asyncio
 @asynccontextmanager
 async def served(node):
     """Yield a client and the URL of a node's HTTP API."""
-    server = HttpServer(node, "127.0.0.1", 0)
-    await server.start()
-    try:
-        async with LedgerClient([server.url], timeout_s=TIMEOUT_S) as ledger:
-            yield ledger, server.url
-    finally:
-        await server.stop()
+    async with http_api(node) as server, LedgerClient([server.url], timeout_s=TIMEOUT_S) as ledger:
+        yield ledger, server.url
 
 
 def cosigners(proved):

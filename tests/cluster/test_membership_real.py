@@ -3,16 +3,9 @@
 import pytest
 
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
-from tests.cluster.member_stage import (
-    CHANGE_S,
-    InProcessCluster,
-    Load,
-    apply_until,
-    has_removed_alarm,
-    key_of,
-    voters,
-)
+from tests.cluster.member_stage import Load, has_removed_alarm, key_of
 from tests.node.real_nodes import free_ports
+from tests.support.in_process_cluster import CHANGE_S, InProcessCluster, apply_until, voters
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,7 +4,6 @@ import shutil
 import subprocess
 import tomllib
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -16,10 +15,11 @@ from bitnexus.node.config import load_config
 from bitnexus.node.keys.identity import is_unused
 from bitnexus.node.process.errors import ExitCode
 from tests.cluster.hosts import NAMESPACE, may_mount
+from tests.house_rules import ROOT
 from tests.node.cli_stage import run
 from tests.programs import require_program
+from tests.support.subprocesses import run_captured
 
-ROOT = Path(__file__).resolve().parents[2]
 NODES = "10.0.0.1,10.0.0.2,10.0.0.3"
 INSTALL = """
 set -eu
@@ -344,9 +344,7 @@ def test_systemd_accepts_the_unit(tmp_path):
     text = (ROOT / "docs" / "bitnexus.service").read_text()
     file = tmp_path / "bitnexus.service"
     file.write_text(text.replace("/usr/local/bin/bitnexus", shutil.which("true")))
-    done = subprocess.run(
-        ["systemd-analyze", "verify", file], capture_output=True, text=True, check=False
-    )
+    done = run_captured(["systemd-analyze", "verify", file])
     assert (0, "") == (done.returncode, done.stderr)
 
 
@@ -355,9 +353,7 @@ def test_installed_service_may_read_its_files(tmp_path):
     """Runs in a mount namespace with copies of /etc and /var/lib, and a fake systemctl."""
     make(tmp_path / "ledger")
     script = INSTALL.replace("{base}", str(tmp_path))
-    done = subprocess.run(
-        [*NAMESPACE, "sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
+    done = run_captured([*NAMESPACE, "sh", "-c", script], cwd=tmp_path)
     assert (0, "") == (done.returncode, done.stderr)
     calls = (tmp_path / "calls").read_text()
     assert "systemctl enable --now bitnexus\n" in calls

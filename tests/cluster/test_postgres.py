@@ -25,11 +25,11 @@ from bitnexus.cluster.local.postgres import (
     copy_programs,
     find_programs,
 )
+from tests.house_rules import ROOT
 from tests.support.waiting import spin_until, until
 
 pytestmark = pytest.mark.postgres
 
-ROOT = Path(__file__).parents[2]
 IS_ROOT = os.geteuid() == 0
 needs_root = pytest.mark.skipif(not IS_ROOT, reason="only root runs it as another user")
 

@@ -8,15 +8,9 @@ from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.node.member.catchup import CatchUp
 from bitnexus.node.protocol.outcomes import LostChainError
 from bitnexus.node.runtime.node import Node
-from tests.cluster.member_stage import (
-    CHANGE_S,
-    InProcessCluster,
-    Load,
-    apply_until,
-    recover,
-    voters,
-)
+from tests.cluster.member_stage import Load, recover
 from tests.node.cli_stage import run
+from tests.support.in_process_cluster import CHANGE_S, InProcessCluster, apply_until, voters
 
 pytestmark = pytest.mark.asyncio
 

@@ -12,11 +12,12 @@ from bitnexus.node.config import load_config
 from bitnexus.node.runtime.node import Node
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.postgres.checkpoint import CheckpointStore
-from tests.cluster.member_stage import TIMEOUT_S, InProcessCluster, Load, voters
+from tests.cluster.member_stage import Load
 from tests.node.archive_stage import NEW_NODE, chain_of
 from tests.node.cli_stage import run
 from tests.node.real_nodes import free_ports
 from tests.storage.builders import ROOT
+from tests.support.in_process_cluster import TIMEOUT_S, InProcessCluster, voters
 
 pytestmark = pytest.mark.asyncio
 

@@ -14,3 +14,7 @@ def verdict_of(node):
     """Return a node's verdict."""
     verdict = node.status().verdict
     return verdict.text
+
+
+async def record(node):
+    return await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=120)

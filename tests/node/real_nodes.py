@@ -78,7 +78,3 @@ async def start_all(stack, configs):
     for node in nodes:
         await stack.enter_async_context(node)
     return nodes
-
-
-async def record(node):
-    return await node.record_transaction(user_id="ada", kind="note", payload=1, timeout_s=120)

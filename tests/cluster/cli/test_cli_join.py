@@ -10,7 +10,7 @@ from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.protocol.outcomes import BackupStatus, MemberHealth, MemberState, MemberStatus
 from bitnexus.node.recovery.bootstrap import Invitation, load_bootstrap, load_invitation
-from tests.cluster.member_stage import SHARED, reported
+from tests.cluster.shared_settings import SHARED, reported
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
 from tests.storage.builders import make_genesis

@@ -6,7 +6,6 @@ import socket
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -15,7 +14,6 @@ from bitnexus.cluster.cli.operations.status import StatusSnapshot, take_snapshot
 from bitnexus.cluster.new import authority
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.outcomes import (
     BackupStatus,
@@ -24,9 +22,11 @@ from bitnexus.node.protocol.outcomes import (
     MemberState,
     VerdictState,
 )
+from tests.house_rules import ROOT
 from tests.node.access_stage import CERTIFICATE, guarded
 from tests.node.cli_stage import run, serving
 from tests.node.fake_ledger import FakeNode
+from tests.support.http_servers import http_api
 
 
 @pytest.mark.asyncio
@@ -38,12 +38,8 @@ async def test_a_node_that_refuses_hides_no_other(tmp_path, monkeypatch):
     async with guarded(tmp_path) as (refusing, _):
         there = f"0.0.0.0:{refusing.port}"  # a wildcard address, which the command must replace
         node.membership = Membership((node.member, Member("node2", bytes(32), "h:1", there)))
-        server = HttpServer(node, "127.0.0.1", 0)
-        await server.start()
-        try:
+        async with http_api(node) as server:
             seen = await take_snapshot([server.url], timeout_s=1)
-        finally:
-            await server.stop()
         assert [("node1", "leader"), ("node2", "access denied")] == [row[:2] for row in seen.rows()]
         assert seen.headline().endswith(". No response from node2")
         with pytest.raises(CommandError, match="a token is required") as caught:
@@ -107,9 +103,6 @@ async def test_wrong_host_name_is_not_reported_as_an_untrusted_ca(tmp_path, comm
     assert f"not valid for '{host}'" in error
     assert "is for another host name" in error
     assert "SSL_CERT_FILE" not in error
-
-
-ROOT = Path(__file__).parents[3]
 
 
 def watch_twice(url):

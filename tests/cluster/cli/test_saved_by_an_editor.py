@@ -1,7 +1,6 @@
 """Editable text files are accepted in the encodings that Windows editors save."""
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -12,8 +11,8 @@ from bitnexus.node.config import ConfigError, load_config
 from bitnexus.node.keys.access import add_client, load_clients
 from bitnexus.node.process.errors import CommandError
 from bitnexus.node.protocol.rights import Right
+from tests.house_rules import ROOT
 
-ROOT = Path(__file__).parents[3]
 FORMS = ["utf-8-sig", "utf-16", "utf-16-le"]
 
 

@@ -15,8 +15,8 @@ from bitnexus.cluster.offline.tail import Tail
 from bitnexus.node.process.errors import CommandError
 from bitnexus.node.recovery.startup_repair.from_postgres import read_archive
 from bitnexus.storage.chain.store import ChainStore
-from bitnexus.storage.postgres.checkpoint import CheckpointStore
 from tests.storage.bank import Bank, stored_chain
+from tests.storage.postgres.copies import copy_blocks
 
 pytestmark = pytest.mark.postgres
 
@@ -25,12 +25,7 @@ BLOCKS = Bank().trade_signed()
 
 @pytest.fixture
 def dsn(database):
-    async def copy():
-        async with await CheckpointStore.connect(database, cluster_id=BLOCKS[0].hash) as store:
-            await store.ensure_schema()
-            await store.append(BLOCKS)
-
-    asyncio.run(copy())
+    asyncio.run(copy_blocks(database, BLOCKS))
     return database
 
 

@@ -6,13 +6,12 @@ import msgspec
 import pytest
 
 from bitnexus import LedgerClient
-from bitnexus.node.api.http.server import HttpServer
 from bitnexus.node.client import leader
 from bitnexus.node.client.http import ConnectError, Response
 from bitnexus.node.client.leader import LeaderFinder
 from bitnexus.node.client.retrying import NodePicker
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.support.in_process_cluster import running_cluster
 
 pytestmark = pytest.mark.asyncio
 
@@ -50,14 +49,8 @@ async def test_one_search_chooses_a_leader_that_two_nodes_report(statuses, chose
 
 async def test_writes_follow_a_change_of_leader_and_its_list_of_nodes(tmp_path, monkeypatch):
     monkeypatch.setattr(leader, "CHECK_INTERVAL_S", 0)
-    async with AsyncExitStack() as stack:
-        nodes = await start_all(stack, cluster_folders(tmp_path, 3))
-        await nodes[0].read_barrier(timeout_s=30)
-        servers = []
-        for node in sorted(nodes, key=lambda one: one.status().role == "leader"):
-            servers.append(HttpServer(node, "127.0.0.1", 0))
-            await servers[-1].start()
-            stack.push_async_callback(servers[-1].stop)
+    async with running_cluster(tmp_path, http=True) as cluster, AsyncExitStack() as stack:
+        servers = [cluster.servers[name] for name in reversed(await cluster.leader_first())]
         ledger = await stack.enter_async_context(LedgerClient([one.url for one in servers]))
 
         async def status_after_a_write():

@@ -1,7 +1,6 @@
 """Proofs of the operations of chain format 3, in the current verifiers and those of 0.3.0."""
 
 import json
-import subprocess
 from decimal import Decimal
 
 import pytest
@@ -15,6 +14,7 @@ from tests.node.proofs.bank import lines, time_of
 from tests.node.proofs.payments_bank import by_date, payments_bank, vectors
 from tests.node.proofs.tampering import PAYMENTS, edited, stripped
 from tests.support.releases import unpack_old_release
+from tests.support.subprocesses import run_captured
 
 CLUSTER_ID = PAYMENTS.cluster_id
 BOUND = "requested up to {} (a bound, not the amount that moved)"
@@ -192,9 +192,7 @@ def test_verifiers_of_0_3_accept_or_reject_and_never_misread(tmp_path):
     statements = [PAYMENTS.statement("bank", size=5), PAYMENTS.statement("voucher")]
     statements += [PAYMENTS.statement("capped"), by_date(PAYMENTS, None, None, size=4)]
     texts = [*map(json.dumps, cases.values()), *map(lines, statements)]
-    done = subprocess.run(
-        command, input=json.dumps(texts), text=True, capture_output=True, check=False
-    )
+    done = run_captured(command, input=json.dumps(texts))
     assert (0, "") == (done.returncode, done.stderr)
     verdicts = json.loads(done.stdout)
     in_python = dict(zip(cases, verdicts, strict=False))

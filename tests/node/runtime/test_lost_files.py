@@ -19,8 +19,8 @@ from bitnexus.node.runtime.monitors import halt_guard
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts import core
 from bitnexus.storage.errors import IndexMismatchError
-from tests.node.probes import alarm_codes
-from tests.node.real_nodes import cluster_folders, record, start_all
+from tests.node.probes import alarm_codes, record
+from tests.node.real_nodes import cluster_folders, start_all
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio

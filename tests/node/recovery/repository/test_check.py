@@ -13,14 +13,8 @@ from bitnexus.node.recovery.repository.writer import newest_block
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import bytes_of
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import (
-    DAMAGE,
-    back_up,
-    contents,
-    other_branch,
-    restored,
-    try_backup,
-)
+from tests.node.recovery.repository.damage import DAMAGE, other_branch
+from tests.node.recovery.repository.stage import back_up, contents, restored, try_backup
 from tests.s3_fixture import delete, s3_error
 
 HOUR_S = 3_600

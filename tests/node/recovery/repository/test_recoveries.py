@@ -13,7 +13,8 @@ from bitnexus.node.recovery.repository.repository import open_repository
 from bitnexus.node.system.files.recovery_marker import Marker, save_marker
 from tests.node.archive_stage import make_folder
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import OWN, branch, contents
+from tests.node.recovery.repository.stage import contents
+from tests.node.recovery.repository.survivor import OWN, branch
 
 
 @pytest.fixture

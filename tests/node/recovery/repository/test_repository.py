@@ -16,13 +16,8 @@ from bitnexus.node.recovery.repository.writer import append_blocks, newest_block
 from bitnexus.storage.chain.store import ChainStore
 from tests.node.archive_stage import bytes_of, make_folder, stopped_half_way
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import (
-    back_up,
-    contents,
-    other_branch,
-    restored,
-    try_backup,
-)
+from tests.node.recovery.repository.damage import other_branch
+from tests.node.recovery.repository.stage import back_up, contents, restored, try_backup
 from tests.storage.builders import make_transaction
 from tests.storage.chain_folder import edit, flip, key_of
 from tests.storage.membership_chain import MembershipChain

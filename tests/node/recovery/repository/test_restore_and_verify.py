@@ -8,7 +8,8 @@ from bitnexus.node.api.serializers import time_text
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
 from tests.node.archive_stage import bytes_of, chain_of
 from tests.node.cli_stage import run
-from tests.node.recovery.repository.stage import DAMAGE, back_up, restored, try_backup, try_restore
+from tests.node.recovery.repository.damage import DAMAGE
+from tests.node.recovery.repository.stage import back_up, restored, try_backup, try_restore
 from tests.storage.membership_chain import MembershipChain
 
 

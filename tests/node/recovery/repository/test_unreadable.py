@@ -9,10 +9,10 @@ import pytest
 from bitnexus.node.recovery.repository.repository import segment_name
 from bitnexus.node.recovery.repository.s3 import RETRIES
 from tests.node.archive_stage import bytes_of, chain_of
-from tests.node.recovery.repository.stage import (
+from tests.node.recovery.repository.stage import back_up
+from tests.node.recovery.repository.survivor import (
     OWN,
     Survivor,
-    back_up,
     branch,
     no_member_responds,
     survivor,

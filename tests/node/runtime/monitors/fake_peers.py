@@ -12,7 +12,7 @@ IDS = (b"a" * 32, b"b" * 32, b"c" * 32)
 A, B, C = IDS
 
 
-class Stage:
+class MonitorStage:
     """Member a with two peers, a fake core and fake connections."""
 
     def __init__(self):

@@ -7,11 +7,11 @@ from structlog.testing import capture_logs
 from bitnexus.consensus.messages import InvalidMessageError, decode_message
 from bitnexus.node.peers.report import MAX_ALARMS, decode_report, encode_report
 from bitnexus.node.protocol.outcomes import MemberState
-from tests.node.runtime.monitors.fake_peers import REPORT, B, C, Stage
+from tests.node.runtime.monitors.fake_peers import REPORT, B, C, MonitorStage
 
 
 def test_members_that_report_are_in_sync():
-    stage = Stage()
+    stage = MonitorStage()
     assert stage.words.startswith("degraded: node2 has not reported its state")
     stage.pass_time(1, b=REPORT, c=REPORT)
     assert "healthy: All 3 nodes in sync" == stage.words
@@ -22,7 +22,7 @@ def test_members_that_report_are_in_sync():
 
 
 def test_silent_member_is_named_and_raises_an_alarm():
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.pass_time(2, c=REPORT)
     assert "healthy: All 3 nodes in sync" == stage.words
@@ -37,7 +37,7 @@ def test_silent_member_is_named_and_raises_an_alarm():
 
 
 def test_a_broken_connection_shortens_the_wait():
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.connected.remove(B)
     stage.pass_time(2, c=REPORT)
@@ -45,7 +45,7 @@ def test_a_broken_connection_shortens_the_wait():
 
 
 def test_different_access_file_raises_an_alarm_until_it_is_copied():
-    stage = Stage()
+    stage = MonitorStage()
     old, new = (msgspec.structs.replace(REPORT, access_digest=one) for one in (b"old", b"new"))
     stage.own = new
     stage.pass_time(10, b=old, c=REPORT)  # node3 runs 0.2 or has no access file
@@ -60,7 +60,7 @@ def test_different_access_file_raises_an_alarm_until_it_is_copied():
 
 
 def test_own_stall_does_not_make_other_members_silent():
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.now_s += 3_600
     stage.watch.check(stage.now_s)
@@ -68,7 +68,7 @@ def test_own_stall_does_not_make_other_members_silent():
 
 
 def test_verdict_without_a_leader_reports_whether_a_majority_is_reachable():
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.raft.leader = None
     stage.pass_time(5, b=REPORT, c=REPORT)
@@ -79,7 +79,7 @@ def test_verdict_without_a_leader_reports_whether_a_majority_is_reachable():
 
 
 def test_member_that_lacks_blocks_older_than_a_second_is_behind():
-    stage = Stage()
+    stage = MonitorStage()
     report = msgspec.structs.replace(REPORT, commit_index=200, applied_index=200)
     slow = msgspec.structs.replace(report, applied_index=80)
     stage.own = report
@@ -92,14 +92,14 @@ def test_member_that_lacks_blocks_older_than_a_second_is_behind():
 
 
 def test_follower_detects_its_own_lag_from_the_reports_of_others():
-    stage = Stage()
+    stage = MonitorStage()
     ahead = msgspec.structs.replace(REPORT, commit_index=1, applied_index=1)
     stage.pass_time(3, b=ahead, c=ahead)
     assert "degraded: node1 is 1 block behind" == stage.words
 
 
 def test_alarms_and_full_disks_of_other_members_are_reported():
-    stage = Stage()
+    stage = MonitorStage()
     ill = msgspec.structs.replace(REPORT, alarms=("CLOCK: off", "DAMAGED: block 7"))
     stage.pass_time(1, b=ill, c=REPORT)
     assert "degraded: node2 has 2 alarms" == stage.words
@@ -110,7 +110,7 @@ def test_alarms_and_full_disks_of_other_members_are_reported():
 
 def test_an_older_version_is_unknown_and_not_silent():
     """This also holds if the member was downgraded after it had sent reports."""
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.watch.connected_again(B)
     stage.pass_time(60, c=REPORT)
@@ -119,7 +119,7 @@ def test_an_older_version_is_unknown_and_not_silent():
 
 
 def test_rates_are_means_of_ten_seconds():
-    stage = Stage()
+    stage = MonitorStage()
     for rate in (50, 0, 7):
         for _ in range(10):
             stage.replica.transactions_applied += rate
@@ -136,7 +136,7 @@ def test_the_core_and_older_members_drop_a_report():
 
 
 def test_a_report_has_its_tag_where_version_0_2_expects_it():
-    stage = Stage()
+    stage = MonitorStage()
     stage.own = msgspec.structs.replace(REPORT, settings={"backup_interval_s": 5})
     old, new = (msgspec.structs.replace(REPORT, version=one) for one in ("0.2.0", "0.10.0"))
     stage.pass_time(2, b=old, c=new)
@@ -179,14 +179,14 @@ def report(**fields):
     ],
 )
 def test_verdict_names_the_cause_for_which_a_member_is_behind(alarm, text):
-    stage = Stage()
+    stage = MonitorStage()
     stage.own = report(commit_index=9, applied_index=9)
     stage.pass_time(3, b=report(alarms=(alarm,)), c=stage.own)
     assert f"degraded: {text}" == stage.words
 
 
 def test_corrupt_node_reports_only_its_corruption():
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.raft.leader, stage.replica.halt_reason = None, "CORRUPT: block 4 differs"
     with capture_logs() as logs:
@@ -197,7 +197,7 @@ def test_corrupt_node_reports_only_its_corruption():
 
 
 def test_node_that_waits_to_be_added_does_not_report_a_lost_quorum():
-    stage = Stage()
+    stage = MonitorStage()
     stage.raft.member, stage.raft.leader, stage.connected = b"n" * 32, None, set()
     with capture_logs() as logs:
         stage.pass_time(20)
@@ -211,7 +211,7 @@ def test_node_that_waits_to_be_added_does_not_report_a_lost_quorum():
 
 
 def test_loss_and_return_of_the_quorum_are_logged_once():
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=REPORT, c=REPORT)
     stage.raft.leader = None
     why = "no majority: 1 of 3 voters available (node2 is CORRUPT, node3 is unreachable)"
@@ -226,7 +226,7 @@ def test_loss_and_return_of_the_quorum_are_logged_once():
 
 
 def test_successor_has_fewer_stalls_than_the_leader_and_free_space():
-    stage = Stage()
+    stage = MonitorStage()
 
     def successors(*stalls):
         return [member.name for member in stage.watch.successors(stalls)]
@@ -240,7 +240,7 @@ def test_successor_has_fewer_stalls_than_the_leader_and_free_space():
 
 
 def test_round_trip_excludes_the_hold_time_and_the_clock_offset():
-    here, there = Stage(), Stage()
+    here, there = MonitorStage(), MonitorStage()
     there.now_s += 5_000  # it receives as member a too, so the sender is called b on both sides
     there.now_s += 0.02
     there.watch.receive(B, here.sent[0][1])
@@ -257,7 +257,7 @@ ECHOING, DEAF = (msgspec.structs.replace(REPORT, sent_us=1, echo_us=echo) for ec
 
 @pytest.mark.parametrize(("connected", "after_s"), [({C}, 2), ({B, C}, 5)], ids=["down", "frozen"])
 def test_reports_of_a_clone_do_not_hide_a_silent_member(connected, after_s):
-    stage = Stage()
+    stage = MonitorStage()
     stage.pass_time(1, b=ECHOING, c=ECHOING)
     stage.connected = connected
     stage.pass_time(after_s, b=DEAF, c=ECHOING)
@@ -272,7 +272,7 @@ def test_reports_of_a_clone_do_not_hide_a_silent_member(connected, after_s):
 
 
 def test_member_that_echoes_only_some_reports_is_never_silent():
-    stage = Stage()
+    stage = MonitorStage()
     for sent in (ECHOING, DEAF, DEAF, DEAF, DEAF) * 5:
         stage.pass_time(1, b=sent, c=ECHOING)
         assert "healthy: All 3 nodes in sync" == stage.words

@@ -31,8 +31,8 @@ from bitnexus.node.runtime.monitors import history_watch, rollback_monitor, take
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.system.files.recovery_marker import MARKER_FILE, Marker, save_marker
 from tests.node.cli_stage import run
-from tests.node.probes import alarm_codes
-from tests.node.real_nodes import cluster_folders, free_ports, record
+from tests.node.probes import alarm_codes, record
+from tests.node.real_nodes import cluster_folders, free_ports
 from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,

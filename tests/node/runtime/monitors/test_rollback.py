@@ -17,8 +17,8 @@ from bitnexus.node.protocol.outcomes import RefusedError
 from bitnexus.node.runtime.monitors import rollback_monitor
 from bitnexus.node.runtime.node import Node
 from tests.node.archive_stage import NEW_NODE
-from tests.node.probes import alarm_codes
-from tests.node.real_nodes import cluster_folders, record, start_all, started_nodes
+from tests.node.probes import alarm_codes, record
+from tests.node.real_nodes import cluster_folders, start_all, started_nodes
 from tests.node.runtime.monitors.copies import (
     CopyEndingWith,
     copy,

@@ -17,7 +17,8 @@ from bitnexus.node.runtime.monitors.stall_monitor import STALL_CHECKS, Dependenc
 from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts import monitors
 from bitnexus.node.system.log import LogQueue
-from tests.node.real_nodes import cluster_folders, record, start_all
+from tests.node.probes import leader_of, record, verdict_of
+from tests.node.real_nodes import cluster_folders, start_all
 from tests.node.system.pipes import fill
 from tests.support.waiting import spin_until
 
@@ -81,14 +82,6 @@ async def check_with_responsive_index(node):
 def freeze_index(stack, node):
     os.kill(node._parts.stores.indexer.process_id, signal.SIGSTOP)
     stack.callback(os.kill, node._parts.stores.indexer.process_id, signal.SIGCONT)
-
-
-def leader_of(nodes):
-    return next((node for node in nodes if node.metrics["is_leader"]), None)
-
-
-def verdict_of(node):
-    return node.status().verdict.text
 
 
 @pytest.mark.asyncio

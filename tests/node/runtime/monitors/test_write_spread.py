@@ -14,7 +14,7 @@ from bitnexus.node.client import leader
 from bitnexus.node.client.http import Response
 from bitnexus.node.client.retrying import NodePicker
 from bitnexus.node.runtime.monitors import members_watch, write_spread
-from tests.node.runtime.monitors.fake_peers import IDS, REPORT, Stage
+from tests.node.runtime.monitors.fake_peers import IDS, REPORT, MonitorStage
 
 pytestmark = pytest.mark.asyncio
 
@@ -23,7 +23,7 @@ REQUEST_S, BLOCK_S = 0.0011, (0.0007, 0.0004, 0.0004)
 """The CPU time of a payment in the node that receives it, and in each node's replica."""
 
 
-class Cluster(Stage):
+class Cluster(MonitorStage):
     """The real monitor of the leader node1 and real clients. Each node has one core."""
 
     def __init__(self, monkeypatch, *, workers=30, hosts="abc"):
