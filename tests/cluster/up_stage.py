@@ -5,7 +5,7 @@ import os
 import select
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -66,7 +66,11 @@ def running(data_dir, *command):
 
 def descendants_of(supervisor):
     """Return pidfds for all descendants of a supervisor."""
-    return [os.pidfd_open(pid) for pid in with_children([supervisor])[1:]]
+    descriptors = []
+    for pid in with_children([supervisor])[1:]:
+        with suppress(ProcessLookupError):  # a PostgreSQL backend exits with its connection
+            descriptors.append(os.pidfd_open(pid))
+    return descriptors
 
 
 def wait_for_ends(descriptors):
