@@ -141,8 +141,10 @@ async def enter(state, cluster, patch):
             node._parts.core.loop.halt(AlarmCode.CORRUPT.alarm("a test"))
         case "starting":
             await cluster.stop(at)
+            for other in cluster.nodes.values():  # these keep the real method
+                patch.setattr(watch := other._parts.peers.watch, "receive", watch.receive)
+            patch.setattr(type(watch), "receive", lambda *_: True)  # a start could catch up
             await cluster.start(at)
-            cut_off(cluster.nodes[at], patch)
         case "joining":
             at = await join(cluster, leader, patch)
         case "damaged":
