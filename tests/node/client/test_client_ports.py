@@ -196,7 +196,7 @@ async def test_a_call_fails_over_with_the_same_bytes():
         second.node.gate = asyncio.Event()
         first.node.fault = None
         call = asyncio.create_task(record(ledger, user_id="bob"))
-        await second.until(lambda: len(second.node.calls) == 2)
+        await spin_until(lambda: len(second.node.calls) == 2)
         (submission,) = [one for one in second.node.calls if not one.is_done]
         for connection in list(second.port._connections):
             connection.abort()
