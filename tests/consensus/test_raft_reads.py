@@ -41,6 +41,20 @@ def test_read_at_the_leader_takes_one_round():
     assert {1: 1} == network.hosts["a"].reads
 
 
+def test_only_the_reply_that_confirms_a_read_gives_the_leader_work():
+    """The driver skips its pump while the leader awaits others."""
+    network = led_network(5)
+    network.read("a", 1)
+    (heartbeat,) = network.sent("a", "b", Heartbeat)
+    reply = HeartbeatReply(
+        1, heartbeat.round, last_index=1, saved_index=1, is_disk_full=False, wall_us=0
+    )
+    network["a"].step(network["b"].member, reply)
+    assert network["a"].awaits_others
+    network["a"].step(network["c"].member, reply)
+    assert not network["a"].awaits_others
+
+
 def test_late_reply_to_an_earlier_round_is_ignored():
     """A follower's replies may be reordered, and its latest round counts."""
     network = led_network(5)
