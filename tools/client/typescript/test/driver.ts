@@ -32,7 +32,7 @@ let ledger: client.Ledger;
 
 function outcomeOf(result: unknown): { outcome: string; id?: string } {
   const { status, id } = result as { status: string; id?: string };
-  return { outcome: result instanceof Error ? (OUTCOMES.find(([type]) => result instanceof type)?.[1] ?? "crash") : status, id };
+  return { outcome: result instanceof Error ? (OUTCOMES.find(([type]) => result instanceof type)?.[1] ?? "crash") : (status ?? "no status"), id };
 }
 
 async function run(command: Command, signal?: AbortSignal): Promise<object[] | undefined> {
