@@ -151,5 +151,5 @@ def decode_cursor(text: str, user_id: str) -> Place:
     place = Place(index, position)
     # Re-encoding verifies the checksum and the unused bits of the last character.
     if encode_cursor(place, user_id) != text:
-        raise CursorError("is not a valid cursor for this user")
+        raise CursorError("is not a valid cursor for this user or account")
     return place

@@ -444,7 +444,7 @@ class HttpClient:
                     return _Connection(url, _AsyncioStream(*await self._open(origin)))
                 return _Connection(url, await self._open_socket(origin))
         except TimeoutError as error:
-            raise ConnectError(url, f"no connection within {connect_s:g} s") from error
+            raise ConnectError(url, f"no connection within {round(connect_s, 3):g} s") from error
         except (OSError, ValueError) as error:
             if self._tls is not None and isinstance(error, ssl.SSLCertVerificationError):
                 self._tls.reload()
