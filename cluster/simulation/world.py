@@ -35,6 +35,7 @@ from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.member.books import CACHED_ACCOUNTS, READ_US, WORK_PER_PUMP_US
 from bitnexus.node.member.effects import Load
+from bitnexus.node.member.expiries import SLICE_US, TIME_PER_WORK
 from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.member.signature_checks import SIGNATURES_PER_SLICE
 from bitnexus.node.member.transfer_cache import GENERATION_BYTES
@@ -314,9 +315,14 @@ class World:
         end_us = idle_us + self._flush_us + EXPIRY_S * MICROS_PER_SECOND
         self._flush_us = FLUSH_US // 4  # the indexer writes a random part of the last blocks
         wanted = self.clients.chain_format
-        while queue.now_us < end_us and (
-            watch.replay.overdue(due_us) or watch.chain_format < wanted
-        ):
+        # With a reduced budget, each hold can need its own slice and the pause after that slice.
+        _, work_us = self._books_limits
+        per_hold_us = SLICE_US * TIME_PER_WORK if work_us < WORK_PER_PUMP_US else 0
+        backlog = 0
+        while (overdue := watch.replay.overdue(due_us)) or watch.chain_format < wanted:
+            backlog = max(backlog, len(overdue))
+            if queue.now_us >= end_us + backlog * per_hold_us:
+                break
             queue.run_until(queue.now_us + FLUSH_US)
         assert watch.chain_format == wanted, "the chain format is not switched after healing"
         watch.replay.check_expiries(due_us)

@@ -101,3 +101,11 @@ def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
     run = replace(from_seed(12), nodes=3, profile="chaos", clients=2, workload="mixed", seconds=9.0)
     result = simulate(run)
     assert (None, True) == (result.violation, result.coverage["queue full"] > 0)
+
+
+@pytest.mark.thorough
+def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block():
+    """This seed has 487 due holds after healing, and needs more than 7 s to expire them."""
+    run = replace(from_seed(239_780_194), nodes=3, profile="stalls", clients=2, workload="mixed")
+    result = simulate(replace(run, seconds=9.0))
+    assert (None, True) == (result.violation, result.blocks > 800)
