@@ -37,6 +37,12 @@ defmodule BitNexus.ScriptedTest do
     end
   end
 
+  test "a write is retried before its timeout if a reused connection closes" do
+    url = serve([:close_after_reuse, response(201, @receipt)])
+    options = [urls: [url], timeout_ms: 30_000, attempt_timeout_ms: 30_000]
+    for _ <- 1..2, do: assert({:ok, _} = BitNexus.record_transaction(@record, options))
+  end
+
   test "a write that was never sent is unavailable" do
     {:ok, listener} = :gen_tcp.listen(0, ip: :loopback)
     {:ok, port} = :inet.port(listener)
@@ -127,6 +133,13 @@ defmodule BitNexus.ScriptedTest do
     {:ok, port} = :inet.port(listener)
     spawn_link(fn -> Enum.each(responses, &respond(listener, &1)) end)
     "http://127.0.0.1:#{port}"
+  end
+
+  defp respond(listener, :close_after_reuse) do
+    {:ok, socket} = :gen_tcp.accept(listener)
+    true = complete_request?(socket)
+    :gen_tcp.send(socket, String.replace(response(201, @receipt), "close", "keep-alive"))
+    spawn_link(fn -> complete_request?(socket) && :gen_tcp.close(socket) end)
   end
 
   defp respond(listener, response) do

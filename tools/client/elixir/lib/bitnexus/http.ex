@@ -23,10 +23,12 @@ defmodule BitNexus.HTTP do
     request_id = "bx-" <> Id.generate()
     permit = :atomics.new(1, [])
     body = request.body && config.json_library.encode!(request.body)
-    message = message(url, headers(config, request_id), body, permit)
+    # The response goes to an alias, so that a late response never reaches the caller's mailbox.
+    tag = Process.alias([:reply])
+    message = message(url, headers(config, request_id), body, permit, tag)
     settings = [timeout: timeout_ms, autoredirect: false, ssl: tls(url, config)] ++ no_retry()
 
-    case exchange(message, settings, profile(config), reuse?) do
+    case exchange(message, settings, profile(config), reuse?, tag) do
       {{_version, status, _phrase}, headers, text} ->
         headers = Map.new(headers, fn {name, value} -> {"#{name}", "#{value}"} end)
 
@@ -55,18 +57,24 @@ defmodule BitNexus.HTTP do
     for {name, value} <- headers, value, do: {name, to_charlist(value)}
   end
 
-  defp message(url, headers, nil, _permit), do: {:get, {url, headers}}
+  defp message(url, headers, nil, _permit, _tag), do: {:get, {url, headers}}
 
   # :httpc can resend a request, and the second response would hide the first attempt. It can also
   # send a cancelled request. The connection's process therefore needs the permit to send the body.
-  defp message(url, headers, body, permit) do
+  defp message(url, headers, body, permit, tag) do
     produce = fn
-      :start -> if take(permit), do: {:ok, body, :sent}, else: exit(:normal)
+      :start -> if take(permit), do: {:ok, body, :sent}, else: refuse_resend(tag)
       :sent -> :eof
     end
 
     headers = [{~c"content-length", ~c"#{byte_size(body)}"} | headers]
     {:post, {url, headers, ~c"application/json", {produce, :start}}}
+  end
+
+  # :httpc does not report this exit, so the caller would otherwise wait for its timeout.
+  defp refuse_resend(tag) do
+    send(tag, {tag, {:error, :connection_closed}})
+    exit(:normal)
   end
 
   defp take(permit), do: :atomics.exchange(permit, 1, 1) == 0
@@ -98,9 +106,7 @@ defmodule BitNexus.HTTP do
     profile
   end
 
-  # The response goes to an alias, so that a late response never reaches the caller's mailbox.
-  defp exchange({method, message}, settings, profile, reuse?) do
-    tag = Process.alias([:reply])
+  defp exchange({method, message}, settings, profile, reuse?, tag) do
     receiver = fn {_id, result} -> send(tag, {tag, result}) end
     options = [sync: false, receiver: receiver, ipv6_host_with_brackets: true]
     # A request with its own socket options gets its own connection.
