@@ -4,7 +4,7 @@ defmodule BitNexus.MixProject do
   def project do
     [
       app: :bitnexus,
-      version: "0.9.0",
+      version: "0.10.0",
       description: "The Elixir client of BitNexus Ledger",
       elixir: "~> 1.17"
     ]
