@@ -245,6 +245,8 @@ class CatchUp:
                 # The member is alive, so use a shorter backoff.
                 self._unreached.add(target)
                 backoff_us, longest_us = BACKOFF_US, TIMEOUT_BACKOFF_US
+            else:
+                self._unreached.discard(target)  # its next message must end the long backoff
             self._alive.discard(target)
             self._answered.discard(target)
             length_us = min(2 * self._silent.get(target, backoff_us // 2), longest_us)

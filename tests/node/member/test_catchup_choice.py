@@ -166,3 +166,27 @@ def test_reconnection_ends_the_backoff(catch_up):
         catch_up.requests(now_us=now_us, commit_index=0, leader=None, peers={ONE})
     catch_up.reachable(ONE)
     assert [ONE] == sole(catch_up, now_us + ANSWER_TIMEOUT_US)
+
+
+@pytest.mark.parametrize("outage_s", [10, 20, 200])
+def test_peer_is_asked_as_soon_as_it_returns_from_a_partition(catch_up, outage_s):
+    """The connection survives, and the peer still counts as alive at the first timeout."""
+    catch_up.mark_alive(ONE)
+    for now_us in range(0, outage_s * 1_000_000, STEP_US):
+        sole(catch_up, now_us)
+    catch_up.mark_alive(ONE)
+    assert [ONE] == sole(catch_up, now_us)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_sending_peer_is_retried_soon_after_any_outages(catch_up, seed):
+    random, now_us = Random(seed), 0
+    for is_sending in (True, False) * 10:
+        since_us = now_us
+        for _ in range(random.choice((1, 10, 100, 500))):
+            now_us += STEP_US
+            if is_sending:
+                catch_up.mark_alive(ONE)
+                assert now_us - since_us <= FIRST_TIMEOUT_US + TIMEOUT_BACKOFF_US
+            if sole(catch_up, now_us):
+                since_us = now_us
