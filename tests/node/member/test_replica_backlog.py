@@ -1,5 +1,7 @@
 """A leader soon queues the accepted requests that did not fit into its own queue."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from bitnexus.consensus.messages import Forward
@@ -35,3 +37,16 @@ def test_a_leader_that_is_elected_again_commits_its_truncated_backlog(network):
     network.leader.raft.transfer_leadership(first.raft.member)
     network.run_for(RESEND_US // 2)
     assert ids(*range(1, 7)) == network.committed_ids(first)
+
+
+def test_a_large_backlog_is_offered_once_per_delay(network, monkeypatch):
+    """The delay of this backlog exceeds `RESEND_US`, so ordinary resends would double the work."""
+    monkeypatch.setattr("bitnexus.node.member.replica.BACKLOG_TRANSACTION_US", RESEND_US // 4)
+    leader = network.elect()
+    leader.is_sealing_paused = True
+    for first in (1, 3):
+        network.submit(leader, transaction(first), transaction(first + 1), is_ordered=True)
+    network.settle()
+    leader._pending.unsettled_part = offers = Mock(wraps=leader._pending.unsettled_part)
+    network.run_for(3 * RESEND_US // 2)
+    assert offers.call_count == 2
