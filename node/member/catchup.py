@@ -63,6 +63,8 @@ class _RangeRequest:
     target: MemberId
     sent_us: int
     due_us: int
+    earlier_wait_us: int = 0
+    """The time between an earlier copy of this request, which timed out, and `sent_us`."""
 
 
 class FetchedRange(NamedTuple):
@@ -141,7 +143,7 @@ class CatchUp:
         asked = self._take_request(source, reply.first)
         if asked is None:
             return False
-        self._measure(sum(map(len, reply.blocks)), asked.sent_us, now_us)
+        self._measure(sum(map(len, reply.blocks)), asked, now_us)
         self._answered.add(source)
         self._unreached.discard(source)
         self.mark_alive(source)
@@ -207,11 +209,12 @@ class CatchUp:
             first=first, blocks=fetched.blocks[first - fetched.first :]
         )
 
-    def _measure(self, size_bytes: int, sent_us: int, now_us: int) -> None:
+    def _measure(self, size_bytes: int, asked: _RangeRequest, now_us: int) -> None:
         """Estimate the link's speed, so that a range is not requested again while it is queued."""
         self._transit_us = self._transit_us * 3 // 4
         if size_bytes > LARGE_REPLY_BYTES:
-            window_us = (now_us - sent_us) * RANGES_IN_FLIGHT
+            # The earlier copy may have been lost, so its wait counts for only one range.
+            window_us = asked.earlier_wait_us + (now_us - asked.sent_us) * RANGES_IN_FLIGHT
             self._transit_us = min(max(self._transit_us, window_us), MAX_TRANSIT_US)
 
     def _take_request(self, source: MemberId, first: int) -> _RangeRequest | None:
@@ -222,7 +225,7 @@ class CatchUp:
         asked, late = self._asked.get(first), self._late.pop((first, source), None)
         if asked is not None and asked.target == source:
             del self._asked[first]
-            return replace(asked, sent_us=(late or asked).sent_us)
+            return replace(asked, earlier_wait_us=asked.sent_us - (late or asked).sent_us)
         if late is not None and first not in self._arrived:
             self._asked.pop(first, None)
             return late

@@ -9,6 +9,7 @@ from bitnexus.consensus.messages import BlocksReply
 from bitnexus.node.member.catchup import (
     ANSWER_TIMEOUT_US,
     FIRST_TIMEOUT_US,
+    MAX_RANGE_BYTES,
     TIMEOUT_BACKOFF_US,
     CatchUp,
 )
@@ -190,3 +191,12 @@ def test_sending_peer_is_retried_soon_after_any_outages(catch_up, seed):
                 assert now_us - since_us <= FIRST_TIMEOUT_US + TIMEOUT_BACKOFF_US
             if sole(catch_up, now_us):
                 since_us = now_us
+
+
+def test_wait_for_a_lost_request_extends_later_timeouts_only_once(catch_up):
+    now_us = FIRST_TIMEOUT_US + TIMEOUT_BACKOFF_US
+    assert [[ONE], [], [ONE]] == [sole(catch_up, at) for at in (0, FIRST_TIMEOUT_US, now_us)]
+    assert catch_up.arrived(ONE, BlocksReply(1, 1, 1_000, (bytes(MAX_RANGE_BYTES),)), now_us)
+    catch_up.take(0, 1)
+    assert [ONE] == sole(catch_up, now_us)
+    assert ANSWER_TIMEOUT_US + now_us == catch_up.wake_us(now_us) - now_us
