@@ -42,9 +42,10 @@ def test_payments_authors_and_tokens_survive_both_directions(tmp_path, tmp_path_
             assert {version} == {status(voter)["version"] for voter in voters}
 
         with tills.paying():
-            old_token = issue("before")
+            old_token, revoked_token = issue("before"), issue("revoked")
+            site.shell("bitnexus token revoke revoked")
             roll(NEW, VERSION)
-            assert {200} == statuses(old_token)
+            assert ({200}, {401}) == (statuses(old_token), statuses(revoked_token))
             new_token = issue("after")
             site.shell("bitnexus token revoke before")
             roll(old, "0.9.0")
