@@ -22,6 +22,7 @@ from bitnexus.node.client.errors import (
     ConflictError,
     LedgerClientError,
     ProtocolError,
+    RejectedError,
     UsageError,
 )
 from bitnexus.node.client.http_calls import (
@@ -61,6 +62,7 @@ from bitnexus.node.client.shared_requests import (
     GroupWrite,
     SharedWrites,
     Write,
+    split_names,
     try_reads,
 )
 from bitnexus.node.client.transfer_batches import plain_batch
@@ -110,6 +112,7 @@ if TYPE_CHECKING:
 _ACCOUNTS: Final = LEDGER_PATH + "accounts"
 _TRANSFERS: Final = LEDGER_PATH + "transfers"
 _LARGEST_PAGE: Final = 1_000
+_TOO_LARGE: Final = 413
 
 _Result = TypeVar("_Result", Account, PeriodLock, Receipt, Transfer)
 
@@ -190,6 +193,40 @@ class AccountCalls(HttpCalls, WriteMethods):
         ):
             return await reads.call(read, read.size_bytes, attempts)
         return await self._read_one(read, attempts)
+
+    async def get_accounts(
+        self,
+        names: Iterable[str],
+        *,
+        consistency: Consistency = "linearizable",
+        min_index: int | None = None,
+    ) -> dict[str, Account]:
+        """Return accounts by name, in the given order. Missing and forbidden accounts are omitted.
+
+        Accounts with the same `read_index` are one snapshot. Long lists and large metadata need
+        several requests, and a later request may reflect a later block.
+        """
+        if isinstance(names, str | bytes):
+            raise UsageError(f"names must be a list, not {names!r}. To read one, call `account`")
+        pending = split_names([as_text("each name", name) for name in names])
+        found: dict[str, Account] = {}
+        while pending:
+            part = pending.pop(0)
+            text = msgspec.json.encode(part).decode()
+            query = query_of(names=text, consistency=consistency, min_index=min_index)
+            try:
+                page = await self._get(
+                    _ACCOUNTS, AccountPage, query, is_timed=True, subjects=[*part, None]
+                )
+            except RejectedError as error:
+                if error.problem.status != _TOO_LARGE or len(part) == 1:
+                    raise
+                half = len(part) // 2
+                pending[:0] = [part[:half], part[half:]]
+            else:
+                found |= {account.account: account for account in page.accounts}
+                min_index = page.read_index
+        return found
 
     async def accounts(
         self,

@@ -21,7 +21,9 @@ from bitnexus.node.client.errors import (
     ProtocolError,
     RejectedError,
     UnknownOutcomeError,
+    UsageError,
 )
+from bitnexus.node.client.http import quote
 from bitnexus.node.client.http_calls import LEDGER_PATH, decode_body, is_final_for_one
 from bitnexus.node.client.outcomes import check_id, refusal
 from bitnexus.node.client.retrying import RETRIED, Request, failure_of
@@ -33,7 +35,7 @@ from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from bitnexus.node.client.retrying import Attempts, Failure, HttpNodes
     from bitnexus.node.protocol.input.identifiers import IdSource
@@ -132,6 +134,28 @@ def operations_request(body: dict[str, Any], ids: Sequence[str]) -> Request:
     """Return a request to `POST /operations`, whose first result must have one of the `ids`."""
     content = msgspec.json.encode(body)
     return Request("POST", f"{LEDGER_PATH}operations", content, is_timed=True, subjects=ids)
+
+
+def split_names(names: Iterable[str]) -> list[list[str]]:
+    """Split distinct names into the fewest lists that fit into `names`. Raises UsageError.
+
+    A name that does not fit alone is dropped, because no account has such a long name.
+    """
+    parts: list[list[str]] = []
+    free_bytes = 0
+    for name in dict.fromkeys(names):
+        try:
+            size_bytes = len(quote(msgspec.json.encode(name).decode() + ","))
+        except UnicodeEncodeError as error:
+            raise UsageError(f"{name!r} cannot be encoded as UTF-8") from error
+        if size_bytes > MAX_NAMES_BYTES:
+            continue
+        if size_bytes > free_bytes:
+            parts.append([])
+            free_bytes = MAX_NAMES_BYTES
+        parts[-1].append(name)
+        free_bytes -= size_bytes
+    return parts
 
 
 async def try_reads(
