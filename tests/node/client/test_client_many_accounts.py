@@ -100,7 +100,7 @@ def test_other_rejections_are_raised(ledger, queries):
     assert 2 == len(queries)
 
 
-@pytest.mark.anyio
+@pytest.mark.asyncio
 async def test_the_async_client():
     async with AsyncMemoryLedger() as ledger:
         ada = await ledger.open_account("ada", currency="EUR")
