@@ -31,7 +31,7 @@ from bitnexus.cluster.output import (
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator
 
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
     from bitnexus.cluster.cli.import_options import FileRequest
@@ -215,6 +215,8 @@ class TableImport:
                 )
             notes = [(row, _recorded_as(doubtful[row])) for row in sorted(doubtful)]
             self._report.note_rows([] if is_undated else notes, "treating as known:")
+            if doubtful and request.similar == "skip":
+                self._report_omitted(doubtful)
             matches.known |= doubtful
         elif matches.conflicts:
             faults = [
@@ -249,6 +251,16 @@ class TableImport:
                 )
             refuse = self._report.refuse if is_undated else self._refuse_pairs
             refuse(faults, ExitCode.ALREADY_THERE, advice)
+
+    def _report_omitted(self, rows: Container[int]) -> None:
+        """Print the number and the sum of the rows that `--similar skip` omits."""
+        omitted = Preview("row")
+        for one in self.staging:
+            if one.row in rows:
+                omitted.add(one.row, self._sample(one.entry))
+        text = f"--similar skip omits {counted(omitted.count, 'row')}"
+        sums = omitted.sums()
+        self._report.note(text if sums is None else f"{text} with a sum of {sums}")
 
     def _refuse_pairs(self, faults: list[Fault], code: ExitCode, advice: str) -> NoReturn:
         """List every possible duplicate with the values of its row, and raise CommandError."""

@@ -61,6 +61,8 @@ _CREDIT_MARKS: Final = CREDIT_WORDS | {*USUAL_NAMES["credit"]}
 _DEBIT_MARKS: Final = (DEBIT_WORDS | {*USUAL_NAMES["debit"]}) - {"-"}
 _CLEAR_MARKS: Final = frozenset({"cr", "crdt", "+"})
 """Unlike `Credit`, `Income` or `C`, these marks are not also card types, categories or codes."""
+_MAX_MEMO_MARKS: Final = 2
+"""A memo or reference column with more values holds text, even if some of its cells are empty."""
 _BLANKS: Final = frozenset({"", "-"})
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
 
@@ -154,6 +156,8 @@ class Review:
         self._review_sign_values()
         self._review_marks()
         self._review_direction()
+        if self._options.unsigned and not self._options.is_undo:  # An undo needs the old options.
+            self.warnings += self._partial_column_advice()
         self._review_units()
         self._review_status()
         self._review_amounts()
@@ -247,11 +251,11 @@ class Review:
         if self._options.unsigned == "debit":
             self._money.is_debt = True
         else:
-            self._ask(
+            text = (
                 f"Column {self._columns.names[at]!r} moves against the amounts. If this is a card "
-                "statement, on which unsigned amounts are charges, pass `--unsigned debit`.",
-                unsigned="debit",
+                "statement, on which unsigned amounts are charges, pass `--unsigned debit`."
             )
+            self._ask(" ".join([text, *self._partial_column_advice()]), unsigned="debit")
 
     def _review_sign_values(self) -> None:
         """Ask if `--debit-values` leaves values that may not mean money in."""
@@ -296,11 +300,7 @@ class Review:
     def _review_marks(self) -> None:
         """Ask if a known word for a direction, such as `CR`, contradicts the amounts as read."""
         columns = self._columns
-        is_decided = self._options.sign is not None or "sign" in columns.roles
-        if is_decided or not columns.is_statement or "amount" not in columns.roles:
-            return
-        texts = [columns.roles[role] for role in ("memo", "reference") if role in columns.roles]
-        for at, is_credit in product([*columns.unassigned(), *texts], (True, False)):
+        for at, is_credit in product(self._mark_columns(), (True, False)):
             cells = {row: one[at] for row, one in enumerate(self._rows) if self._values[row]}
             if at in self._numbers and sign_word(columns.names[at]) in _CREDIT_MARKS:
                 # A column such as `Credit` marks a row by repeating its amount.
@@ -309,7 +309,7 @@ class Review:
             words = {sign_word(cell): cell.strip() for cell in cells.values()}
             marks = words.keys() & (_CREDIT_MARKS if is_credit else _DEBIT_MARKS)
             others = words.keys() - marks
-            if others - _BLANKS and (at in texts or len(words) > _SHOWN):
+            if others - _BLANKS and (at not in columns.unassigned() or len(words) > _SHOWN):
                 continue  # Free text can contain any word.
             if not marks or not self._contradicts_marks(cells, marks, is_credit=is_credit):
                 continue
@@ -326,6 +326,15 @@ class Review:
                 self._ask(text, sign=str(at + 1), debit_values=values)
                 return
             self.warnings.append(text)
+
+    def _mark_columns(self) -> list[int]:
+        """Return the columns that could mark the direction, unless a sign column is decided."""
+        columns = self._columns
+        is_decided = self._options.sign is not None or "sign" in columns.roles
+        if is_decided or not columns.is_statement or "amount" not in columns.roles:
+            return []
+        texts = [columns.roles[role] for role in ("memo", "reference") if role in columns.roles]
+        return [*columns.unassigned(), *texts]
 
     def _contradicts_marks(
         self, cells: dict[int, str], marks: set[str], *, is_credit: bool
@@ -374,10 +383,56 @@ class Review:
                 f"direction, pass `--sign-column {self._word(at)}` and list the values for money "
                 "out in `--debit-values A,B`."
             )
+        text = " ".join([text, *self._partial_column_advice()])
         if "balance" in columns.roles and len(self._rows) == 1:
             self.unconfirmed = text
         else:
             self._ask(text, unsigned="credit")
+
+    def _partial_column_advice(self) -> list[str]:
+        """Describe each column that marks only some unsigned amounts, the fewest marks first.
+
+        Such a column gives the direction or holds notes. The data cannot show which, so the column
+        never changes the reading and never raises a question of its own.
+        """
+        if self._money.marks_credits:
+            return []
+        found = {at: marks for at in self._mark_columns() if (marks := self._partial_marks(at))}
+        texts = []
+        for at in sorted(found, key=lambda one: len(found[one]))[:_SHOWN]:
+            marks = found[at]
+            blanks = {sign_word(cells[at]) for cells in self._rows} & _BLANKS - set(marks)
+            unmarked = ",".join(sorted(one or EMPTY_CELL for one in blanks))
+            marked = ",".join(map(sign_word, marks)) if len(marks) <= _SHOWN else "A,B"
+            option = f"--sign-column {self._word(at)} --debit-values"
+            texts.append(
+                f"Column {self._columns.names[at]!r} has {_quoted(marks[:_SHOWN])} in only some "
+                "rows, but `--unsigned` gives all unsigned amounts the same direction. Pass "
+                f"`{option} {shlex.quote(unmarked)}` if the column marks money in, `{option} "
+                f"{shlex.quote(marked)}` if it marks money out, or `--sign-column {NO_COLUMN}` if "
+                "it holds notes."
+            )
+        return texts
+
+    def _partial_marks(self, at: int) -> list[str]:
+        """Return the values with which an otherwise empty column marks some unsigned amounts."""
+        is_debit = self._options.unsigned == "debit"
+        unsigned = [row for row, one in enumerate(self._values) if one and (one < 0) == is_debit]
+        cells = {row: self._rows[row][at].strip() for row in unsigned}
+        # A dash is a mark only if the column has no other value. Otherwise it is an empty cell.
+        blanks = _BLANKS if set(cells.values()) - _BLANKS else {""}
+        marked = {row for row, cell in cells.items() if cell not in blanks}
+        groups = (marked, cells.keys() - marked)
+        if not all(groups) or not any(rows.isdisjoint(self._checked) for rows in groups):
+            return []
+        marks = list(dict.fromkeys(cells[row] for row in sorted(marked)))
+        if any(self._numbers.get(at, ())) and arithmetic.repeats(self._numbers[at], self._values):
+            return marks
+        is_only_text = at not in self._columns.unassigned() and not self._columns.fallback_memos
+        if len(marks) > (_MAX_MEMO_MARKS if is_only_text else _SHOWN):
+            return []
+        tests = (is_money, is_serial_number, split_date, currency_code)
+        return [] if all(any(test(mark) for test in tests) for mark in marks) else marks
 
     def _direction_columns(self) -> list[int]:
         """Return the text columns that have few different values, the fewest first."""

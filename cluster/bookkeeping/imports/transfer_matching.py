@@ -17,7 +17,7 @@ from bitnexus.cluster.bookkeeping.imports.transfers import (
     Row,
     latest_attempts,
 )
-from bitnexus.cluster.bookkeeping.imports.writers import OtherImports
+from bitnexus.cluster.bookkeeping.imports.writers import is_from_other_statement
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 
 if TYPE_CHECKING:
@@ -168,10 +168,10 @@ async def _match_in_transit(
             posted.in_transit(account, *(place := (row.other, row.date, row.amount)))
         ):
             lines[place].append(row.line)
-    imports, foreign = OtherImports(ledger, account), set()
+    foreign = set()
 
     async def check_writer(transfer_id: str) -> None:
-        if await imports.include(await ledger.get_transfer(transfer_id)):
+        if is_from_other_statement(await ledger.get_transfer(transfer_id), account):
             foreign.add(transfer_id)
 
     await for_each(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each
 from bitnexus.cluster.bookkeeping.imports.transfers import mark_of
-from bitnexus.cluster.bookkeeping.imports.writers import OtherImports
+from bitnexus.cluster.bookkeeping.imports.writers import OtherImports, is_from_other_statement
 from bitnexus.cluster.bookkeeping.reconcile.items import (
     DEFAULT_DAYS,
     Window,
@@ -42,6 +42,8 @@ class Duplicates(NamedTuple):
     is_likely: bool
     """False if at most one amount matches, which can be chance."""
     rows: list[Fault]
+    unproven: list[Fault]
+    """The rows that match an import which may have been a list, and so may only cause a warning."""
 
 
 async def find_duplicates(
@@ -63,6 +65,7 @@ async def find_duplicates(
             counter_accounts.add(row.other)
     references, books = References(lines, entries), books._replace(entries=entries)
     imported: set[str] = set()
+    suspected: set[str] = set()
     other_imports = OtherImports(ledger, account)
 
     async def check_writer(entry: Item) -> None:
@@ -71,15 +74,21 @@ async def find_duplicates(
         if is_inside and counter_accounts.isdisjoint(entry.details):
             return
         transfer = await ledger.get_transfer(entry.transfer)
-        if mark_of(transfer) and not await other_imports.include(transfer):
+        if mark_of(transfer) and not is_from_other_statement(transfer, account):
             imported.add(entry.transfer)
+        if await other_imports.include(transfer):
+            suspected.add(entry.transfer)
 
     results = []
+    unproven: list[Fault] = []
     for sign in (1, -1):
         matches = match(lines, books.with_sign(sign).entries, references, window.days)
         await for_each((one for found in matches for one in found.entries), check_writer)
-        results.append(_duplicates(matches, imported, references))
-    return max(results, key=lambda one: (one.is_likely, len(one.rows)))
+        matched = {one.transfer for found in matches for one in found.entries}
+        results.append(_duplicates(matches, matched - imported, references))
+        if sign == 1:
+            unproven = _duplicates(matches, suspected, references).rows
+    return max(results, key=lambda one: (one.is_likely, len(one.rows)))._replace(unproven=unproven)
 
 
 async def can_be_chance(ledger: LedgerClient, row: Row, near: KnownRow) -> bool:
@@ -89,10 +98,11 @@ async def can_be_chance(ledger: LedgerClient, row: Row, near: KnownRow) -> bool:
     return not (mark_of(transfer) or any(shared))
 
 
-def _duplicates(matches: list[Match], imported: set[str], references: References) -> Duplicates:
+def _duplicates(matches: list[Match], transfers: set[str], references: References) -> Duplicates:
+    """Return the rows that match one of the given transfers."""
     rows, has_reference = [], False
     for found in matches:
-        entries = (one for one in found.entries if one.transfer not in imported)
+        entries = (one for one in found.entries if one.transfer in transfers)
         for line, entry in zip(found.lines, entries, strict=False):
             # With the same reference, a similar amount is the same payment less a fee.
             if found.outcome == "matched" or 2 * abs(line.amount - entry.amount) < abs(
@@ -105,4 +115,4 @@ def _duplicates(matches: list[Match], imported: set[str], references: References
                     f"matches transfer {entry.transfer} of {date_of(entry.day)} by {found.basis}"
                 )
                 rows.append(Fault(line.row, detail))
-    return Duplicates(has_reference or len(rows) > 1, rows)
+    return Duplicates(has_reference or len(rows) > 1, rows, [])

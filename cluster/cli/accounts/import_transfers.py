@@ -547,7 +547,9 @@ class TransferImport(TableImport):
         if wanted.again or wanted.similar == "record":
             return False
         known = matches.known | matches.conflicts | (matches.similar if wanted.similar else {})
-        is_likely, rows = await find_duplicates(ledger, account, self._rows(), self._days, known)
+        found = await find_duplicates(ledger, account, self._rows(), self._days, known)
+        is_likely, rows = found.is_likely, found.rows
+        self._warn_of_unproven([one for one in found.unproven if one.line not in matches.similar])
         if len(matches.similar) == 1 and not (is_likely or wanted.similar or matches.conflicts):
             row = next(one for one in self._rows() if one.line in matches.similar)
             near = matches.similar[row.line]
@@ -561,6 +563,21 @@ class TransferImport(TableImport):
             self._refuse_pairs(rows, ExitCode.ALREADY_THERE, DUPLICATE_ADVICE)
         self._report.note_rows(list(rows), "possible duplicate in")
         return False
+
+    def _warn_of_unproven(self, rows: list[Fault]) -> None:
+        """Report the new rows that another account's statement may have recorded."""
+        if not rows:
+            return
+        self._report.note_rows(sorted(rows), "possible duplicate in")
+        options = f"--skip-rows {','.join(str(one.line) for one in sorted(rows))}"
+        if self._table.periods:  # The file's balances include the omitted rows.
+            options += " --balance none"
+        warn(
+            f"an earlier import has transfers that match {counted(len(rows), 'new row')}. If that "
+            "import was a list of other payments, no action is needed. If it was another account's "
+            "statement, these transfers would count twice. In that case, reverse what this command "
+            f"records with `--undo`, and import the file with `{options}`."
+        )
 
     async def _recorded(self, ledger: LedgerClient, rows: Iterable[StagedRow]) -> dict[int, Match]:
         attempts = await latest_attempts(ledger, (Row.of(one.entry) for one in rows))

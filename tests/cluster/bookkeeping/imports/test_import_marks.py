@@ -1,4 +1,4 @@
-"""A known mark of one direction, such as CR, is a question. Other optional columns are not."""
+"""A known mark of one direction, such as CR, is a question. Other marks cause a warning."""
 
 import random
 import re
@@ -166,6 +166,55 @@ def test_generated_optional_column_does_not_change_the_amounts(seed, preview):
     for given, sign in (("--unsigned debit", "-"), ("--unsigned credit", "")):
         expected = " ".join(f"{sign}{3**at}.50" for at in range(len(rows)))
         assert expected == amounts(preview(header, rows, given))
+
+
+PARTIAL = {
+    "word": ("Amount,Type", ["8,", "9,Payment"], "-8 9"),
+    "symbol": ("Amount,", ["8,", "9,*"], "-8 9"),
+    "dash for money out": ("Amount,Type", ["8,-", "9,"], "-8 9"),
+    "dash for an empty cell": ("Amount,Type", ["8,-", "1,", "9,Payment"], "-8 -1 9"),
+    "word for money out": ("Amount,Type", ['8,"Card, online"', "9,"], "-8 9"),
+    "several words": ("Amount,Type", ["8,", "1,PMT", "2,Refund", "3,Bonus", "4,X"], "-8 1 2 3 4"),
+    "memo": ("Amount,Note", ["8,", "9,Payment"], "-8 9"),
+    "repeated amount": ("Amount,Payment", ["8.50,", "9.50,9.50"], "-8.50 9.50"),
+    "last of many rows": ("Amount,Type", [*["8,"] * 1_200, "9,*"], "-8 " * 1_200 + "9"),
+}
+
+
+@pytest.mark.parametrize("given", ["", "--unsigned debit", "--unsigned credit"])
+@pytest.mark.parametrize(("header", "rows", "expected"), PARTIAL.values(), ids=PARTIAL)
+def test_column_with_an_unknown_mark_is_named(header, rows, expected, given, preview):
+    result = preview(header, rows, given)
+    assert (0 if given else ExitCode.INPUT) == result.code
+    answers = re.findall(r"`(--sign-column \S+ --debit-values [^`]+)`", result.stderr)
+    assert expected in [amounts(preview(header, rows, f"{given} {one}")) for one in answers]
+
+
+@pytest.mark.parametrize(
+    ("header", "rows", "given"),
+    [
+        ("Amount,Type", ["8,", "9,*"], "--sign-column none"),
+        ("Amount,Type", ["8,", "9,*"], "--ignore-columns Type"),
+        ("Amount,Type", ["8,", "-9,Payment"], ""),
+        ("Amount,Type", ["8,", "9 CR,Payment"], ""),
+        ("Amount,Type,Balance", ["8,,8", "1,*,9", "3,,12"], ""),
+        ("Amount,Description", ["8,", "1,Taxi", "2,Hotel", "3,Books"], ""),
+        ("Amount,Due", ["8,", "9,2026-03-15"], ""),
+    ],
+)
+def test_column_that_marks_no_direction_gets_no_warning(header, rows, given, preview):
+    result = preview(header, rows, f"--unsigned debit {given}")
+    assert 0 == result.code
+    assert "--sign-column" not in result.stderr
+
+
+def test_unknown_mark_is_reported_by_reconcile_but_not_by_undo(command, tmp_path):
+    (file := tmp_path / "card.csv").write_text(CARD.replace("CR", "Payment"))
+    reading = f"{file} --account visa --unsigned debit --currency =EUR"
+    line = f"import {reading} --counter-account shop --open-accounts"
+    assert "--sign-column Type" in command(line).stderr
+    assert "--sign-column Type" in command(f"reconcile {reading}").stderr
+    assert "--sign-column" not in command(f"{line} --undo --yes").stderr
 
 
 def test_payment_that_was_booked_as_a_charge_is_reported_and_corrected(served, command, tmp_path):

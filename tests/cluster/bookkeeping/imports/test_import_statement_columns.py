@@ -125,15 +125,44 @@ def test_transfer_in_both_statements_counts_once(books, seed):
     assert (total, 1 - total) == (books.balance(), books.balance("savings"))
 
 
-@pytest.mark.parametrize("key", ["bitnexus_statement", "lacking in version 0.9.0"])
-def test_equal_transfer_is_new_only_in_the_same_accounts_statement(books, monkeypatch, key):
-    with monkeypatch.context() as patch:
-        patch.setattr(transfer_recording, "STATEMENT_KEY", key)
-        books.statement("bank", [(1, -7, "fees"), (2, -50, "savings")])
+def test_equal_transfer_is_new_only_in_the_same_accounts_statement(books):
+    books.statement("bank", [(1, -7, "fees"), (2, -50, "savings")])
     books.statement("savings", [(3, 50, "bank")], code=ExitCode.ALREADY_THERE)
     books.statement("bank", [(3, -50, "savings")])
     books.statement("savings", [(9, 50, "bank")])
     assert 150 == books.balance("savings")
+
+
+@pytest.mark.parametrize("other", ["bank", "unsorted"])
+def test_statement_without_its_key_causes_only_a_warning(books, monkeypatch, other):
+    with monkeypatch.context() as patch:
+        patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
+        books.statement("bank", [(1, -7, "fees"), (2, -50, "savings"), (3, -70, "savings")])
+    rows = [(4, 50, other), (5, 70, other), (6, 1, "interest")]
+    assert "`--skip-rows 2,3`" in books.statement("savings", rows).stderr
+    assert 241 == books.balance("savings")
+    books.statement("savings", rows, "--undo --yes")
+    assert "warning" not in books.statement("savings", rows, "--skip-rows 2,3").stderr
+    assert 121 == books.balance("savings")
+
+
+@pytest.mark.parametrize("similar", ["", "--similar skip"])
+def test_statement_after_a_list_records_payments_of_the_same_price(books, similar):
+    past = [f"2026-03-{day},@other,@bank,9.99,Customer {day}" for day in (29, 30, 31)]
+    stall = "2026-03-15,@other,@cash,20.50,Market stall"
+    books.run("\n".join(["date,from,to,amount,memo", stall, *past]), "")
+    new = [f"2026-04-0{day},Customer {day},9.99" for day in (1, 2, 3)]
+    rows = ["Date,Description,Amount", *new, "2026-04-09,Refund,-3.50", "2026-04-10,Gift,-1.25"]
+    books.run("\n".join(rows), f"{OWN} {similar}")
+    assert Decimal("55.19") == books.balance()
+
+
+@pytest.mark.parametrize("dry_run", ["", "--dry-run"])
+def test_similar_skip_reports_the_number_and_the_sum_of_omitted_rows(books, dry_run):
+    books.statement("bank", [(1, -50, "savings"), (2, -70, "savings")])
+    rows = [(3, 50, "bank"), (4, 70, "bank"), (5, 1, "interest")]
+    result = books.statement("savings", rows, f"--similar skip {dry_run}")
+    assert "--similar skip omits 2 rows with a sum of 120.00 EUR\n" in result.stdout
 
 
 def test_other_accounts_statement_is_another_writer(books):
