@@ -8,6 +8,9 @@ import gc
 import sys
 from pathlib import Path
 
+from bitnexus.node.system.signals import end_on_sigterm
+
+end_on_sigterm()
 gc.set_threshold(50_000)  # the imports create many objects, but almost no garbage
 atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
 

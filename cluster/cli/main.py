@@ -10,14 +10,17 @@ import atexit
 import gc
 import signal
 
+from bitnexus.node.system.signals import default_action, end_on_sigterm
+
 _COLLECTED_OBJECTS = 50_000
 """Garbage is collected rarely, because modules and file imports create few reference cycles."""
 
 
 def main() -> None:
+    end_on_sigterm()
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:  # a background job of a script ignores SIGINT
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.signal(signal.SIGINT, default_action())
     gc.set_threshold(_COLLECTED_OBJECTS)
     atexit.register(gc.freeze)  # the collections at exit would take 0.1 s
     from bitnexus.cluster.cli.app import app

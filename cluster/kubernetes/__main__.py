@@ -4,7 +4,13 @@
 out of the process list and out of the API server's audit log.
 """
 
+# ruff: noqa: E402 - the slow imports follow the signal handler
+
 from __future__ import annotations
+
+from bitnexus.node.system.signals import end_on_sigterm
+
+end_on_sigterm()
 
 import argparse
 import os
@@ -36,7 +42,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mode", choices=("gate", "request"))
     os.umask(0o077)
-    # Process 1 of a container ignores a signal that has no handler.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(ExitCode.TERMINATED))
     if parser.parse_args().mode == "gate":
         run_gate()

@@ -10,6 +10,7 @@ from enum import IntEnum, unique
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.system.printable import printable
+from bitnexus.node.system.signals import default_action
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -242,7 +243,8 @@ def ended_by(end: Callable[[int, FrameType | None], None]) -> Iterator[None]:
 
     An ignored signal stays ignored, as `nohup` requires.
     """
-    taken = [one for one in ENDING if signal.getsignal(one) is signal.SIG_DFL]
+    defaults = (signal.SIG_DFL, default_action())
+    taken = [one for one in ENDING if signal.getsignal(one) in defaults]
     for one in taken:
         signal.signal(one, end)
     try:
@@ -250,7 +252,7 @@ def ended_by(end: Callable[[int, FrameType | None], None]) -> Iterator[None]:
     finally:
         for one in taken:
             if signal.getsignal(one) is end:
-                signal.signal(one, signal.SIG_DFL)
+                signal.signal(one, default_action())
 
 
 @contextmanager

@@ -76,6 +76,7 @@ from bitnexus.node.process.errors import (
     exit_code_of,
 )
 from bitnexus.node.protocol.shapes import Receipt
+from bitnexus.node.system.signals import default_action
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -233,7 +234,7 @@ def _stopped_by_signals() -> Iterator[list[ExitCode]]:
             interrupt(signal.SIGINT, frame)
             return
         # SIGINT is ignored, as in a background job. Use the signal's default action.
-        signal.signal(number, signal.SIG_DFL)
+        signal.signal(number, default_action())
         signal.raise_signal(number)
 
     try:

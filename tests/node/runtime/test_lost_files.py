@@ -5,10 +5,13 @@ import re
 import shutil
 from contextlib import AsyncExitStack
 
+import httpx
 import pytest
+from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from bitnexus.consensus.alarms import AlarmCode
+from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.config import ConfigError
 from bitnexus.node.index.process_handle import IndexerFailedError
 from bitnexus.node.keys.identity import IdentityError
@@ -20,7 +23,7 @@ from bitnexus.node.runtime.node import Node
 from bitnexus.node.runtime.parts import core
 from bitnexus.storage.errors import IndexMismatchError
 from tests.node.probes import alarm_codes, record
-from tests.node.real_nodes import cluster_folders, start_all
+from tests.node.real_nodes import cluster_folders, free_ports, start_all
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -116,6 +119,8 @@ async def test_node_keeps_a_deleted_chain_open_if_its_index_fails_first(tmp_path
 
 async def test_process_keeps_a_chain_open_that_is_deleted_during_a_restart(tmp_path, monkeypatch):
     (config,), asked = cluster_folders(tmp_path, 1), asyncio.Event()
+    (port,) = free_ports(1)
+    config = replace(config, http_port=port)
 
     async def delete_slowly(node, *_):
         await record(node)
@@ -126,10 +131,15 @@ async def test_process_keeps_a_chain_open_that_is_deleted_during_a_restart(tmp_p
     monkeypatch.setattr(run, "_serve_started", delete_slowly)
     monkeypatch.setattr(run, "prepare_restart", lambda *_: not shutil.rmtree(config.data_dir))
     with capture_logs() as logs:
-        serving = asyncio.create_task(run._serve(config, None))
+        serving = asyncio.create_task(run._serve(config, Credentials(config)))
         await until(lambda: serving.done() or any("advice" in line for line in logs))
     shutil.copy(re.search(r"/proc/\S+", logs[-1]["advice"])[0], tmp_path / "data.mdb")
     assert b"ada" in (tmp_path / "data.mdb").read_bytes()
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", timeout=120) as client:
+        assert {"status": "live"} == (await client.get("/livez")).raise_for_status().json()
+        assert 503 == (await client.get("/readyz")).status_code
+        refusal = await client.post("/api/v1/ledger/transfers", content=bytes(1 << 20))
+        assert "waits for the rescue" in refusal.json()["detail"]
     asked.set()
     with pytest.raises((OSError, ConfigError, IdentityError)):
         await serving
