@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
 
 GATE: Final = "gate"
 NODE: Final = "node"
+USUAL_START_S: Final = 60
+"""A healthy pod can need this long for its volume and its image."""
 
 
 class KubectlError(CommandError):
@@ -46,6 +50,7 @@ class PodState:
     container: str | None = None
     """The container that is running."""
     is_ready: bool = False
+    age_s: float = 0.0
     detail: str = "the pod is being created"
     """Kubernetes' explanation of why the pod does not run, if it has one."""
 
@@ -187,7 +192,12 @@ class Kubectl:
         elif pod.container == NODE:
             detail = "its node is running. If the pod stays unready, see `kubectl logs`"
         elif detail in {"", "PodInitializing"}:
-            detail = "no container runs yet. `kubectl describe pod` shows if a Secret is missing"
+            detail = "its containers are starting"
+            if pod.age_s > USUAL_START_S:
+                detail = (
+                    f"no container runs after {USUAL_START_S} s. `kubectl describe pod` "
+                    "shows whether it waits for an image, a volume or a missing Secret"
+                )
         return f"{pod.name} is not ready" + (f": {detail}" if detail else "")
 
 
@@ -209,5 +219,6 @@ def _pod_state(name: str, pod: dict[str, Any] | None) -> PodState:
         has_gate=any(one["name"] == GATE for one in pod["spec"].get("initContainers", ())),
         container=next((one for one in (NODE, GATE) if "running" in states.get(one, ())), None),
         is_ready=conditions.get("Ready", {}).get("status") == "True",
+        age_s=time.time() - datetime.fromisoformat(metadata["creationTimestamp"]).timestamp(),
         detail=conditions.get("PodScheduled", {}).get("message") or next(waits, ""),
     )

@@ -43,15 +43,15 @@ class Waiter:
         self._deadline_s = time.monotonic() + timeout_s
         self._reason = ""
 
-    def pause(self, reason: str) -> None:
-        """Sleep until the next attempt. Raises CommandError after the timeout."""
+    def pause(self, reason: str, *, is_quiet: bool = False) -> None:
+        """Sleep until the next attempt. Raises CommandError with the reason after the timeout."""
         if time.monotonic() >= self._deadline_s:
             raise CommandError(
                 f"timed out after {self._timeout_s:g} s: {reason.rstrip('.')}. Repeat the command "
                 "to continue",
                 ExitCode.UNREACHABLE,
             )
-        if reason != self._reason:
+        if reason != self._reason and not is_quiet:
             print_note(reason)
         self._reason = reason
         time.sleep(POLL_S)
@@ -103,9 +103,19 @@ def _record_genesis(kubectl: Kubectl, backup: str | None, *, timeout_s: float) -
     return found["data"][GENESIS_FILE], False
 
 
-def wait_ready(kubectl: Kubectl, name: str | None = None, *, timeout_s: float) -> None:
-    """Wait until the pod `name`, or every pod, is a ready voter."""
-    _wait_for(kubectl, lambda pod: pod.is_ready, name, timeout_s=timeout_s)
+def wait_ready(kubectl: Kubectl, *, timeout_s: float) -> None:
+    """Wait until every pod is a ready voter."""
+    _wait_for(kubectl, lambda pod: pod.is_ready, timeout_s=timeout_s)
+
+
+def wait_joined(kubectl: Kubectl, name: str, *, timeout_s: float) -> None:
+    """Wait until a pod that has just joined is a ready voter.
+
+    Until the gate exits, its log still advises the join. Only a timeout reports that line.
+    """
+    waiter = Waiter(timeout_s)
+    while not (pod := select_pods(kubectl, name)[0]).is_ready:
+        waiter.pause(kubectl.explain(pod), is_quiet=pod.container == GATE)
 
 
 def roll(kubectl: Kubectl, *, token: str, timeout_s: float) -> Iterator[str]:

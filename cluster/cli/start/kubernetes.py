@@ -158,7 +158,7 @@ def join(
     request = Join(token=_token(), replaces=replace, adopts=adopt, save_tail=save_tail)
     changed, is_held = operations.join(options.kubectl, pod, request, timeout_s=options.timeout)
     if not is_held:
-        operations.wait_ready(options.kubectl, pod, timeout_s=options.timeout)
+        operations.wait_joined(options.kubectl, pod, timeout_s=options.timeout)
     print_result(
         {"pod": pod, "changed": changed, "held": is_held},
         f"{pod} has joined with a new key" if changed else f"{pod} is already a member",

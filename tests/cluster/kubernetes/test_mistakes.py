@@ -1,6 +1,7 @@
 """The operations after an operator's mistake, with a stand-in for `kubectl`."""
 
 import json
+from dataclasses import replace
 from unittest.mock import create_autospec
 
 import pytest
@@ -61,7 +62,7 @@ def test_init_from_backup_checks_an_existing_genesis(tmp_path):
 @pytest.mark.parametrize(
     ("container", "detail", "expected"),
     [
-        (None, "PodInitializing", "Secret is missing"),
+        (None, "PodInitializing", "its containers are starting"),
         (None, "ErrImagePull", "ErrImagePull"),
         (NODE, "", "kubectl logs"),
     ],
@@ -69,3 +70,21 @@ def test_init_from_backup_checks_an_existing_genesis(tmp_path):
 def test_unready_pod_has_a_reason_or_a_next_step(container, detail, expected):
     kubectl = Kubectl(release="books", namespace=None, context=None)
     assert expected in kubectl.explain(PodState(name=PODS[0], container=container, detail=detail))
+
+
+def test_only_a_pod_that_starts_slowly_points_to_a_missing_secret():
+    kubectl = Kubectl(release="books", namespace=None, context=None)
+    pod = PodState(name=PODS[0], detail="PodInitializing", age_s=5)
+    assert "Secret" not in kubectl.explain(pod)
+    assert "a missing Secret" in kubectl.explain(replace(pod, age_s=61))
+
+
+def test_the_advice_to_join_is_repeated_only_after_a_timeout(monkeypatch, capsys):
+    monkeypatch.setattr(operations, "POLL_S", 0)
+    kubectl = release(GATE)
+    kubectl.explain.return_value = "the volume is empty. Run `bitnexus kubernetes join`"
+    with pytest.raises(CommandError, match=r"timed out .* the volume is empty"):
+        operations.wait_joined(kubectl, PODS[0], timeout_s=0)
+    kubectl.state.side_effect = [kubectl.state(), release(NODE).state()]
+    operations.wait_joined(kubectl, PODS[0], timeout_s=600)
+    assert "" == capsys.readouterr().err
