@@ -3,16 +3,18 @@ defmodule :ledger_server do
   Replaces an Erlang ledger service that has the same call. New code should use `BitNexus`.
   """
 
+  @fields ~w(user_id kind key)
+
   @doc """
   Records `data` for its `user_id`. The optional `kind` defaults to `"transaction"`, and the
   optional `key` makes a repeated call safe. All other fields become the payload.
   """
   @spec record_transaction(BitNexus.fields()) :: BitNexus.write_result()
   def record_transaction(data) do
-    with {:ok, data} <- BitNexus.Fields.normalize(data) do
+    with {:ok, data} <- BitNexus.Fields.normalize(data, &(&1 not in @fields)) do
       key = data["key"] || BitNexus.Id.generate()
       kind = data["kind"] || "transaction"
-      payload = Map.drop(data, ~w(user_id kind key))
+      payload = Map.drop(data, @fields)
       record = %{user_id: data["user_id"], kind: kind, key: key, payload: payload}
 
       with {:unknown, error} <- BitNexus.record_transaction(record),

@@ -38,6 +38,18 @@ defmodule BitNexus.ClusterTest do
            }
   end
 
+  test "undefined and null are no keys, and stay text in a payload", %{user: user} do
+    for missing <- [:undefined, :undefined, :null, :null] do
+      data = %{user_id: user, key: missing, kind: missing, id: :undefined, list: [:null, nil]}
+      assert {:ok, _} = :ledger_server.record_transaction(data)
+    end
+
+    assert {:ok, %{"transactions" => [record, _, _, _]}} =
+             BitNexus.transactions(user, after: :undefined, kind: :transaction)
+
+    assert record["payload"] == %{"id" => "undefined", "list" => ["null", nil]}
+  end
+
   test "names and ids stay text in paths and queries", %{deposit: deposit} do
     for text <- [
           "a/../b",

@@ -120,6 +120,30 @@ defmodule BitNexus.ScriptedTest do
     end
   end
 
+  test "undefined and null are missing values in fields, names, filters and settings" do
+    for missing <- [nil, :undefined, :null] do
+      for {result, cause} <- [
+            {BitNexus.transfer(id: missing), "id must not be nil"},
+            {BitNexus.transfer(key: missing), "key must not be nil"},
+            {BitNexus.transfer(to: missing), "to must not be nil"},
+            {BitNexus.void(missing, []), "cannot be used as a name"},
+            {BitNexus.activity(under: missing), "under"},
+            {:ledger_server.record_transaction(user_id: missing), "user_id must not be nil"}
+          ] do
+        assert {:error, %{type: :rejected, message: message}} = result
+        assert message =~ cause
+      end
+
+      assert %{token: nil, ca_file: nil} =
+               BitNexus.Config.load!(urls: [serve([])], token: missing, ca_file: missing)
+
+      fields = [memo: missing, metadata: missing, postings: [[account: missing]]]
+      options = [urls: [serve([:close, problem(403, "forbidden")])]]
+      assert {:unknown, %{fields: sent}} = BitNexus.transfer(fields, options)
+      assert %{"memo" => nil, "metadata" => nil, "postings" => [%{"account" => nil}]} = sent
+    end
+  end
+
   defp problem(status, type, headers \\ ""),
     do: response(status, ~s({"type": "urn:bitnexus:problem:#{type}", "detail": ""}), headers)
 

@@ -2,6 +2,8 @@ defmodule BitNexus.Config do
   @moduledoc false
   # Merges and validates the settings of one call. Messages omit values, which can be secrets.
 
+  import BitNexus.Fields, only: [is_missing: 1]
+
   @derive {Inspect, except: [:token]}
   defstruct urls: [],
             token: nil,
@@ -16,7 +18,10 @@ defmodule BitNexus.Config do
 
   @spec load!([BitNexus.option()]) :: t()
   def load!(options) do
-    config = Enum.into(options, Map.new(Application.get_all_env(:bitnexus)))
+    config =
+      for {name, value} <- Enum.concat(Application.get_all_env(:bitnexus), options),
+          into: %{},
+          do: {name, if(is_missing(value), do: nil, else: value)}
 
     for {name, value} <- Map.merge(Map.from_struct(%__MODULE__{}), config) do
       {valid?, rule} = check(name, value)

@@ -4,17 +4,44 @@ defmodule BitNexus.Fields do
 
   alias BitNexus.Error
 
-  @spec normalize(term()) :: {:ok, map()} | {:error, Error.t()}
-  def normalize([]), do: {:ok, %{}}
+  @doc "Is true for Elixir's and Erlang's spellings of a missing value."
+  defguard is_missing(value) when value in [nil, :undefined, :null]
 
-  def normalize(fields) do
+  @doc """
+  Returns a map with string keys. A missing value becomes nil, except inside the application's
+  data: a payload, metadata, and the top-level fields for which `data?` returns true.
+  """
+  @spec normalize(term(), (String.t() -> boolean())) :: {:ok, map()} | {:error, Error.t()}
+  def normalize(fields, data? \\ fn _name -> false end)
+  def normalize([], _data?), do: {:ok, %{}}
+
+  def normalize(fields, data?) do
     case plain(fields, "fields") do
-      %{} = object -> {:ok, object}
-      _other -> reject("fields", "must be a map or a keyword list")
+      %{} = object ->
+        {:ok, Map.new(object, &if(data?.(elem(&1, 0)), do: data(&1), else: field(&1)))}
+
+      _other ->
+        reject("fields", "must be a map or a keyword list")
     end
   rescue
     error in Error -> {:error, error}
   end
+
+  defp field({name, value}) when name in ~w(payload metadata) and not is_missing(value),
+    do: {name, data(value)}
+
+  defp field({name, value}), do: {name, field(value)}
+  defp field(%{} = object), do: Map.new(object, &field/1)
+  defp field(list) when is_list(list), do: Enum.map(list, &field/1)
+  defp field(value) when is_missing(value), do: nil
+  defp field(value), do: data(value)
+
+  # `undefined` and `null` stay text in data, or a retry of a write from 0.10.0 would conflict.
+  defp data({name, value}), do: {name, data(value)}
+  defp data(%{} = object), do: Map.new(object, &data/1)
+  defp data(list) when is_list(list), do: Enum.map(list, &data/1)
+  defp data(atom) when is_atom(atom) and atom not in [nil, true, false], do: Atom.to_string(atom)
+  defp data(value), do: value
 
   # Decimal is optional. Its default format can be 1E+2, which is not a valid amount.
   defp plain(value, _path) when is_struct(value, Decimal),
@@ -38,8 +65,7 @@ defmodule BitNexus.Fields do
   defp plain(%{} = map, path), do: object(map, path)
   defp plain([{key, _} | _] = pairs, path) when not is_tuple(key), do: object(pairs, path)
   defp plain(list, path) when is_list(list), do: Enum.map(list, &plain(&1, path))
-  defp plain(value, _path) when is_number(value) or value in [nil, true, false], do: value
-  defp plain(atom, _path) when is_atom(atom), do: Atom.to_string(atom)
+  defp plain(value, _path) when is_number(value) or is_atom(value), do: value
 
   defp plain(text, path) when is_binary(text) do
     if String.valid?(text), do: text, else: reject(path, "is not UTF-8. Use Base.encode16/1")

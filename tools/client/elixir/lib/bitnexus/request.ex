@@ -3,6 +3,7 @@ defmodule BitNexus.Request do
   # Builds a request, and checks that a response belongs to it. A read has no `body`.
   # `result_field` is a field that every result of the route has.
 
+  import BitNexus.Fields, only: [is_missing: 1]
   alias BitNexus.{Error, Fields, Id}
 
   defstruct [:path, :body, :result_field, :id, :account]
@@ -62,6 +63,8 @@ defmodule BitNexus.Request do
   end
 
   # :httpc resolves dot segments, so the request would reach another route.
+  defp segment?(name) when is_missing(name), do: false
+
   defp segment?(name),
     do:
       (is_binary(name) or is_integer(name) or is_atom(name)) and "#{name}" not in ["", ".", ".."]
