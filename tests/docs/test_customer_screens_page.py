@@ -1,5 +1,6 @@
 """Runs the examples of docs/examples/customer-screens.md, with FastAPI and Django."""
 
+import asyncio
 import json
 import re
 import subprocess
@@ -8,9 +9,13 @@ from contextlib import suppress
 from decimal import Decimal
 from random import Random
 
+import psycopg
 import pytest
 
 from bitnexus import DeclinedError
+from bitnexus.testing import AsyncMemoryLedger
+from tests.node.payment_books import blocks_of
+from tests.storage.postgres.copies import as_reader, copy_blocks, execute
 from tests.support.manual import examples
 
 EXAMPLES = examples("examples/customer-screens.md", "python")
@@ -93,3 +98,34 @@ def test_the_feed_adds_up_to_the_balance_and_to_the_available_amount(memory_ledg
         assert sum(one.available for one in accounts) == sum(amount for *_, amount in items)
         posted = sum(amount for _, is_pending, amount in items if not is_pending)
         assert sum(one.balance for one in accounts) == posted
+
+
+@pytest.mark.postgres
+@pytest.mark.asyncio
+async def test_the_page_from_the_copy_waits_for_the_customers_payment(database):
+    async with AsyncMemoryLedger() as ledger:
+        for name in ("bank", WALLET):
+            await ledger.open_account(name, currency="EUR", floor=None)
+        for number in range(25):
+            payment = await ledger.transfer("bank", WALLET, "1", "EUR", memo=f"Top-up {number}")
+        blocks = await blocks_of(ledger)
+    await copy_blocks(database, blocks[: payment.index])
+    example = {}
+    source = EXAMPLES[-1].replace("'2 s'", "'300 s'")  # for a busy machine
+    exec(source, example)  # noqa: S102 - our own page
+    wallet_page = example["wallet_page"]
+    sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+    with (
+        as_reader(database, "ALL TABLES IN SCHEMA bitnexus") as dsn,
+        psycopg.connect(dsn, autocommit=True) as reader,
+    ):
+        assert "Top-up 23" == wallet_page(reader, "ada", None)[0][0].memo
+        page = asyncio.create_task(asyncio.to_thread(wallet_page, reader, "ada", payment.index))
+        while not await asyncio.to_thread(execute, database, sleeping):
+            assert not page.done()
+        await copy_blocks(database, blocks, payment.index)
+        rows, cursor = await page
+        assert "Top-up 24" == rows[0].memo
+        rows, cursor = wallet_page(reader, "ada", payment.index, cursor)
+        assert [5, 4, 3, 2, 1, 0] == [row.balance for row in rows]
+        assert cursor is None

@@ -1,10 +1,13 @@
 """Copies blocks into the database of `postgres_fixture`, and reads that copy."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
+from bitnexus.storage.postgres import schema
 from bitnexus.storage.postgres.checkpoint import CheckpointStore, prepare
 from bitnexus.storage.postgres.compare import compare
 from bitnexus.storage.postgres.read import stored_blocks
@@ -47,3 +50,27 @@ async def as_node(database):
         finally:
             owner.execute('DROP OWNED BY "a node\'s"')
             owner.execute('DROP ROLE "a node\'s"')
+
+
+def execute(dsn, query, *values):
+    """Run statements on a new connection, and return the rows of the first statement."""
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        cursor = connection.execute(query, values or None)
+        return cursor.fetchall() if cursor.description else None
+
+
+@contextmanager
+def as_reader(database, tables):
+    """Yield the DSN of the temporary role `viewer`, which may read these tables."""
+    execute(database, "CREATE ROLE viewer LOGIN; GRANT USAGE ON SCHEMA bitnexus TO viewer")
+    try:
+        execute(database, f"GRANT SELECT ON {tables} TO viewer")
+        yield make_conninfo(database, user="viewer")
+    finally:
+        execute(database, "DROP OWNED BY viewer; DROP ROLE viewer")
+
+
+def like_0_10():
+    """Keep nodes and `prepare` from installing the revisions that release 0.10 lacks."""
+    query = schema._MISSING_REVISIONS.replace("WHERE is_missing", "WHERE is_missing AND number < 8")
+    return patch.object(schema, "_MISSING_REVISIONS", query)
