@@ -17,6 +17,7 @@ from bitnexus.consensus.alarms import Alarm, AlarmCode
 from bitnexus.consensus.block import InvalidBlockError, check_content, check_signature, decode_block
 from bitnexus.consensus.messages import RepairRequest
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.backoff import Backoff
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -51,12 +52,19 @@ class _Damage:
     asked: set[MemberId] = field(default_factory=set)
     """The members asked in the current round."""
     target: MemberId | None = None
-    due_us: int = 0
-    """The response deadline, or the earliest time of the next request if `target` is None."""
-    rounds: int = 0
-    """The number of rounds in which no member supplied the block."""
+    deadline_us: int = 0
+    """When the request to `target` counts as lost."""
+    backoff: Backoff = field(default_factory=Backoff)
+    """The pause between two rounds."""
+    is_missed: bool = False
+    """True after a round in which no member supplied the block."""
     is_found: bool = False
     """True while a valid copy is being written."""
+
+    @property
+    def due_us(self) -> int:
+        """The response deadline, or the earliest time of the next request if `target` is None."""
+        return self.backoff.due_us if self.target is None else self.deadline_us
 
 
 class BlockRepair:
@@ -93,7 +101,7 @@ class BlockRepair:
     @property
     def missed(self) -> list[int]:
         """The sorted indexes of the damaged blocks that no member could supply."""
-        return sorted(index for index, one in self._damaged.items() if one.rounds)
+        return sorted(index for index, one in self._damaged.items() if one.is_missed)
 
     def alarm(self, asked: Sequence[str]) -> Alarm | None:
         """Return the DAMAGED alarm, or None. `asked` names the possible sources of a copy."""
@@ -155,7 +163,7 @@ class BlockRepair:
         if damage is None:
             return False
         if is_pending := damage.target == source:
-            damage.target, damage.due_us = None, 0
+            damage.target = None
         for raw in reply.blocks[:1]:
             try:
                 self.offer(decode_block(raw))
@@ -186,13 +194,27 @@ class BlockRepair:
         """Finish a repair: the block was rewritten, or another block has replaced it in the log."""
         if self._damaged.pop(index, None) is not None:
             self.repaired += is_repaired
+            self.reset_backoff()  # the source may have the other blocks too
+
+    def reachable(self, peer: MemberId) -> None:
+        """Ask a member again that has reconnected. Earlier requests to it may have been lost."""
+        for damage in self._damaged.values():
+            damage.asked.discard(peer)
+            if damage.target == peer:
+                damage.target = None
+        self.reset_backoff()
+
+    def reset_backoff(self) -> None:
+        """End the pauses of all repairs."""
+        for damage in self._damaged.values():
+            damage.backoff.reset()
 
     def unwritten(self, index: int, now_us: int) -> None:
         """Schedule a retry for a repair that failed because the disk is full."""
         damage = self._damaged.get(index)
         if damage is not None:
             damage.is_found = False
-            damage.due_us = now_us + LONGEST_PAUSE_US
+            damage.backoff = Backoff(due_us=now_us + LONGEST_PAUSE_US)
 
     @property
     def _has_room(self) -> bool:
@@ -214,14 +236,13 @@ class BlockRepair:
         others = sorted(peers - damage.asked)
         if not others:
             damage.asked.clear()
-            pause_us = min(FIRST_PAUSE_US << min(damage.rounds, 16), LONGEST_PAUSE_US)
-            damage.rounds += 1
+            damage.backoff.extend(now_us, FIRST_PAUSE_US, LONGEST_PAUSE_US)
+            damage.is_missed = True
             self._repairs.append(Reread(index))
-            damage.due_us = now_us + pause_us
             return []
         damage.target = self._random.choice(others)
         damage.asked.add(damage.target)
-        damage.due_us = now_us + ANSWER_TIMEOUT_US
+        damage.deadline_us = now_us + ANSWER_TIMEOUT_US
         return [(damage.target, RepairRequest(index, wanted))]
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.messages import BlocksReply, BlocksRequest
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.backoff import MAX_BACKOFF_US, Backoff
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -44,12 +45,11 @@ FIRST_TIMEOUT_US: Final = 500_000
 BACKOFF_US: Final = 1_000_000
 """The backoff for a member that does not have the requested blocks."""
 TIMEOUT_BACKOFF_US: Final = 2 * ANSWER_TIMEOUT_US
-"""The initial backoff for a member that did not reply. It doubles each time.
+"""The initial backoff for a member that did not reply; see `backoff.py`.
 
 It exceeds the request timeout. Otherwise requests could alternate between two dead members forever
 and never reach the leader.
 """
-MAX_BACKOFF_US: Final = 64_000_000
 LARGE_REPLY_BYTES: Final = 64 << 10
 """The delay of a larger reply shows the speed of the link."""
 MAX_TRANSIT_US: Final = 60_000_000
@@ -93,7 +93,7 @@ class CatchUp:
         self._late: dict[tuple[int, MemberId], _RangeRequest] = {}
         self._arrived: dict[int, FetchedRange] = {}
         self._backoff_until: dict[MemberId, int] = {}
-        self._silent: dict[MemberId, int] = {}
+        self._silent: dict[MemberId, Backoff] = {}
         self._alive: set[MemberId] = set()
         self._unreached: set[MemberId] = set()
         self._answered: set[MemberId] = set()
@@ -252,9 +252,9 @@ class CatchUp:
                 self._unreached.discard(target)  # its next message must end the long backoff
             self._alive.discard(target)
             self._answered.discard(target)
-            length_us = min(2 * self._silent.get(target, backoff_us // 2), longest_us)
-            self._silent[target] = length_us
-            self._backoff_until[target] = now_us + length_us
+            backoff = self._silent.setdefault(target, Backoff())
+            backoff.extend(now_us, backoff_us, longest_us)
+            self._backoff_until[target] = backoff.due_us
         for known in (self._asked, self._arrived):
             for first in [first for first in known if first <= commit_index]:
                 del known[first]

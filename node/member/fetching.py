@@ -190,6 +190,7 @@ class BlockFetcher:
     def reachable(self, peer: MemberId) -> None:
         """Record that a connection to `peer` was established."""
         self._catch_up.reachable(peer)
+        self.block_repair.reachable(peer)
 
     def unreachable(self, peer: MemberId) -> None:
         """Record that the connection to `peer` broke."""

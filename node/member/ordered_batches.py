@@ -13,9 +13,10 @@ all the others, so a conflict of one member proves that no member can ever be co
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from bitnexus.consensus.ready import NEVER_US
+from bitnexus.node.member.backoff import Backoff
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,38 +24,41 @@ if TYPE_CHECKING:
     from bitnexus.node.member.pending_submissions import Submission
 
 
-class _Schedule(NamedTuple):
-    due_us: int
-    wait_us: int
-
-
 class OrderedBatches:
     """The unsettled ordered submissions of this node's clients, and when to send each of them."""
 
     def __init__(self, first_wait_us: int) -> None:
-        """`first_wait_us` is the delay before the first resend. It doubles each time."""
+        """`first_wait_us` is the delay before the first resend."""
         self._first_wait_us = first_wait_us
-        self._batches: dict[Submission, _Schedule] = {}
+        self._batches: dict[Submission, Backoff] = {}
 
     def due_us(self, hold_us: int) -> int:
         """Return when the next batch must be sent. No batch is resent before `hold_us`."""
-        due_us = min(self._batches.values()).due_us if self._batches else NEVER_US
+        if not self._batches:
+            return NEVER_US
+        due_us = min(backoff.due_us for backoff in self._batches.values())
         return max(due_us, hold_us) if due_us else 0
 
     def add(self, submission: Submission) -> None:
         """Schedule a batch to be sent immediately."""
-        self._batches[submission] = _Schedule(0, self._first_wait_us)
+        self._batches[submission] = Backoff()
 
     def restart(self) -> None:
         """Schedule all batches to be sent immediately, because earlier copies may be lost."""
-        for submission in self._batches:
-            self.add(submission)
+        for backoff in self._batches.values():
+            backoff.reset()
+
+    def end_delays(self) -> None:
+        """Make the batches due whose delay has grown. The others are probably still in flight."""
+        for backoff in self._batches.values():
+            if backoff.delay_us > self._first_wait_us:
+                backoff.end_delay()
 
     def take_due(self, now_us: int, hold_us: int) -> Iterator[Submission]:
         """Yield the unsettled batches that are due, and schedule their next resend."""
-        for submission, (due_us, wait_us) in list(self._batches.items()):
+        for submission, backoff in list(self._batches.items()):
             if not submission.is_held:
                 del self._batches[submission]
-            elif not due_us or max(due_us, hold_us) <= now_us:
-                self._batches[submission] = _Schedule(now_us + wait_us, 2 * wait_us)
+            elif not backoff.due_us or max(backoff.due_us, hold_us) <= now_us:
+                backoff.extend(now_us, self._first_wait_us)
                 yield submission

@@ -3,7 +3,7 @@
 from bitnexus.consensus.block import decode_block, tip_after
 from bitnexus.consensus.membership.changes import ChangeError, is_membership_change
 from bitnexus.consensus.quorum import majority_index
-from bitnexus.node.member.catchup import MAX_BACKOFF_US
+from bitnexus.node.member.backoff import MAX_BACKOFF_US
 
 # Changes
 

@@ -167,3 +167,14 @@ def test_repair_is_retried_after_a_full_disk(blocks):
     assert [] == repair.step(LONGEST_PAUSE_US, PEERS, last_index=LAST)
     ((_, request),) = repair.step(LONGEST_PAUSE_US + 1, PEERS, last_index=LAST)
     assert RepairRequest(5, blocks[5].hash) == request
+
+
+def test_repaired_block_ends_the_pause_of_the_other_blocks(blocks):
+    repair = repair_of(blocks)
+    repair.note(5, "rot")
+    assert [] == repair.step(0, frozenset(), last_index=LAST)
+    assert [] == repair.step(1, PEERS, last_index=LAST)
+    repair.note(6, "rot")
+    repair.written(6, is_repaired=True)
+    assert 1 == len(repair.step(2, PEERS, last_index=LAST))
+    assert [5] == repair.missed, "the alarm stays until the block is repaired"
