@@ -166,6 +166,7 @@ PAYMENT_DEFECTS = (
         "a refund ignores earlier refunds",
         forgets_the_remainder(Reverse),
         "reverse .* (not yet refunded|the model gives)",
+        first_seed=3,
     ),
     payment_defect(
         "a capture ignores earlier follow-ups",
