@@ -28,6 +28,7 @@ EQUIVALENCE_TESTS: Final = (
     "tests/consensus/test_plain.py",
     "tests/node/api/test_fast_decoder.py",
     "tests/node/api/test_fast_responses.py",
+    "tests/node/books/test_entry_pages.py",
     "tests/storage/dates/test_date_changes.py",
     "tests/storage/index/test_index_records.py",
     "tests/storage/index/test_row_offsets.py",

@@ -11,6 +11,7 @@ and entries as JSON text.
 from __future__ import annotations
 
 import asyncio
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.results import AccountState
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Sequence
 
     from bitnexus.consensus.accounts.results import Decision
-    from bitnexus.node.books.queries import QueryService
+    from bitnexus.node.books.queries import QueryService, Rows
     from bitnexus.storage.index.row_offsets import StoredRow
 
 STEP_ROWS: Final = 100
@@ -104,16 +105,24 @@ class DecisionReader:
         found = [recorded async for _, recorded in self.read(subject, places)]
         return found[0] if found else None
 
-    async def listed(
+    def listed(
         self, subject: str, low: Place, high: Place, step: int = STEP_ROWS, *, is_down: bool = False
     ) -> AsyncGenerator[Placed]:
         """Yield a subject's decisions between two exclusive positions, reading `step` first."""
+        return self.decoded(subject, self.listed_rows(subject, low, high, step, is_down=is_down))
+
+    async def listed_rows(
+        self, subject: str, low: Place, high: Place, step: int, *, is_down: bool
+    ) -> AsyncGenerator[Rows]:
+        """Yield the rows of `listed` in steps, without decoding or charging them."""
         after, step = high if is_down else low, min(step, STEP_ROWS)
         while True:
             places = self.queries.listed(subject, after=after, limit=step, newest_first=is_down)
             own = [place for place in places if low < place < high]
-            async for placed in self.read(subject, own):
-                yield placed
+            async with aclosing(self._read_rows(list(own))) as steps:
+                async for rows in steps:
+                    yield rows
+                    del rows  # before the next rows are read
             if len(own) < step:
                 return
             after, step = own[-1], STEP_ROWS
@@ -123,9 +132,32 @@ class DecisionReader:
         """Yield the decisions that the index lists at `places` for a subject."""
         return self.read_each(dict.fromkeys(places, subject))
 
-    async def read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Placed]:
+    def read_each(self, subjects: dict[Place, str]) -> AsyncGenerator[Placed]:
         """Yield the decisions at the places, and check that each belongs to its subject, if any."""
-        places, step = list(subjects), STEP_ROWS
+        return self._decoded(self._read_rows(list(subjects)), subjects.__getitem__)
+
+    def decoded(self, subject: str, steps: AsyncGenerator[Rows]) -> AsyncGenerator[Placed]:
+        """Yield the decisions in rows that the index lists for a subject."""
+        return self._decoded(steps, lambda _: subject)
+
+    async def _decoded(
+        self, steps: AsyncGenerator[Rows], subject_at: Callable[[Place], str]
+    ) -> AsyncGenerator[Placed]:
+        async with aclosing(steps):
+            async for rows in steps:
+                for place, row in rows.items():
+                    await charge(0 if row is None else len(row.transaction))
+                    subject = subject_at(place)
+                    found = None if row is None else decode_row(place, row)
+                    if found is None or not is_listed(found.decision, subject):
+                        what = f"the index lists {place} for {describe(subject)}"
+                        raise self.queries.index_mismatch(f"{what}, which is not there")
+                    yield place, found
+                del rows  # before the next rows are read
+
+    async def _read_rows(self, places: list[Place]) -> AsyncGenerator[Rows]:
+        """Yield the rows at `places` in steps, and remove their places from the list."""
+        step = STEP_ROWS
         while places:
             try:
                 rows = await self.queries.rows_at(places[:step], READ_AHEAD_BYTES)
@@ -135,13 +167,7 @@ class DecisionReader:
                 step = 1  # the caller may stop before the damaged row
                 continue
             del places[: len(rows)]
-            for place, row in rows.items():
-                await charge(0 if row is None else len(row.transaction))
-                subject, found = subjects[place], None if row is None else decode_row(place, row)
-                if found is None or not is_listed(found.decision, subject):
-                    what = f"the index lists {place} for {describe(subject)}, which is not there"
-                    raise self.queries.index_mismatch(what)
-                yield place, found
+            yield rows
             del rows  # before the next rows are read
 
 

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 SET_BYTES: Final = 96 << 10
 """A set ends after `STEP_ROWS` decisions, or after decisions of this size."""
-_LARGE_BYTES: Final = 4 << 10
+LARGE_BYTES: Final = 4 << 10
 """A larger decision ends its set and is not kept for other rows, because its objects are large."""
 _STEP_FOLLOW_UPS: Final = 10
 _GROWTH: Final = 4
@@ -90,7 +90,7 @@ async def in_sets(
                     before = charged_bytes()
                     if row is not None:
                         rows.append(row)
-                        left_bytes -= SET_BYTES if row.size_bytes > _LARGE_BYTES else row.size_bytes
+                        left_bytes -= SET_BYTES if row.size_bytes > LARGE_BYTES else row.size_bytes
                     if len(rows) == expected or left_bytes <= 0 or (budget and budget.is_spent):
                         break
             except DamagedBlockError as error:
@@ -306,7 +306,7 @@ class DecisionSet:
             if row is None or self._left_bytes <= 0:
                 break
             self._left_bytes -= len(row.transaction)
-            if len(row.transaction) <= _LARGE_BYTES:
+            if len(row.transaction) <= LARGE_BYTES:
                 await charge(len(row.transaction))
                 if (recorded := decode_row(place, row)) is not None:
                     found.append(recorded)

@@ -20,7 +20,7 @@ _THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)  
 
 
 class DiskWaits:
-    """A context manager around each read on the event loop. Its block must not await."""
+    """Measures each read on the event loop."""
 
     def __init__(self) -> None:
         self._cold_until_s = 0.0
@@ -30,13 +30,19 @@ class DiskWaits:
         """True if a read has waited recently."""
         return monotonic() < self._cold_until_s
 
-    def __enter__(self) -> None:
-        self._began_s, self._before = monotonic(), resource.getrusage(_THREAD)
+    def begin(self) -> None:
+        """Start a series of reads. The caller must not await before its last `has_waited`."""
+        self._began_s = monotonic()
+        self._before = resource.getrusage(_THREAD)
 
-    def __exit__(self, *_: object) -> None:
+    def has_waited(self) -> bool:
+        """Return True if the read since `begin`, or since the previous call, has waited."""
         before, after, now_s = self._before, resource.getrusage(_THREAD), monotonic()
         took_s = now_s - self._began_s
+        self._began_s = now_s
+        self._before = after
         if after.ru_inblock > before.ru_inblock or after.ru_majflt > before.ru_majflt:
             self._cold_until_s = now_s + COLD_S
-        elif after.ru_nvcsw > before.ru_nvcsw and took_s > BLOCKED_S:
+        elif took_s > BLOCKED_S and after.ru_nvcsw > before.ru_nvcsw:
             self._cold_until_s = now_s + min(COLD_S, _BACKOFF * took_s)
+        return now_s < self._cold_until_s

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 from bitnexus.storage.chain.contract import Chain
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.storage.index.recent import Place
@@ -22,6 +22,11 @@ class QueryChain(Chain, Protocol):
 
     def stored_row(self, place: Place, table: bytes, /) -> StoredRow | None:
         """Read one transaction through its block's offset table."""
+
+    def stored_rows(
+        self, located: Iterable[tuple[Place, bytes]], is_last: Callable[[StoredRow], bool], /
+    ) -> list[StoredRow]:
+        """Call `stored_row` for each place and table, until it fails or a row is the last."""
 
     def stored_transactions(self, index: int, table: bytes, /) -> Sequence[bytes] | None:
         """Read all transactions of a block through its offset table."""

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from bitnexus.consensus.block import Block
+    from bitnexus.storage.index.row_offsets import StoredRow
 
 
 class CachedChain(MemoryChain):
@@ -28,6 +29,10 @@ class CachedChain(MemoryChain):
         """Return None, so that a query reads the whole block."""
 
     stored_transactions = stored_row
+
+    def stored_rows(self, *_: object) -> list[StoredRow]:
+        """Return no rows, so that a query reads whole blocks."""
+        return []
 
     def find_parent(self, block_hash: bytes, *, first: int, last: int) -> int | None:
         """Return the index of the block with this hash, if its child is in `first` to `last`."""

@@ -33,7 +33,7 @@ from bitnexus.storage.chain.rows import NUMBER, count_of
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY, SUM_BYTES, keyed_sum
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from bitnexus.consensus.block import Block
     from bitnexus.storage.chain.rows import StoredBody
@@ -52,6 +52,7 @@ _NUMBERS_BYTES: Final = _POSITION_BYTES + _OFFSET_BYTES
 _ENTRY_BYTES: Final = _NUMBERS_BYTES + SUM_BYTES
 _PLACES: Final = Struct(">QHHII")
 """The layout of the block index and table entry that a piece's MAC covers."""
+_OFFSETS: Final = Struct(">II")
 _END: Final = Struct(f">{HASH_BYTES}sQ")
 # Size thresholds and headers of canonical msgpack arrays and byte strings.
 _FIXED_ARRAY: Final = 16
@@ -68,18 +69,6 @@ class StoredRow(NamedTuple):
     transaction: bytes
     block_hash: bytes
     timestamp_us: int
-
-
-class _Piece(NamedTuple):
-    """One unverified entry of an offset table."""
-
-    first: int
-    next_first: int
-    """The piece holds the transactions at positions `first` to `next_first - 1`."""
-    start: int
-    end: int
-    """The piece occupies `body[start:end]`."""
-    sum: bytes
 
 
 def row_offsets_of(block: Block | StoredBody, key: bytes = NO_KEY) -> bytes | None:
@@ -134,44 +123,63 @@ def starts_in_python(transactions: Sequence[bytes]) -> list[int]:
     return list(accumulate(sizes, initial=1 if len(sizes) < _FIXED_ARRAY else _ARRAY_16.size))
 
 
-def read_row(environment: Environment, place: Place, table: bytes) -> StoredRow | None:
+def read_rows(
+    environment: Environment,
+    located: Iterable[tuple[Place, bytes]],
+    is_last: Callable[[StoredRow], bool],
+) -> list[StoredRow]:
+    """Read places through their tables in one transaction, until a mismatch or the last row.
+
+    Other readers of the environment wait until the call returns.
+    """
+
+    def work(txn: BufferTransaction) -> list[StoredRow]:
+        rows = []
+        for place, table in located:
+            if (row := read_row(environment, place, table, txn)) is None:
+                break
+            rows.append(row)
+            if is_last(row):
+                break
+        return rows
+
+    return environment.read_buffers(work)
+
+
+def read_row(
+    environment: Environment, place: Place, table: bytes, txn: BufferTransaction | None = None
+) -> StoredRow | None:
     """Read one transaction through its block's offset table. Return None on any mismatch.
 
     `table` is prefixed with its key, as `row_offsets_of` returns it. Raises the same errors as
     `Environment.read`.
     """
-    key, table = table[:KEY_BYTES], table[KEY_BYTES:]
-    end = table[-_END.size :]
-    piece = _find(table, place.position)
-    if piece is None:
-        return None
-    block_key, covered = NUMBER.pack(place.index), _PLACES.pack(place.index, *piece[:-1]) + end
-
-    def work(txn: BufferTransaction) -> bytes:
-        body = txn.get(block_key, b"", db=environment.databases["bodies"])
-        return bytes(body[piece.start : piece.end])
-
-    is_large = len(table) > _LARGE_PIECES * _ENTRY_BYTES and piece.end <= MAX_BLOCK_BYTES
-    raw = environment.read_slice("bodies", block_key, piece.start, piece.end) if is_large else b""
-    if not raw or keyed_sum(key, covered + raw) != piece.sum:
-        raw = environment.read_buffers(work)
-        if keyed_sum(key, covered + raw) != piece.sum:
-            return None
-    count = piece.next_first - piece.first
-    transactions = _TRANSACTIONS.decode(_ARRAY_16.pack(_ARRAY_16_MARK, count) + raw)
-    return StoredRow(transactions[place.position - piece.first], *_END.unpack(end))
-
-
-def _find(table: bytes, position: int) -> _Piece | None:
-    """Return the piece that contains `position`, or None."""
-    count, rest = divmod(len(table) + SUM_BYTES - _END.size, _ENTRY_BYTES)
+    index, position = place
+    count, rest = divmod(len(table) - KEY_BYTES + SUM_BYTES - _END.size, _ENTRY_BYTES)
     if rest or count <= 1:
         return None
-    firsts = unpack_from(f">{count}H", table)
-    after = bisect_right(firsts, position)
-    if not 0 < after < count:
+    firsts = unpack_from(f">{count}H", table, KEY_BYTES)
+    piece = bisect_right(firsts, position) - 1
+    if not 0 <= piece < count - 1:
         return None
-    start, end = unpack_from(">II", table, count * _POSITION_BYTES + (after - 1) * _OFFSET_BYTES)
-    sum_at = count * _NUMBERS_BYTES + (after - 1) * SUM_BYTES
-    expected = table[sum_at : sum_at + SUM_BYTES]
-    return _Piece(firsts[after - 1], firsts[after], start, end, expected)
+    first, next_first = firsts[piece : piece + 2]
+    offsets_at = KEY_BYTES + count * _POSITION_BYTES + piece * _OFFSET_BYTES
+    start, stop = _OFFSETS.unpack_from(table, offsets_at)
+    sum_at = KEY_BYTES + count * _NUMBERS_BYTES + piece * SUM_BYTES
+    key, expected, end = table[:KEY_BYTES], table[sum_at : sum_at + SUM_BYTES], table[-_END.size :]
+    block_key, covered = (
+        NUMBER.pack(index),
+        _PLACES.pack(index, first, next_first, start, stop) + end,
+    )
+
+    def work(txn: BufferTransaction) -> bytes:
+        return bytes(txn.get(block_key, b"", environment.databases["bodies"])[start:stop])
+
+    is_large = len(table) - KEY_BYTES > _LARGE_PIECES * _ENTRY_BYTES and stop <= MAX_BLOCK_BYTES
+    raw = environment.read_slice("bodies", block_key, start, stop) if is_large else b""
+    if not raw or keyed_sum(key, covered + raw) != expected:
+        raw = environment.read_buffers(work) if txn is None else work(txn)
+        if keyed_sum(key, covered + raw) != expected:
+            return None
+    transactions = _TRANSACTIONS.decode(_ARRAY_16.pack(_ARRAY_16_MARK, next_first - first) + raw)
+    return StoredRow(transactions[position - first], *_END.unpack(end))

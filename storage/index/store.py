@@ -114,6 +114,7 @@ _HOLD_PREFIX: Final = b"hold"
 _NUMBER_BYTES: Final = 8
 _INDEX_BYTES: Final = 6
 _POSITION_BYTES: Final = 2
+_POSITIONS: Final = 1 << 8 * _POSITION_BYTES
 _CHECKED_LEVEL: Final = 1
 _MAX_INDEX: Final = (1 << 8 * _INDEX_BYTES - TAG_BITS) - 1
 SEARCHED_PLACES: Final = 4_000
@@ -469,9 +470,11 @@ class IndexStore:
         key = self._proven_keys().row_offsets
 
         def work(txn: Transaction) -> dict[int, bytes]:
-            database = self._databases[_ROW_OFFSETS]
-            found = ((index, txn.get(_block_key(index), db=database)) for index in indexes)
-            return {index: key + table for index, table in found if table is not None}
+            database, tables = self._databases[_ROW_OFFSETS], {}
+            for index in indexes:
+                if (table := txn.get(_block_key(index), None, database)) is not None:
+                    tables[index] = key + table
+            return tables
 
         return self._environment.read(work)
 
@@ -673,7 +676,7 @@ def _block_key(index: int) -> bytes:
 
 def _untagged(raw: bytes) -> Place:
     """Decode a transaction location and discard its kind tag."""
-    return _place(b"\0" + raw[:-1])
+    return _place(raw[:-1])
 
 
 def _border(place: Place, *, newest_first: bool) -> bytes:
@@ -695,6 +698,4 @@ def _packed(place: Place) -> bytes:
 
 
 def _place(raw: bytes) -> Place:
-    return Place(
-        int.from_bytes(raw[:_INDEX_BYTES], "big"), int.from_bytes(raw[_INDEX_BYTES:], "big")
-    )
+    return Place(*divmod(int.from_bytes(raw, "big"), _POSITIONS))

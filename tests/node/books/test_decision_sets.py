@@ -7,6 +7,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import DeclinedError
+from bitnexus.consensus.accounts import fast_path
 from bitnexus.node.api.http.jobs import AccountBatch
 from bitnexus.node.books import account_reads, decision_reads, decision_sets, read_budget
 from bitnexus.node.books.account_reads import EntryQuery
@@ -100,6 +101,7 @@ async def test_reading_ahead_changes_no_row_and_no_cursor(books, monkeypatch, pa
     assert b'"position"' in b"".join(in_sets)
     monkeypatch.setattr(decision_sets, "STEP_ROWS", 1)
     monkeypatch.setattr(decision_sets, "READ_AHEAD_BYTES", 0)
+    monkeypatch.setattr(fast_path, "LIBRARY", None)
     assert await mixed_history.bodies(books, path, **options) == in_sets
 
 
@@ -107,23 +109,25 @@ async def test_reading_ahead_changes_no_row_and_no_cursor(books, monkeypatch, pa
 async def test_damage_that_is_only_read_ahead_fails_no_page(books, monkeypatch, path, query):
     """Read a page row by row, and then damage every block that it has not read."""
     queries, needed, damaged = books.node.books._queries, [], set()
-    table, bodies = queries._table, queries.bodies
+    tables, bodies = queries._tables, queries.bodies
     monkeypatch.setattr(read_budget, "SEARCHED_BYTES", 90_000 if path == "activity" else 6_000)
     monkeypatch.setattr(account_reads, "PAGE_BYTES", 6_000)
     options = {"token": "shop" if "shop" in path else "ada", "limit": 40, **query}
 
-    def checked_table(index):
+    def checked(index):
         needed.append(index)
         if index in damaged:
             raise DamagedBlockError(index, "a flipped bit")
-        return table(index)
+        return index
 
-    monkeypatch.setattr(queries, "_table", checked_table)
+    monkeypatch.setattr(queries, "_tables", lambda indexes: tables(map(checked, indexes)))
     monkeypatch.setattr(queries, "_on_fault", lambda _: None)
     with monkeypatch.context() as singly:
         singly.setattr(decision_sets, "STEP_ROWS", 1)
         singly.setattr(decision_sets, "READ_AHEAD_BYTES", 0)
         singly.setattr(decision_reads, "READ_AHEAD_BYTES", 0)
+        singly.setattr("bitnexus.node.books.queries._STEP_ROWS", 1)
+        singly.setattr(fast_path, "LIBRARY", None)
         singly.setattr(queries, "bodies", lambda indexes, **_: bodies(indexes, max_bytes=0))
         expected = await books.read(path, **options)
     last_needed = needed[-1]

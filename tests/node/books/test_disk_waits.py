@@ -22,8 +22,13 @@ def test_which_waits_count(monkeypatch, change, is_cold):
     usage = dict.fromkeys(("ru_majflt", "ru_inblock", "ru_nvcsw", "now_s"), 0)
     monkeypatch.setattr(disk_waits, "monotonic", lambda: usage["now_s"])
     monkeypatch.setattr("resource.getrusage", lambda _: SimpleNamespace(**usage))
-    with (waits := DiskWaits()):
-        usage.update(change)
+    waits = DiskWaits()
+    waits.begin()
+    for _ in range(3):  # short waits for the GIL do not add up
+        usage.update(ru_nvcsw=usage["ru_nvcsw"] + 1, now_s=usage["now_s"] + BLOCKED_S / 2)
+        assert not waits.has_waited()
+    usage.update({name: usage[name] + added for name, added in change.items()})
+    assert is_cold == waits.has_waited()
     assert is_cold == waits.is_cold
     usage["now_s"] += COLD_S
     assert not waits.is_cold

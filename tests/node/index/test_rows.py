@@ -22,6 +22,8 @@ from bitnexus.node.protocol.outcomes import (
 )
 from bitnexus.storage.chain.store import ChainStore
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
+from bitnexus.storage.index import row_offsets
+from bitnexus.storage.index import store as index_store
 from bitnexus.storage.index.recent import Lookup, Place, RecentIndex, kind_tag
 from bitnexus.storage.index.row_offsets import StoredRow
 from bitnexus.storage.index.store import IndexStore
@@ -161,28 +163,39 @@ def test_no_look_up_waits_for_a_whole_page(tmp_path, disk, monkeypatch):
     assert {1} == set(looked_up)
 
 
-def test_rows_leave_the_event_loop_after_the_first_page_fault(tmp_path, disk, monkeypatch):
-    stored_row, on_loop = ChainStore.stored_row, []
+@pytest.mark.parametrize("cold", ["table", "row", "damaged row"])
+def test_rows_leave_the_event_loop_after_the_first_page_fault(tmp_path, disk, monkeypatch, cold):
+    """Every read from the third on has a page fault. The loop must not begin a fourth."""
+    module, name = (index_store, "_block_key") if cold == "table" else (row_offsets, "read_row")
+    read, on_loop = getattr(module, name), []
 
     def observed(*arguments):
         on_loop.append(threading.current_thread() is threading.main_thread())
-        return stored_row(*arguments)
+        return None if cold == "damaged row" and len(on_loop) == 3 else read(*arguments)
 
     def usage(_):
         return SimpleNamespace(ru_majflt=len(on_loop) // 3, ru_inblock=0, ru_nvcsw=0)
 
-    monkeypatch.setattr(ChainStore, "stored_row", observed)
     monkeypatch.setattr("resource.getrusage", usage)
     monkeypatch.setattr("bitnexus.node.books.disk_waits.monotonic", lambda: 0)
     with read_disk(tmp_path, []) as reads:
+        monkeypatch.setattr(module, name, observed)
         assert expected_answers(disk) == ask_all(reads, disk)
-    assert ([True] * 3, {False}) == (on_loop[:3], set(on_loop[3:]))
+    assert 3 == on_loop.count(True)
+
+
+def test_rows_of_a_quarantined_block_are_not_read_on_the_event_loop(tmp_path, disk):
+    with read_disk(tmp_path, []) as reads:
+        reads._chain.quarantine(2)
+        with pytest.raises(DamagedBlockError):
+            ask_all(reads, disk)
 
 
 def test_many_rows_of_one_block_are_read_with_the_whole_block(tmp_path, disk, monkeypatch):
     """The first page of one user's batch reads the block, and the next page reads nothing."""
     with read_disk(tmp_path, []) as reads:
         monkeypatch.setattr(ChainStore, "stored_row", None)
+        monkeypatch.setattr(ChainStore, "stored_rows", None)
         rows = asyncio.run(reads.history("bob", after=None, limit=100, newest_first=False))
     positions = [position for position in range(LARGE) if position % TURN][:100]
     assert [disk[0].transactions[position] for position in positions] == [
