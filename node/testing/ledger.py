@@ -18,6 +18,7 @@ from bitnexus.node.testing.transport import URL, MemoryCluster, MemoryNodes, Tok
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from bitnexus.node.client.retrying import Attempts, NodePicker
     from bitnexus.node.protocol.input.signing import SignerLike
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -86,6 +87,15 @@ class AsyncMemoryLedger(LedgerClient):
         )
 
     _change_token = _change
+
+    def _attempts(
+        self, timeout_s: float | None = None, picker: NodePicker | None = None
+    ) -> Attempts:
+        attempts = super()._attempts(timeout_s, picker)
+        if self._cluster.injector is not None:
+            # `Coalescer` then sends the call alone, so it has its own fault. The deadline stays.
+            attempts.timeout_s = 0.0
+        return attempts
 
     def _attach(self, cluster: MemoryCluster, token: Token, signer: SignerLike) -> None:
         # Every setting is explicit, so that the BITNEXUS_* variables have no effect.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -42,6 +42,19 @@ class Token(NamedTuple):
     clients: Mapping[bytes, ApiClient] | None = None
 
 
+class FaultInjector(Protocol):
+    """Decides whether and when the requests of all clients reach the node."""
+
+    async def exchange(
+        self,
+        nodes: MemoryNodes,
+        request: Request,
+        attempts: Attempts,
+        is_final: Callable[[Response], bool],
+    ) -> Response:
+        """Send a request through `nodes`, or raise the error of a fault."""
+
+
 class MemoryCluster:
     """The state that all clients of one in-memory ledger share."""
 
@@ -49,6 +62,7 @@ class MemoryCluster:
         self.node = MemoryNode()
         self.failing_writes: deque[bool] = deque()
         """For each of the next writes that will fail, whether the node receives it."""
+        self.injector: FaultInjector | None = None
 
 
 class MemoryNodes(HttpNodes):
@@ -58,6 +72,8 @@ class MemoryNodes(HttpNodes):
         self, cluster: MemoryCluster, token: Token, pin: ClusterPin, *, attempt_timeout_s: float
     ) -> None:
         super().__init__([URL], attempt_timeout_s=attempt_timeout_s, pin=pin)
+        self._cluster = cluster
+        self._token = token
         self._failing_writes = cluster.failing_writes
         self._faults: list[BaseException] = []
         node = cluster.node
@@ -75,8 +91,25 @@ class MemoryNodes(HttpNodes):
     async def exchange(
         self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]
     ) -> Response:
+        """Send a request, through the fault injector if the ledger has one."""
+        if (injector := self._cluster.injector) is not None:
+            return await injector.exchange(self, request, attempts, is_final)
+        return await self.send(request, attempts, is_final)
+
+    async def send_detached(self, request: Request) -> Response:
+        """Send a request with this client's token, even if the client has been closed."""
+        timeout_s = self.attempt_timeout_s
+        nodes = MemoryNodes(self._cluster, self._token, self._pin, attempt_timeout_s=timeout_s)
+        try:
+            return await nodes.attempt(URL, request, timeout_s)
+        finally:
+            await nodes.close()
+
+    async def send(
+        self, request: Request, attempts: Attempts, is_final: Callable[[Response], bool]
+    ) -> Response:
         """Send a request. A write that must fail ends at once, as if its deadline had passed."""
-        if self._failing_writes and _is_write(request):
+        if self._failing_writes and is_write(request):
             if attempts.is_shared:  # each call continues alone, so that only one of them fails
                 raise OutOfTimeError(Failure("not sent", may_be_recorded=False))
             if self._failing_writes.popleft():
@@ -162,7 +195,8 @@ class _Options(msgspec.Struct):
     dry_run: bool = False
 
 
-def _is_write(request: Request) -> bool:
+def is_write(request: Request) -> bool:
+    """Return True if the request can record something."""
     if request.method == "GET":
         return False
     return not msgspec.json.decode(request.body or b"{}", type=_Options).dry_run

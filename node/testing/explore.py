@@ -1,0 +1,329 @@
+"""`explore`: runs a test once for each way in which its jobs can fail, fewest faults first.
+
+The search is stateless, as in CHESS (Musuvathi and Qadeer, PLDI 2007). Each run starts on a new
+ledger and follows a plan. A passing run yields the plans that deviate once more, at a later point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import inspect
+import signal
+import threading
+import time
+from contextlib import closing, contextmanager
+from contextvars import copy_context
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from bitnexus.node.client.errors import UsageError
+from bitnexus.node.client.threads import ThreadCall
+from bitnexus.node.testing.choices import (
+    Choices,
+    count_faults,
+    count_switches,
+    first_difference,
+    format_plan,
+    parse_plan,
+)
+from bitnexus.node.testing.faults import Injector, Worker
+from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
+from bitnexus.node.testing.scheduler import Job, Timing
+from bitnexus.node.testing.story import describe_error
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+
+    from bitnexus.node.testing.choices import Plan, Point
+
+__tracebackhide__ = True
+"""pytest omits this module's frames, so a traceback shows the application's code."""
+
+RUN_TIMEOUT_S: Final = 30.0
+_REPEAT_S: Final = 0.5
+_MIN_SWITCHES: Final = 2
+"""A switch between jobs counts as a fault, but a lower bound on the faults still allows two."""
+_NOT_FAILURES: Final = frozenset({"KeyboardInterrupt", "SkipTest", "Skipped", "XFailed", "Exit"})
+"""The exceptions with which the user, unittest and pytest end a test without a failure."""
+
+
+def explore(
+    test: Callable[[Any, Run], object],
+    *,
+    faults: int = 2,
+    max_runs: int = 5_000,
+    replay: str | None = None,
+) -> int:
+    """Call `test(ledger, run)` once for each way in which its jobs can fail. Return the run count.
+
+    Each run gets a new `MemoryLedger`, or an `AsyncMemoryLedger` if `test` is an `async` function.
+    `explore` itself always blocks. A run has at most `faults` faults. `replay` is the text from an
+    earlier failure, and repeats only that run.
+
+    Raises:
+        AssertionError: a run failed or did not end, no job called the ledger, the test differs
+            between runs, or the search needs more than `max_runs` runs.
+        UsageError: an argument is invalid.
+    """
+    if not callable(test):
+        raise UsageError(f"test must be a function with the arguments (ledger, run), not {test!r}")
+    for name, value, least in (("faults", faults, 0), ("max_runs", max_runs, 1)):
+        if type(value) is not int or value < least:
+            raise UsageError(f"{name} must be an integer of at least {least}, not {value!r}")
+    if inspect.iscoroutinefunction(test) and asyncio._get_running_loop():  # noqa: SLF001 - exported by asyncio
+        raise UsageError("`explore` runs its own event loop: call it from a plain `def` function")
+    with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as runner:
+        search = _Search(test, runner)
+        if replay is None:
+            return search.run_all(faults, max_runs)
+        search.replay(parse_plan(replay))
+        return 1
+
+
+class Run:
+    """The second argument of an explored test. In an `async` test, await its methods."""
+
+    def job(self, function: Callable[..., object], /, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 - the function's result, or an awaitable
+        """Call `function(*args, **kwargs)` under faults, and return its result.
+
+        The job runs again after a crash, UnavailableError or UnknownOutcomeError, also within a
+        BatchError or an ExceptionGroup. Any other exception propagates.
+        """
+        if self._is_async:
+            return self._job_async(partial(function, *args, **kwargs))
+        return self._work(*self._add([partial(function, *args, **kwargs)]))
+
+    def concurrently(self, *functions: Callable[[], object]) -> Any:  # noqa: ANN401 - a list, or an awaitable
+        """Run each function as a job, interleaved at the ledger calls. Return a list of results.
+
+        The functions take no arguments. In a blocking test, each job has its own thread.
+        """
+        if self._is_async:
+            return self._concurrently_async(functions)
+        works = [partial(copy_context().run, self._work, job) for job in self._add(functions)]
+        calls = [ThreadCall(work) for work in works]
+        return _results(self._on_loop(_gather(call.result() for call in calls)))
+
+    def _attach(self, ledger: MemoryLedger | AsyncMemoryLedger, injector: Injector) -> Self:
+        self._injector = injector
+        self._is_async = isinstance(ledger, AsyncMemoryLedger)
+        if isinstance(ledger, MemoryLedger):
+            self._on_loop = ledger._reach()[0].call  # noqa: SLF001 - our own
+            ledger = ledger._client  # noqa: SLF001 - our own
+        ledger._cluster.injector = injector  # noqa: SLF001 - our own
+        return self
+
+    def _add(self, functions: Sequence[Callable[[], object]]) -> list[Job]:
+        scheduler, names = self._injector.scheduler, self._injector.story.job_names
+        if scheduler.jobs:
+            raise UsageError("a job is already running: use `run.concurrently` for several jobs")
+        if not all(map(callable, functions)):
+            raise UsageError("`run.concurrently` takes functions, such as `lambda: pay(order)`")
+        jobs = [Job(number, function) for number, function in enumerate(functions, len(names) + 1)]
+        names.extend(map(_name_of, functions))
+        scheduler.jobs.extend(jobs)
+        return jobs
+
+    def _work(self, job: Job) -> object:
+        try:
+            self._on_loop(self._injector.scheduler.wait_for_turn(job))
+            while True:
+                with Worker(self._injector, job) as worker:
+                    result = _not_awaitable(job.function())
+                if not worker.must_restart:
+                    return result
+                self._on_loop(self._injector.restart(job))
+        finally:
+            self._on_loop(self._injector.finish(job))
+
+    async def _job_async(self, function: Callable[[], object]) -> object:
+        return await self._work_async(*self._add([function]))
+
+    async def _concurrently_async(self, functions: Sequence[Callable[[], object]]) -> list[object]:
+        return _results(await _gather(map(self._work_async, self._add(functions))))
+
+    async def _work_async(self, job: Job) -> object:
+        try:
+            await self._injector.scheduler.wait_for_turn(job)
+            while True:
+                with Worker(self._injector, job) as worker:
+                    result = job.function()
+                    if inspect.isawaitable(result):
+                        worker.task = asyncio.ensure_future(result)
+                        result = await worker.task
+                if not worker.must_restart:
+                    return result
+                await self._injector.restart(job)
+        finally:
+            await self._injector.finish(job)
+
+
+class _Outcome:
+    """The choices and the story of a run. As a context manager, it stores the run's error."""
+
+    def __init__(self, plan: Plan, timing: Timing) -> None:
+        self.choices = Choices(plan)
+        self.injector = Injector(self.choices, timing)
+        self.error: BaseException | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        self.error = error
+        return type(error).__name__ not in _NOT_FAILURES
+
+    @property
+    def has_failed(self) -> bool:
+        return self.error is not None or bool(self.injector.stop_reason)
+
+
+class _Search:
+    """The runs of one test. They share an event loop, to which the application may bind objects."""
+
+    def __init__(self, test: Callable[[Any, Run], Any], runner: asyncio.Runner) -> None:
+        self._test = test
+        self._name = _name_of(test)
+        self._runner = runner
+        self._timing = Timing()
+
+    def run_all(self, faults: int, max_runs: int) -> int:
+        """Run every plan within the bounds, and return their number. Raises AssertionError."""
+        first = outcome = self._run({})
+        self._check(first, 1)
+        queue: list[tuple[int, int, int, Plan, list[Point]]] = []
+        order, runs = count(), 1
+        while True:
+            for plan in outcome.choices.longer_plans():
+                injected, switches = count_faults(plan), count_switches(plan)
+                if injected <= faults and injected + switches <= max(faults, _MIN_SWITCHES):
+                    entry = injected, switches, next(order), plan, outcome.choices.points
+                    heapq.heappush(queue, entry)
+            if not queue:
+                self._check_repeats(first)
+                return runs
+            injected, _, _, plan, expected = heapq.heappop(queue)
+            if runs == max_runs:
+                raise AssertionError(
+                    f"The search of {self._name} is incomplete. {runs:,} runs passed, but at least "
+                    f"{len(queue) + 1:,} runs with {injected} or more faults remain. Raise "
+                    "`max_runs`, lower `faults`, or split the test."
+                )
+            outcome = self._run(plan)
+            runs += 1
+            if outcome.has_failed and not outcome.injector.stop_reason:
+                self._check_repeats(first)
+            if not outcome.has_failed:
+                self._compare(expected[: max(plan) + 1], outcome.choices.points[: max(plan) + 1])
+            self._check(outcome, runs)
+
+    def replay(self, plan: Plan) -> None:
+        """Run one plan without a timeout, so that a debugger can pause it."""
+        outcome = self._run(plan, timeout_s=0)
+        self._check(outcome, 1)
+        if not outcome.choices.has_followed_plan():
+            raise AssertionError(
+                f'{self._name} no longer makes the calls of replay="{format_plan(plan)}". '
+                "Remove `replay` to search again."
+            )
+
+    def _run(self, plan: Plan, timeout_s: float | None = None) -> _Outcome:
+        outcome = _Outcome(plan, self._timing)
+        timeout_s = RUN_TIMEOUT_S if timeout_s is None else timeout_s
+        stop = partial(outcome.injector.stop, f"The run did not end within {timeout_s:g} s.")
+        with outcome, _alarm(timeout_s, stop):
+            if inspect.iscoroutinefunction(self._test):
+                self._runner.run(self._run_async(outcome.injector))
+            else:
+                with MemoryLedger() as ledger:
+                    run = Run()._attach(ledger, outcome.injector)  # noqa: SLF001 - our own
+                    _not_awaitable(self._test(ledger, run))
+        return outcome
+
+    async def _run_async(self, injector: Injector) -> None:
+        async with AsyncMemoryLedger() as ledger:
+            await self._test(ledger, Run()._attach(ledger, injector))  # noqa: SLF001 - our own
+
+    def _check(self, outcome: _Outcome, number: int) -> None:
+        """Raise AssertionError with the story of a run that has failed or has tested nothing."""
+        injector, plan = outcome.injector, outcome.choices.plan
+        if outcome.has_failed:
+            faults = "1 fault" if count_faults(plan) == 1 else f"{count_faults(plan)} faults"
+            paragraphs = [
+                f"{self._name} failed in run {number}, with {faults}:",
+                injector.story.format(),
+                describe_error(outcome.error, injector.stop_reason),
+                f'To repeat only this run, pass replay="{format_plan(plan)}" to `explore`.',
+            ]
+            raise AssertionError("\n\n".join(filter(None, paragraphs))) from outcome.error
+        if not plan and not injector.story.has_calls():
+            raise AssertionError(
+                f"{self._name} tests nothing, because no job called its ledger. Pass your code to "
+                "`run.job`, await that call in an `async` test, and let the code use `ledger`."
+            )
+
+    def _check_repeats(self, first: _Outcome) -> None:
+        """Repeat the first run. State that leaks between runs could cause or hide a failure."""
+        again = self._run({})
+        if again.has_failed:
+            raise self._differs(
+                "the first run passed, but failed when it was repeated"
+            ) from again.error
+        self._compare(first.choices.points, again.choices.points)
+
+    def _compare(self, expected: list[Point], found: list[Point]) -> None:
+        if self._timing.is_exact and (difference := first_difference(expected, found)):
+            raise self._differs(difference)
+
+    def _differs(self, difference: str) -> AssertionError:
+        return AssertionError(
+            f"{self._name} differs between runs with the same faults: {difference}. Create or "
+            "reset all state inside the test, and do not let chance or time choose its calls."
+        )
+
+
+@contextmanager
+def _alarm(seconds: float, stop: Callable[[], object]) -> Iterator[None]:
+    """Call `stop` in the main thread after `seconds`. A signal also interrupts a blocked job."""
+    is_main = threading.current_thread() is threading.main_thread()
+    if not seconds or not is_main or not hasattr(signal, "setitimer"):
+        yield
+        return
+    began_s = time.monotonic()
+    outer_handler = signal.signal(signal.SIGALRM, lambda *_: stop())
+    # The signal repeats, because the application may catch the exception.
+    outer_s, outer_interval_s = signal.setitimer(signal.ITIMER_REAL, seconds, _REPEAT_S)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, outer_handler)
+        if outer_s:  # pytest-timeout uses the same timer
+            outer_s = max(_REPEAT_S, outer_s - (time.monotonic() - began_s))
+            signal.setitimer(signal.ITIMER_REAL, outer_s, outer_interval_s)
+
+
+async def _gather(works: Iterable[Awaitable[object]]) -> Sequence[asyncio.Future[object]]:
+    """Wait until all jobs have ended, even if a job fails."""
+    tasks = [asyncio.ensure_future(work) for work in works]
+    await asyncio.gather(*tasks, return_exceptions=True)
+    return tasks
+
+
+def _results(tasks: Sequence[asyncio.Future[object]]) -> list[object]:
+    return [task.result() for task in tasks]
+
+
+def _not_awaitable(result: object) -> object:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise UsageError(f"{result.__name__} is async, so the test must be an `async def` function")
+    return result
+
+
+def _name_of(function: object) -> str:
+    while isinstance(function, partial):
+        function = function.func
+    return getattr(function, "__name__", type(function).__name__)

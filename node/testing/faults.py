@@ -1,0 +1,259 @@
+"""Injects the planned faults into the ledger calls of one run of `explore`.
+
+A fault replaces a whole exchange, including the client's retries. The real client then converts it
+to the error that the application would get from a cluster.
+
+A write without a response stays in flight, and can arrive before any later call of a job or after
+a job. Two arrivals are omitted because other runs cover them. An arrival before the node has
+received anything else equals a lost response. An arrival after an identical request has no effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+
+import msgspec
+from msgspec.structs import replace
+
+from bitnexus.node.client.errors import BatchError, UnavailableError, UnknownOutcomeError
+from bitnexus.node.client.retrying import Attempts, Failure, OutOfTimeError
+from bitnexus.node.protocol.problem_kinds import ProblemKind, make_problem
+from bitnexus.node.testing.choices import LATE, Fault
+from bitnexus.node.testing.scheduler import Scheduler
+from bitnexus.node.testing.story import CallStep, Story, calling_line
+from bitnexus.node.testing.transport import is_write
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from bitnexus.node.client.http import Response
+    from bitnexus.node.client.retrying import Request
+    from bitnexus.node.testing.choices import Choices
+    from bitnexus.node.testing.scheduler import Job, Timing
+    from bitnexus.node.testing.transport import MemoryNodes
+
+MAX_STEPS: Final = 1_000
+"""The limit on the calls and the restarts of all jobs of a run."""
+_MAX_CALLS_AFTER_CRASH: Final = 100
+_BATCH_FIELDS: Final = ("operations", "transfers", "transactions")
+_worker: Final[ContextVar[Worker | None]] = ContextVar("bitnexus_worker", default=None)
+
+
+class WorkerCrash(BaseException):
+    """The worker's process dies. `except Exception` does not catch this."""
+
+
+class RunStopped(BaseException):
+    """Interrupts a run that does not end."""
+
+
+class Worker:
+    """One attempt at a job. As a context manager, it suppresses the errors that cause a restart."""
+
+    def __init__(self, injector: Injector, job: Job) -> None:
+        self.injector = injector
+        self.job = job
+        self.thread_id = threading.get_ident()
+        self.task: asyncio.Future[Any] | None = None
+        self.has_crashed = False
+        self.calls_after_crash = 0
+        self.must_restart = False
+
+    def __enter__(self) -> Self:
+        self._token = _worker.set(self)
+        self.injector.workers[self.job] = self
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        _worker.reset(self._token)
+        if isinstance(error, KeyboardInterrupt) or self.injector.stop_reason:
+            return False
+        self.must_restart = self.has_crashed or _is_retryable(error)
+        cause = None if self.has_crashed else error
+        self.injector.story.add_ending(self.job.number, cause, must_restart=self.must_restart)
+        return self.must_restart
+
+    def crash(self) -> NoReturn:
+        """Raise WorkerCrash. Also cancel the job, because `asyncio.gather` can return the error."""
+        if not self.has_crashed and self.task not in {None, asyncio.current_task()}:
+            assert self.task is not None
+            self.task.cancel()
+        self.has_crashed = True
+        raise WorkerCrash
+
+    def check_alive(self) -> None:
+        """Fail a call after a crash, such as a call in `finally`, which a dead process never makes.
+
+        A retry loop with a bare `except` would never end, so it finally continues as a new process.
+        """
+        if self.has_crashed:
+            self.calls_after_crash += 1
+            if self.calls_after_crash <= _MAX_CALLS_AFTER_CRASH:
+                raise WorkerCrash
+            self.has_crashed = False
+            self.calls_after_crash = 0
+
+
+@dataclass(eq=False)
+class _InFlight:
+    nodes: MemoryNodes
+    step: CallStep
+    received_before: int
+    """The value of `Injector._received` when the request was sent."""
+
+
+class Injector:
+    """Receives the calls of all clients of one ledger. Its coroutines run on the ledger's loop."""
+
+    def __init__(self, choices: Choices, timing: Timing) -> None:
+        self.choices = choices
+        self.story = Story()
+        self.scheduler = Scheduler(choices, self.story, timing)
+        self.workers: dict[Job, Worker] = {}
+        self.stop_reason = ""
+        self._timing = timing
+        self._steps = 0
+        self._in_flight: list[_InFlight] = []
+        self._received = 0
+        """Counts the requests that the node has received, and the jobs that have ended."""
+
+    def stop(self, reason: str) -> NoReturn:
+        """Fail the run, even if the test catches the exception."""
+        self.stop_reason = self.stop_reason or reason
+        raise RunStopped(self.stop_reason)
+
+    async def restart(self, job: Job) -> None:
+        """Wait until a job may run again."""
+        self._count_step()
+        await self.scheduler.step(job, "before its restart")
+
+    async def finish(self, job: Job) -> None:
+        """End a job. After the last concurrent job, the requests in flight can arrive."""
+        async with job.calls:
+            self.scheduler.remove(job)
+        if not self.scheduler.jobs:
+            await self._deliver_late(before=None)
+            self._received += 1
+
+    async def exchange(
+        self,
+        nodes: MemoryNodes,
+        request: Request,
+        attempts: Attempts,
+        is_final: Callable[[Response], bool],
+    ) -> Response:
+        """Send a request, under faults if it belongs to a job."""
+        self.story.requests.append(request)
+        worker = _worker.get()
+        if worker is None and (running := self.scheduler.running):
+            worker = self.workers.get(running)  # a job's own threads do not inherit its context
+            self._timing.is_exact = False
+        if worker is None or not (worker.has_crashed or worker.job in self.scheduler.jobs):
+            return await nodes.send(request, attempts, is_final)
+        job = worker.job
+        line = calling_line(sys._current_frames().get(worker.thread_id))  # noqa: SLF001 - documented
+        name = attempts.calls[0].name.removesuffix("_page") if attempts.calls else "read"
+        place = f"{name} at {line}" if line else name
+        async with job.calls:
+            worker.check_alive()
+            self._count_step()
+            await self.scheduler.step(job, f"before {place}")
+            await self._deliver_late(before=request)
+            choice = self.choices.choose(f"a call of `{name}`", _possible_faults(request))
+            step = CallStep(job.number, line, name, request, Fault(choice) if choice else None)
+            self.story.steps.append(step)
+            response = await self._perform(worker, nodes, step, attempts)
+            await self.scheduler.step(job, f"after {place}")
+        if is_final(response):
+            return response
+        return await nodes.send(request, attempts, is_final)
+
+    async def _perform(
+        self, worker: Worker, nodes: MemoryNodes, step: CallStep, attempts: Attempts
+    ) -> Response:
+        fault, request = step.fault, step.request
+        if fault is Fault.PARTIAL_BATCH:
+            step.response = await _record_first_half(nodes, request)
+            attempts._deadline = attempts.now()  # noqa: SLF001 - the client must not retry the rest
+        elif fault in {None, Fault.LOST_RESPONSE, Fault.CRASH_AFTER}:
+            self._note_received(request)
+            # The time for which the job was suspended does not count against the call's timeout.
+            renewed = Attempts(nodes, nodes.attempt_timeout_s)
+            step.response = await nodes.send(request, renewed, lambda _: True)
+        if fault in {Fault.LOST_REQUEST, Fault.CRASH_BEFORE, Fault.PARTIAL_BATCH}:
+            self._in_flight.append(_InFlight(nodes, step, self._received))
+        if fault in {Fault.CRASH_BEFORE, Fault.CRASH_AFTER}:
+            worker.crash()
+        if fault in {Fault.UNAVAILABLE, Fault.LOST_REQUEST, Fault.LOST_RESPONSE}:
+            detail = f"`explore` injected the fault {fault}"
+            raise OutOfTimeError(Failure(detail, may_be_recorded=fault is not Fault.UNAVAILABLE))
+        assert step.response is not None
+        return step.response
+
+    async def _deliver_late(self, *, before: Request | None) -> None:
+        for late in list(self._in_flight):
+            request = late.step.request
+            is_due = late in self._in_flight and late.received_before < self._received
+            if not is_due or (before is not None and _is_same(request, before)):
+                continue
+            if self.choices.choose("a request in flight", [LATE]):
+                self._note_received(request)
+                self.story.add_arrival(late.step, await late.nodes.send_detached(request))
+
+    def _note_received(self, request: Request) -> None:
+        self._received += 1
+        self._in_flight = [
+            late for late in self._in_flight if not _is_same(late.step.request, request)
+        ]
+
+    def _count_step(self) -> None:
+        self._steps += 1
+        if self.stop_reason or self._steps > MAX_STEPS:
+            self.stop(f"A job did not end within {MAX_STEPS:,} ledger calls and restarts.")
+
+
+def _is_retryable(error: object) -> bool:
+    if isinstance(error, BatchError):
+        return any(map(_is_retryable, error.outcomes))
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_retryable, error.exceptions))
+    return isinstance(error, UnavailableError | UnknownOutcomeError)
+
+
+def _is_same(request: Request, other: Request) -> bool:
+    return request.path == other.path and request.body == other.body
+
+
+def _possible_faults(request: Request) -> list[Fault]:
+    if not is_write(request):
+        return [Fault.UNAVAILABLE]
+    is_batch = _batch_field(msgspec.json.decode(request.body or b"{}")) is not None
+    return [fault for fault in Fault if is_batch or fault is not Fault.PARTIAL_BATCH]
+
+
+def _batch_field(body: dict[str, Any]) -> str | None:
+    """Return the field that lists several independent writes, if the request has such a list."""
+    fields = (field for field in _BATCH_FIELDS if len(body.get(field, ())) > 1)
+    return None if body.get("atomic") else next(fields, None)
+
+
+async def _record_first_half(nodes: MemoryNodes, request: Request) -> Response:
+    """Respond as a node does if a batch spans two blocks and only the first block commits."""
+    body = msgspec.json.decode(request.body or b"{}")
+    field = _batch_field(body)
+    count = len(body[field]) // 2
+    first_half = msgspec.json.encode(body | {field: body[field][:count]})
+    response = await nodes.send_detached(replace(request, body=first_half))
+    content = msgspec.json.decode(response.content)
+    problem = make_problem(ProblemKind.UNKNOWN, "`explore` injected the fault partial-batch")
+    if "receipts" in content:
+        content["receipts"] += [problem for _ in body[field][count:]]
+    elif "results" in content:
+        failed = {"status": "failed", "problem": problem}
+        content["results"] += [{"id": rest} | failed for rest in request.subjects[count:]]
+    return replace(response, content=msgspec.json.encode(content))

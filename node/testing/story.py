@@ -1,0 +1,208 @@
+"""Describes a run of `explore` in the application's terms: its calls, ids, amounts and faults."""
+
+from __future__ import annotations
+
+import re
+import sys
+import traceback
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+import msgspec
+
+from bitnexus.node.client.http_calls import LEDGER_PATH
+from bitnexus.node.client.retrying import OutOfTimeError
+from bitnexus.node.protocol.input.identifiers import id_to_uuid
+from bitnexus.node.testing.choices import Fault
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from types import FrameType
+
+    from bitnexus.node.client.http import Response
+    from bitnexus.node.client.retrying import Request
+
+_FAULT_TEXTS: Final = {
+    Fault.UNAVAILABLE: "the ledger is unavailable",
+    Fault.LOST_RESPONSE: "the response is lost, so the outcome is unknown",
+    Fault.LOST_REQUEST: "the request is lost, so the outcome is unknown",
+    Fault.PARTIAL_BATCH: "only the first half is recorded, and the other outcomes are unknown",
+    Fault.CRASH_BEFORE: "the worker crashes before it sends the request",
+    Fault.CRASH_AFTER: "the worker crashes before it reads the response",
+}
+_LATE_TEXTS: Final = {
+    Fault.LOST_REQUEST: "the request is delayed, so the outcome is unknown",
+    Fault.CRASH_BEFORE: "the worker crashes while the request is in flight",
+}
+_SHOWN_FIELDS: Final = (
+    *("original", "account", "user_id", "kind", "prefix", "match", "sources", "to", "amount"),
+    *("up_to", "hold_s", "reference", "key", "id"),
+)
+_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_MAX_STEPS: Final = 40
+_MAX_ITEMS: Final = 4
+_SEARCH_MODULE: Final = f"{__package__}.explore"
+
+
+@dataclass(eq=False)
+class CallStep:
+    """A job's request, its fault, and the node's response if the node received the request."""
+
+    job: int
+    line: str
+    name: str
+    request: Request
+    fault: Fault | None
+    response: Response | None = None
+    is_late: bool = False
+
+
+class Story:
+    """The steps of one run. A call is formatted only if the run fails."""
+
+    def __init__(self) -> None:
+        self.job_names: list[str] = []
+        self.requests: list[Request] = []
+        """All requests, including those outside jobs. They reveal the text of each id."""
+        self.steps: list[CallStep | str] = []
+
+    def add_ending(self, job: int, error: BaseException | None, *, must_restart: bool) -> None:
+        """Record the end of one attempt at a job."""
+        if error is None:
+            ending = "runs again" if must_restart else "returns"
+        else:
+            name = "UnavailableError" if isinstance(error, OutOfTimeError) else type(error).__name__
+            ending = f"raises {name} and runs again" if must_restart else f"raises {name}"
+        self.add_event(job, ending)
+
+    def add_event(self, job: int, event: str) -> None:
+        """Record a sentence whose subject is a job."""
+        self.steps.append(f"Job {job} ({self.job_names[job - 1]}) {event}.")
+
+    def add_arrival(self, step: CallStep, response: Response) -> None:
+        """Record that the request of an earlier step has reached the node."""
+        step.is_late = True
+        number = self.steps.index(step) + 1
+        self.steps.append(f"The request of step {number} arrives late -> {_result(response)}")
+
+    def has_calls(self) -> bool:
+        """Return True if a job has called the ledger."""
+        return any(isinstance(step, CallStep) for step in self.steps)
+
+    def format(self) -> str:
+        """Return the numbered steps. A long story loses its middle."""
+        lines = [f"{number:4}. {self._format(step)}" for number, step in enumerate(self.steps, 1)]
+        if len(lines) > _MAX_STEPS:
+            lines[_MAX_STEPS // 2 : -_MAX_STEPS // 4] = ["      ..."]
+        texts = dict(pair for request in self.requests for pair in _text_ids(request))
+        return _UUID.sub(lambda uuid: texts.get(uuid[0], f"...{uuid[0][-6:]}"), "\n".join(lines))
+
+    def _format(self, step: CallStep | str) -> str:
+        if isinstance(step, str):
+            return step
+        text = f"{step.name}({_request_arguments(step.request)})"
+        if step.name == "submit_prepared" and step.request.method == "GET":
+            text = f"submit_prepared checks the signatures for {_request_arguments(step.request)}"
+        if step.response is not None:
+            text += f" -> {_result(step.response)}"
+        origin = [f"job {step.job}"] if len(self.job_names) > 1 else []
+        if step.line:
+            origin.append(step.line)
+        if origin:
+            text += f"  [{', '.join(origin)}]"
+        if step.fault is not None:
+            texts = _FAULT_TEXTS | _LATE_TEXTS if step.is_late else _FAULT_TEXTS
+            text += f"\n      FAULT: {texts[step.fault]}"
+        return text
+
+
+def calling_line(frame: FrameType | None) -> str:
+    """Return the file and line of the application's innermost frame, or "" if there is none."""
+    while frame is not None and frame.f_globals.get("__name__") != _SEARCH_MODULE:
+        if _is_application(frame):
+            return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+        frame = frame.f_back
+    return ""
+
+
+def describe_error(error: BaseException | None, stop_reason: str) -> str:
+    """Return the application's line at which a run ended, and the reason or the error."""
+    if error is None:
+        return stop_reason
+    text = stop_reason or f"{type(error).__name__}: {error}".removesuffix(": ")
+    frames = [pair for pair in traceback.walk_tb(error.__traceback__) if _is_application(pair[0])]
+    return "".join([*traceback.StackSummary.extract(frames[-1:]).format(), text])
+
+
+def _is_application(frame: FrameType) -> bool:
+    package = frame.f_globals.get("__name__", "").partition(".")[0]
+    return package != "bitnexus" and package not in sys.stdlib_module_names
+
+
+def _text_ids(request: Request) -> Iterator[tuple[str, str]]:
+    """Yield the UUID and the text of each text id that a request writes."""
+    body = msgspec.json.decode(request.body or b"{}")
+    members = [fields for member in body.get("operations", ()) for fields in member.values()]
+    for fields in (body, *body.get("transfers", ()), *members):
+        if "id" in fields and not _UUID.fullmatch(fields["id"]):
+            yield str(id_to_uuid(fields["id"])), fields["id"]
+
+
+def _request_arguments(request: Request) -> str:
+    _, *segments = request.path.removeprefix(LEDGER_PATH).split("/")
+    body: Any = msgspec.json.decode(request.body) if request.body else request.parameters
+    if "operations" in body:
+        members = [pair for member in body["operations"] for pair in member.items()]
+        return _listed([f"{kind}({_arguments(fields)})" for kind, fields in members])
+    if items := body.get("transfers") or body.get("transactions"):
+        return _listed([f"({_arguments(fields)})" for fields in items])
+    subject = (
+        repr(unquote(segments[0])) if segments and request.path.startswith(LEDGER_PATH) else ""
+    )
+    return ", ".join(filter(None, [subject, _arguments(body)]))
+
+
+def _arguments(fields: dict[str, Any]) -> str:
+    named = [f"{name}={fields[name]!r}" for name in _SHOWN_FIELDS if fields.get(name)]
+    match fields.get("postings", []):
+        case [debit, credit] if debit["amount"] == f"-{credit['amount']}":
+            money = f"{credit['amount']} {credit['currency']}"
+            moved = [f"{money} from {debit['account']} to {credit['account']}"]
+        case postings:
+            moved = [f"{posting['account']} {posting['amount']}" for posting in postings]
+    if "from" in fields and "amount" in fields:
+        named.insert(0, f"from={fields['from']!r}")
+    return ", ".join(moved + named)
+
+
+def _result(response: Response) -> str:
+    try:
+        content = msgspec.json.decode(response.content)
+    except msgspec.DecodeError:  # a signed head is text
+        return "ok"
+    if "idempotent-replayed" in response.headers:
+        return f"{_outcome(content)} (already recorded)"
+    return _outcome(content)
+
+
+def _outcome(content: dict[str, Any]) -> str:
+    if items := content.get("results") or content.get("receipts"):
+        return _listed([_outcome(item) for item in items])
+    if content.get("reason"):
+        return f"declined: {content['reason']}"
+    if "title" in content.get("problem", content):
+        return str(content.get("problem", content)["title"]).lower()
+    if "balance" in content:
+        return f"balance {content['balance']}, available {content['available']}"
+    for field in ("transfers", "entries", "accounts", "transactions"):
+        if isinstance(content.get(field), list):
+            return f"{len(content[field])} found"
+    return str(content.get("status", "ok"))
+
+
+def _listed(items: list[str]) -> str:
+    if len(items) > _MAX_ITEMS:
+        items = [*items[: _MAX_ITEMS - 1], f"and {len(items) - _MAX_ITEMS + 1} more"]
+    return ", ".join(items)
