@@ -31,11 +31,14 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
     from importlib.machinery import ModuleSpec
 
+    from bitnexus.cluster.chaos.judge import Verdict
     from bitnexus.cluster.chaos.testbed import ClusterHistory, ClusterNemesis, LedgerCluster
     from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 
 CLUSTER: pytest.StashKey[LedgerCluster] = pytest.StashKey()
 """Set only by this plugin's fixture, because an application may define its own `ledger_cluster`."""
+FAILURE: pytest.StashKey[str] = pytest.StashKey()
+"""The first line of the error, if a fault test has failed."""
 MARKER = "ledger(nodes, postgres, seed, settings): configure the cluster for this test"
 REPORT_FILE = "report.html"
 
@@ -123,6 +126,8 @@ def ledger_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[L
     finally:
         del request.node.stash[CLUSTER]
         cluster.finish()
+        if FAILURE in request.node.stash:
+            _report_failure(request.node, cluster)
 
 
 @pytest.fixture
@@ -145,6 +150,18 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
     if cluster is not None:
         _check(item, cluster)
     return result
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Note the failure of a fault test. Its cluster runs until the teardown, also for `--pdb`."""
+    report = yield
+    if report.failed and CLUSTER in item.stash:
+        error = call.excinfo.exconly() if call.excinfo else str(report.longrepr)
+        item.stash[FAILURE] = error.partition("\n")[0]
+    return report
 
 
 class _OwnModuleFinder:
@@ -172,9 +189,8 @@ def _without_rewriting() -> Iterator[None]:
 
 def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
     verdict = cluster.judge()
-    keep = item.config.getoption("--ledger-keep")
-    if keep is not None:
-        _keep(cluster, verdict, Path(keep) / _file_name(item.nodeid))
+    if item.config.getoption("--ledger-keep") is not None:
+        _keep(item, cluster, verdict)
     if verdict.broken:
         output = io.StringIO()
         with contextlib.redirect_stdout(output):
@@ -186,15 +202,41 @@ def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
         pytest.fail(f"The fault test is incomplete: {'; '.join(missed)}.", pytrace=False)
 
 
-def _keep(cluster: LedgerCluster, verdict: Any, directory: Path) -> None:  # noqa: ANN401 - imported late
+def _report_failure(item: pytest.Item, cluster: LedgerCluster) -> None:
+    """Save the evidence of a failed test, and add its faults and the paths to pytest's output."""
+    from msgspec.structs import replace
+
+    from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader
+    from bitnexus.cluster.chaos.words import sentence
+
+    verdict = cluster.judge()
+    note = f"the test failed with {item.stash[FAILURE]}"
+    directory = _keep(item, cluster, replace(verdict, notes=(note, *verdict.notes)))
+    faults = [line for line in HistoryReader(cluster.history.path) if isinstance(line, FaultRecord)]
+    lines = []
+    for fault in sorted(faults, key=lambda fault: fault.start_us):
+        effects = [f"; {name.replace('_', ' ')}: {total:,}" for name, total in fault.effect.items()]
+        lines.append(f"Fault: {sentence(fault)}{''.join(effects)}")
+    lines = lines or ["No fault was injected."]
+    lines.append(f"History: {directory / cluster.history.path.name}")
+    lines.append(f"Report: {directory / REPORT_FILE}")
+    item.add_report_section("teardown", "ledger", "\n".join(lines))
+
+
+def _keep(item: pytest.Item, cluster: LedgerCluster, verdict: Verdict) -> Path:
+    """Save the history and the report, by default next to the nodes. Return their directory."""
     from bitnexus.cluster.chaos.history import HistoryReader
     from bitnexus.cluster.chaos.report import write_report
     from bitnexus.cluster.chaos.timeline import gather
 
-    directory.mkdir(parents=True, exist_ok=True)
-    kept = Path(shutil.copy(cluster.history.path, directory))
-    page = write_report(verdict, gather(HistoryReader(kept)))
+    directory = cluster.options.out
+    if (keep := item.config.getoption("--ledger-keep")) is not None:
+        directory = Path(keep).absolute() / _file_name(item.nodeid)
+        directory.mkdir(parents=True, exist_ok=True)
+        shutil.copy(cluster.history.path, directory)
+    page = write_report(verdict, gather(HistoryReader(cluster.history.path)))
     (directory / REPORT_FILE).write_text(page, encoding="utf-8")
+    return directory
 
 
 def _file_name(node_id: str) -> str:

@@ -74,6 +74,9 @@ def test_a_history_that_breaks_a_rule_fails_the_test(tmp_path):
     assert "error" not in told.splitlines()[-1]
     assert "Check failed: " in told
     assert "never" in told
+    (report,) = tmp_path.glob("temp/test_it0/ledger/report.html")
+    assert "No fault was injected.\n" in told
+    assert f"Report: {report}\n" in told
 
 
 @pytest.mark.thorough
@@ -89,8 +92,14 @@ def test_the_shop_of_the_manual_fails_if_it_retries_with_a_new_id(tmp_path):
     page = text_of("testing.md")
     example = examples_in(page, "python")[-1]
     right, wrong = re.search(r"Now replace `(.*?)` with `(.*?)`", page).groups()
-    code, output = run_pytest(tmp_path, "--ledger-nodes", "1", code=example.replace(right, wrong))
+    options = "--ledger-nodes", "1", "--ledger-keep", str(tmp_path / "keep")
+    code, output = run_pytest(tmp_path, *options, code=example.replace(right, wrong))
     assert 1 == code, output
+    (report,) = tmp_path.glob("keep/*/report.html")
+    assert "the test failed with AssertionError: assert Decimal(" in report.read_text()
+    assert {"lost-answers": 1} == judge(HistoryReader(report.with_name("history.jsonl"))).faults
+    assert re.search(r"Fault: .* node1; lost-answers.*; responses dropped: [1-9]", output), output
+    assert f"Report: {report}\n" in output
     assert int(re.search(r"assert Decimal\('(\d+)\.00'\) == 30", output)[1]) >= 60, output
 
 
