@@ -584,8 +584,8 @@ static int describe_entry(Writer *writer, Text raw, Inputs inputs, Text name, St
     return 1;
 }
 
-/* Write a list with an element for each of the first `stamp_count` decisions, which is nil if it
- * does not fit. The other decisions are originals. Returns 0 if the list does not fit. */
+/* Write a list with an element for each of the first `stamp_count` decisions, and nil once the
+ * output is full. The other decisions are originals. Returns 0 if the list does not fit. */
 int ledger_describe_entries(const uint8_t *bytes, const uint32_t *sizes, size_t count,
                             const Stamp *stamps, size_t stamp_count, const uint8_t *name,
                             size_t name_size, int shows_authors, uint8_t *output,
@@ -596,14 +596,16 @@ int ledger_describe_entries(const uint8_t *bytes, const uint32_t *sizes, size_t 
     if (stamp_count > count || *output_size < HEADER_32 + stamp_count)
         return 0;
     write_number(&writer, ARRAY_32, 4, stamp_count);
+    int is_full = 0;
     for (size_t i = 0; i < stamp_count; i++) {
         const size_t later_nils = stamp_count - i - 1;
         Writer next = {writer.at, writer.end - later_nils, 0};
-        if (describe_entry(&next, next_input(&bytes, sizes[i]), inputs, (Text){name, name_size},
-                           stamps[i], shows_authors))
+        if (!is_full && describe_entry(&next, next_input(&bytes, sizes[i]), inputs,
+                                       (Text){name, name_size}, stamps[i], shows_authors))
             writer.at = next.at;
         else
             WRITE(&writer, NIL);
+        is_full |= next.is_full;
     }
     *output_size = (size_t)(writer.at - output);
     return !writer.is_full;

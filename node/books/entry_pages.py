@@ -10,18 +10,16 @@ Both ways charge a row and its originals the same bytes, so a page ends at the s
 from __future__ import annotations
 
 from contextlib import aclosing
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.consensus.accounts.fast_path import EntryText, describe_entries
-from bitnexus.node.books.decision_reads import READ_AHEAD_BYTES
 from bitnexus.node.books.decision_sets import LARGE_BYTES, DecisionSet, in_sets
 from bitnexus.node.books.read_budget import charge
 from bitnexus.storage.errors import DamagedBlockError
 from bitnexus.storage.index.subjects import ACCOUNT
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Container, Iterable
+    from collections.abc import AsyncGenerator, Container
 
     from bitnexus.node.books.account_views import Recorded
     from bitnexus.node.books.decision_reads import DecisionReader
@@ -31,9 +29,10 @@ if TYPE_CHECKING:
     from bitnexus.storage.index.row_offsets import StoredRow
 
     EntryRow = tuple[Place, Recorded | EntryText, DecisionSet]
+    _SmallRows = dict[Place, StoredRow]
 
-_MAX_ORIGINALS: Final = 2
-"""A reversal has a capture, which has a hold."""
+_CALL_BYTES: Final = 24 << 10
+"""The rows for one call to the library. This bounds the call's copies and its time."""
 
 
 async def entry_rows(
@@ -50,12 +49,10 @@ async def entry_rows(
     The row that follows the first `limit` rows only shows that there is a next page.
     """
     no_rows = DecisionSet(reader)
-    async with aclosing(steps):
-        async for rows in steps:
-            small, unshown = _small(islice(rows.items(), limit + 1)), list(rows)[limit:]
-            texts = await _describe(
-                reader, small, name, unshown=unshown, shows_authors=shows_authors
-            )
+    async with aclosing(_in_parts(steps)) as parts:
+        async for rows, small in parts:
+            unshown = list(rows)[limit:]
+            texts = await _describe(reader, small, name, unshown, shows_authors=shows_authors)
             others = {place: row for place, row in rows.items() if place not in texts}
             decoded = reader.decoded(ACCOUNT + name, _one_step(others))
             expected = max(1, limit + 1 - len(texts))
@@ -70,18 +67,46 @@ async def entry_rows(
             del rows, small, others  # before the next rows are read
 
 
+async def _in_parts(steps: AsyncGenerator[Rows]) -> AsyncGenerator[tuple[Rows, _SmallRows]]:
+    """Yield the rows in parts, each with its small rows, which take one call to the library."""
+    async with aclosing(steps):
+        async for rows in steps:
+            while rows:
+                part, small = _take_part(rows)
+                yield part, small
+                del part, small  # before the next rows are read
+
+
+def _take_part(rows: Rows) -> tuple[Rows, _SmallRows]:
+    """Remove and return the leading rows up to `_CALL_BYTES` of small rows, and the small rows."""
+    part: Rows = {}
+    small: _SmallRows = {}
+    left_bytes = _CALL_BYTES
+    for place in list(rows):
+        row = part[place] = rows.pop(place)
+        if row is not None and (size_bytes := len(row.transaction)) <= LARGE_BYTES:
+            small[place] = row
+            if (left_bytes := left_bytes - size_bytes) <= 0:
+                break
+    return part, small
+
+
 async def _describe(
     reader: DecisionReader,
-    rows: dict[Place, StoredRow],
+    rows: _SmallRows,
     name: str,
-    *,
     unshown: Container[Place],
+    *,
     shows_authors: bool,
 ) -> dict[Place, EntryText]:
-    """Return the entries that the library can write. Read the missing originals of shown rows."""
+    """Return the entries that the library can write. Read the missing originals of shown rows.
+
+    A reversed capture takes two reads, because only the capture has the id of its hold.
+    """
     texts: dict[Place, EntryText] = {}
     related: list[bytes] = []
-    for reads_left in range(_MAX_ORIGINALS, -1, -1):
+    searched: set[bytes] = set()
+    while rows:
         decisions = [row.transaction for row in rows.values()] + related
         stamps = [(*place, row.timestamp_us) for place, row in rows.items()]
         found = describe_entries(decisions, stamps, name, shows_authors=shows_authors)
@@ -89,29 +114,25 @@ async def _describe(
         for place, result in zip(rows, found, strict=True):
             if isinstance(result, EntryText):
                 texts[place] = result
-            elif result is not None and place not in unshown:
+            elif result is not None and result not in searched and place not in unshown:
                 missing[place] = result
-        if not missing or not reads_left:
-            break
-        related = decisions + await _read_originals(reader, list(dict.fromkeys(missing.values())))
+        if ids := list(dict.fromkeys(missing.values())):
+            searched.update(ids)
+            related = decisions + await _read_originals(reader, ids)
         rows = {place: rows[place] for place in missing}
     return texts
 
 
 async def _read_originals(reader: DecisionReader, ids: list[bytes]) -> list[bytes]:
-    """Return the small transactions at the places of these ids, or nothing if one is damaged."""
+    """Return about `_CALL_BYTES` of small originals, or nothing if a block is damaged."""
     places = [place for place in await reader.places(ids) if place is not None]
     try:
-        rows = await reader.queries.rows_at(places, READ_AHEAD_BYTES)
+        rows = await reader.queries.rows_at(places, _CALL_BYTES)
     except DamagedBlockError:
         return []  # a row that needs the block reads it again, and fails
-    return [row.transaction for row in _small(rows.items()).values()]
+    _, small = _take_part(rows)
+    return [row.transaction for row in small.values()]
 
 
 async def _one_step(rows: Rows) -> AsyncGenerator[Rows]:
     yield rows
-
-
-def _small(rows: Iterable[tuple[Place, StoredRow | None]]) -> dict[Place, StoredRow]:
-    """Select the rows that a call to the library may copy."""
-    return {place: row for place, row in rows if row and len(row.transaction) <= LARGE_BYTES}

@@ -1,6 +1,7 @@
 """A page of entries is the same with and without the C library, and usual entries use it."""
 
 import asyncio
+import tracemalloc
 from collections import defaultdict
 from random import Random
 from types import SimpleNamespace
@@ -242,6 +243,23 @@ def test_entries_that_exceed_the_output_are_left_to_python(monkeypatch, converte
     history.pages("ada", 1_000)
     assert 20 < len(converted) < 120
     both_ways(monkeypatch, history, "ada", limit=1_000)
+
+
+@pytest.mark.parametrize("texts", [{"metadata": "m" * 3_700}, {"memo": "\1" * 1024}], ids=min)
+def test_the_library_needs_about_as_much_memory_as_python(monkeypatch, texts):
+    """The rows are as large as the library accepts, or have the most text for their size."""
+    books = check_table()
+    holds = [pay("bank", "ada", hold_s=9, operation_id=f"h{n}", **texts) for n in range(100)]
+    books.follow(books.decide(*holds))
+    books.follow(books.decide(*(follow_up_operation("capture", f"h{n}") for n in range(100))))
+    history, peaks = History(books.decisions.values()), []
+    for library in (None, LIBRARY):
+        monkeypatch.setattr(fast_path, "LIBRARY", library)
+        tracemalloc.start()
+        asyncio.run(history.reader.entries(EntryQuery("bank", history.last_index, 1_000)))
+        peaks.append(tracemalloc.get_traced_memory()[1])
+        tracemalloc.stop()
+    assert peaks[1] < 1.2 * peaks[0]
 
 
 @pytest.mark.parametrize("seed", SEEDS[:30])
