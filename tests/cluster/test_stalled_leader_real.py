@@ -10,13 +10,14 @@ from bitnexus.node.client.ledger import LedgerClient
 from tests.cluster.mixed_releases import DEADLINE_S, NEW
 from tests.support.local_cluster import local_cluster, metric
 from tests.support.releases import unpack_old_release
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 
 @asynccontextmanager
-async def led_by_node1(directory, followers=NEW):
-    script = Path(__file__).with_name("run_stalling_node.py")
+async def led_by_node1(directory, followers=NEW, script="run_stalling_node.py"):
+    script = Path(__file__).with_name(script)
     async with local_cluster(directory, python=followers, node1=script, restart=False) as cluster:
         for url in cluster.urls:  # the cluster has started as soon as a majority runs
             async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
@@ -33,10 +34,10 @@ async def stall(url, seconds):
         await ledger.record_transaction(user_id="ada", kind=f"stall-{seconds}s", payload=0)
 
 
-async def write_and_read(url, user, until):
+async def write_and_read(url, user, stalled):
     """Keep a follower forwarding writes and reads, which queue up at the stalled leader."""
     async with LedgerClient(url, timeout_s=DEADLINE_S) as ledger:
-        while not until.done():
+        while not stalled.done():
             receipt = await ledger.record_transaction(user_id=user, kind="pay", payload=0)
             assert receipt.id in [row.id async for row in ledger.transactions(user)]
 
@@ -79,3 +80,27 @@ async def test_leader_that_keeps_stalling_is_replaced(tmp_path):
         term = await metric(follower, "term")
         while await metric(follower, "term") == term:
             await stall(leader, 2)
+
+
+async def test_clients_keep_paying_while_a_cold_row_stops_the_leader(tmp_path):
+    data = tmp_path / "data"
+    async with (
+        led_by_node1(data, script="run_slow_disk_node.py") as cluster,
+        LedgerClient(cluster.urls, timeout_s=DEADLINE_S) as payer,
+        LedgerClient(cluster.urls[0], timeout_s=DEADLINE_S) as reader,
+    ):
+        await payer.open_account("ada", currency="EUR", floor=None)
+        await payer.open_account("shop", currency="EUR")
+        await payer.transfer("ada", "shop", 1, "EUR")
+        assert "node1" == await cluster.leader()
+        (data / "hang").touch()
+        try:
+            page = asyncio.create_task(reader.entries_page("shop", newest_first=False, limit=2))
+            await until((data / "hanging").exists)
+            for _ in range(20):
+                await payer.transfer("ada", "shop", 1, "EUR")
+            assert not page.done()
+        finally:
+            (data / "hang").unlink()
+        assert ["open", "transfer"] == [entry.kind for entry in (await page).entries]
+        assert 21 == (await reader.account("shop")).balance
