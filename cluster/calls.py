@@ -22,7 +22,9 @@ def open_client(urls: Sequence[str], *, timeout_s: float, **arguments: Any) -> L
     has_ports = any(url.startswith(PORT_SCHEME) for url in urls)
     key = client_key() if has_ports else None
     with exit_on(ValueError, code=ExitCode.USAGE):
-        return LedgerClient(urls, timeout_s=timeout_s, client_key=key, **arguments)
+        client = LedgerClient(urls, timeout_s=timeout_s, client_key=key, **arguments)
+    client._logs_notices = False  # noqa: SLF001 - a command prints a notice as a note
+    return client
 
 
 def call(

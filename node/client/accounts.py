@@ -172,8 +172,11 @@ class AccountCalls(HttpCalls, WriteMethods):
     ) -> Account:
         """Return an account now, after a day or time, or after a block. Raises NotFoundError.
 
-        With `by="date"`, `at` is a booking date instead of a recording time. The result reflects at
-        least block `min_index`, such as a transfer's `index`.
+        For a day, pass `by="date"`, which makes `at` a booking date. By default, `at` is a
+        recording time, which omits backdated transfers that were recorded later. The client logs a
+        warning if the two may differ.
+
+        The result reflects at least block `min_index`, such as a transfer's `index`.
         """
         query = query_of(
             at=moment_text(at),
@@ -192,7 +195,9 @@ class AccountCalls(HttpCalls, WriteMethods):
             and (reads := self._reads.get((str(consistency), bool(min_index))))
         ):
             return await reads.call(read, read.size_bytes, attempts)
-        return await self._read_one(read, attempts)
+        found = await self._read_one(read, attempts)
+        self._log_notice(f"balance of {account!r} was", found.notice)
+        return found
 
     async def get_accounts(
         self,
@@ -344,12 +349,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         )
         path = f"{_ACCOUNTS}/{path_segment(account)}/entries"
         page = await self._get(path, EntryPage, query, is_timed=True)
-        if page.notice:
-            import logging
-
-            logging.getLogger("bitnexus").warning(
-                "The entries of %r were selected by recording time. %s", account, page.notice
-            )
+        self._log_notice(f"entries of {account!r} were", page.notice)
         return page
 
     async def statement(
@@ -382,6 +382,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         )
         path = f"{_ACCOUNTS}/{path_segment(account)}/statement"
         async for page in self._pages("statement", path, Statement, query, account):
+            self._log_notice(f"statement of {account!r} was", page.notice)
             yield page
 
     async def get_transfer(
@@ -677,7 +678,9 @@ class AccountCalls(HttpCalls, WriteMethods):
             consistency=consistency,
             min_index=min_index,
         )
-        return await self._get(f"{LEDGER_PATH}trial-balance", TrialBalance, query, is_timed=True)
+        page = await self._get(f"{LEDGER_PATH}trial-balance", TrialBalance, query, is_timed=True)
+        self._log_notice("trial balance was", page.notice)
+        return page
 
     async def account_tree(
         self,

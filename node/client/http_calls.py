@@ -48,6 +48,17 @@ class HttpCalls:
     _timeout_s: float
     _pin: ClusterPin
     _signers: KeyedSigners
+    _logs_notices = True
+    """False for the command line, which prints each notice itself."""
+
+    def _log_notice(self, subject: str, notice: str | msgspec.UnsetType | None) -> None:
+        """Log a warning if a node reports that the booking dates may give other figures."""
+        if notice and self._logs_notices:
+            import logging
+
+            logging.getLogger("bitnexus").warning(
+                "The %s selected by recording time. %s", subject, notice
+            )
 
     async def _sign(self, raws: list[bytes], timeout_s: float | None) -> list[bytes]:
         """Add the client's signatures. Call this before the first attempt, and never in a retry."""

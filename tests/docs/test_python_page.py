@@ -18,7 +18,7 @@ from bitnexus.cluster.local.directory import free_ports
 from tests.support.manual import examples, text_of
 from tests.support.subprocesses import run_pytest
 
-SCRIPT, BATCH, BALANCES, PROOF = examples("python.md", "python")
+SCRIPT, BATCH, BALANCES, PAST, PROOF = examples("python.md", "python")
 (PAYMENT,) = examples("retries.md", "python")
 (EVENTS,) = examples("events.md", "python")
 _UNIT_TESTS, FAULT_TEST = examples("testing.md", "python")
@@ -48,7 +48,7 @@ def commented_output(example):
 
 
 def test_the_program_prints_its_comments(start):
-    program = SCRIPT + BATCH + BALANCES + PAYMENT + PROOF
+    program = SCRIPT + BATCH + BALANCES + PAST + PAYMENT + PROOF
     process = start(program)
     output, errors = process.communicate(timeout=DEADLINE_S)
     assert (0, "") == (process.returncode, errors)
