@@ -39,6 +39,8 @@ const SCALARS: Record<string, [expected: string, test: (value: unknown) => boole
 /** The fields whose absence changes neither what a write moves nor whose data a read returns. */
 const MAY_BE_UNDEFINED = /^(?!AccountsQuery\.(metadata|\w+_balance)$)(\w+Options\.(?!dry_run)|\w+Query\.(?!account$|under$|match$|\w*prefix$)|\w+\.(memo|reference|metadata|hold)$)/;
 const MAX_DEPTH = 64;
+/** The space for `names` in a query, which a node limits to 4,096 bytes. */
+const MAX_NAMES_BYTES = 4000;
 
 /** Returns a copy of `value` if it follows `rule`, which has the syntax of `RULES`. Throws InvalidContentError. */
 export function checked<T>(value: T, rule: string, path: string): T {
@@ -57,6 +59,23 @@ export function queryString(query: object): string {
     typeof value === "object" ? Object.entries(value).map(([key, one]) => [`${name}.${key}`, one]) : [[name, value]],
   );
   return pairs.filter(([, value]) => value !== undefined).map((pair) => pair.map(encodeURIComponent).join("=")).join("&");
+}
+
+/** Splits distinct names into the fewest lists that fit into `names`. Drops a name that does not fit alone, because no account has such a name. */
+export function splitNames(names: readonly string[]): string[][] {
+  const parts: string[][] = [];
+  let freeBytes = 0;
+  for (const name of new Set(names)) {
+    const sizeBytes = encodeURIComponent(`${JSON.stringify(name)},`).length;
+    if (sizeBytes > MAX_NAMES_BYTES) continue;
+    if (sizeBytes > freeBytes) {
+      parts.push([]);
+      freeBytes = MAX_NAMES_BYTES;
+    }
+    parts[parts.length - 1].push(name);
+    freeBytes -= sizeBytes;
+  }
+  return parts;
 }
 
 function copy(value: unknown, rule: string, path: string, depth: number): unknown {

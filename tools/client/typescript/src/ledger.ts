@@ -1,10 +1,11 @@
 // `Ledger`: builds each request, checks that the response belongs to it, and reports a true outcome.
-import { checked, pathSegment } from "./arguments.js";
-import { BatchError, ConflictError, DeclinedError, InvalidContentError, UnknownOutcomeError } from "./errors.js";
+import { checked, pathSegment, splitNames } from "./arguments.js";
+import { BatchError, ConflictError, DeclinedError, InvalidContentError, RejectedError, UnknownOutcomeError } from "./errors.js";
 import { followEvents, type LedgerEvent } from "./events.js";
 import type * as api from "./generated.js";
 import { idToUuid, memberUuid, newId } from "./ids.js";
 import { type Call, type CallOptions, type LedgerOptions, Nodes, type Request } from "./nodes.js";
+import { warnOfNotice } from "./notices.js";
 import { errorOf, expectMatch, Failure, kindOf } from "./problems.js";
 import { proveAccount, proveDecision } from "./proof_calls.js";
 import type * as proofs from "./proof_types.js";
@@ -28,6 +29,7 @@ type Page = { next: string | null; read_index: number };
 
 const BASE = "/api/v1/ledger/";
 const LARGEST_PAGE = 1_000;
+const TOO_LARGE = 413;
 
 /** A client of one cluster. Create it once, and share it between concurrent calls. */
 export class Ledger {
@@ -124,9 +126,33 @@ export class Ledger {
     return outcomes as Result[];
   }
 
-  /** Returns an account with its balance, now or at an earlier time. Throws NotFoundError. */
+  /** Returns an account with its balance, now or at an earlier time. For a day, pass `by: "date"`. Throws NotFoundError. */
   async account(name: string, query: api.AccountQuery = {}, options?: CallOptions): Promise<api.Account> {
     return this.#get(`accounts/${pathSegment(name)}`, "AccountQuery", query, options, (result: api.Account) => isAccount(result, name));
+  }
+
+  /**
+   * Returns accounts by name, in the given order. Missing and forbidden accounts are omitted. Accounts with the same `read_index` are one
+   * snapshot. Long lists and large metadata need several requests, and a later request may reflect a later block.
+   */
+  async getAccounts(names: readonly string[], query: api.ReadQuery = {}, options: CallOptions = {}): Promise<Map<string, api.Account>> {
+    const pending = splitNames(checked(names, "string[]", "names"));
+    const freshness = checked(query, "ReadQuery", "query");
+    const found = new Map<string, api.Account>();
+    while (pending.length > 0) {
+      const [part] = pending.splice(0, 1);
+      const read = matching((page: api.AccountPage) => page.accounts?.every(({ account }) => part.includes(account)));
+      try {
+        const page = await this.#nodes.send({ path: `${BASE}accounts`, query: { ...freshness, names: JSON.stringify(part) }, read }, this.#begin(options));
+        for (const account of page.accounts) found.set(account.account, account);
+        freshness.min_index = page.read_index;
+      } catch (error) {
+        if (!(error instanceof RejectedError) || error.problem.status !== TOO_LARGE || part.length === 1) throw error;
+        const half = Math.floor(part.length / 2);
+        pending.unshift(part.slice(0, half), part.slice(half));
+      }
+    }
+    return found;
   }
 
   /** Returns a transfer with its current status, even if it was declined. Throws NotFoundError. */
@@ -277,8 +303,10 @@ export class Ledger {
     });
   }
 
-  #get<T>(path: string, shape: string, query: object, options: CallOptions | undefined, isMatch: (result: T) => unknown): Promise<T> {
-    return this.#nodes.send({ path: BASE + path, query: checked(query, shape, "query"), read: matching(isMatch) }, this.#begin(options));
+  async #get<T>(path: string, shape: string, query: object, options: CallOptions | undefined, isMatch: (result: T) => unknown): Promise<T> {
+    const result = await this.#nodes.send({ path: BASE + path, query: checked(query, shape, "query"), read: matching(isMatch) }, this.#begin(options));
+    warnOfNotice(BASE + path, (result as { notice?: string }).notice);
+    return result;
   }
 }
 

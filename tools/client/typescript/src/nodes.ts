@@ -1,5 +1,6 @@
 // Sends a request to one node after another until a node returns a final response, and pins the cluster.
 import { randomUUID } from "node:crypto";
+import type { IncomingHttpHeaders } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 import { checked, queryString } from "./arguments.js";
 import { CertificateError, LedgerClientError, LedgerFullError, UnavailableError, UsageError } from "./errors.js";
@@ -44,7 +45,7 @@ export interface Request<T> {
   uuids?: string[];
   isStream?: boolean;
   /** Converts a successful response's body, or an unread stream. Throws a Failure to retry. */
-  read(body: never, text: string): T;
+  read(body: never, text: string, headers: IncomingHttpHeaders): T;
 }
 
 const CLUSTER_PATH = "/api/v1/cluster";
@@ -239,8 +240,8 @@ export class Nodes {
     expectMatch(clientIds.every((echo) => echo === requestId));
     if (incarnation && incarnation !== this.#incarnation) throw new Failure(new UnavailableError("the cluster was recovered during the request"));
     const content = parseJson(text);
-    if (isStream && status === 200 && response.headers["content-type"]?.startsWith("text/event-stream")) return request.read(response as never, text);
-    if (!isStream && (status === 200 || status === 201) && content && typeof content === "object") return request.read(content as never, text);
+    if (isStream && status === 200 && response.headers["content-type"]?.startsWith("text/event-stream")) return request.read(response as never, text, response.headers);
+    if (!isStream && (status === 200 || status === 201) && content && typeof content === "object") return request.read(content as never, text, response.headers);
 
     const problem = content as Problem;
     const kind = kindOf(problem);

@@ -3,6 +3,7 @@ import { pathSegment } from "./arguments.js";
 import { InvalidContentError, UsageError } from "./errors.js";
 import { idToUuid } from "./ids.js";
 import type { Call, Nodes } from "./nodes.js";
+import { warnOfNotice } from "./notices.js";
 import { expectMatch } from "./problems.js";
 import { NotProvedError, OutcomeError, PaymentError, PolicyError, ProofError } from "./proof_errors.js";
 import type { DecisionProofRequest, Policy, ProvedDecision, ProvedStatement, StatementProofRequest, Trust } from "./proof_types.js";
@@ -43,8 +44,9 @@ export async function proveAccount(
   const [path, size] = [`${BASE}accounts/${pathSegment(account)}/proof`, at_index === undefined ? undefined : at_index + 1];
   const { quorum, ...witnesses } = await policyQuery(nodes, policy); // only the first page needs cosignatures
   let document = "";
-  const read = (page: Page, text: string) => {
+  const read = (page: Page, text: string, headers: Record<string, unknown>) => {
     expectMatch(page.account === account && page.balance_only === period.balance_only);
+    warnOfNotice(path, headers["bitnexus-notice"]);
     document += `${text.replaceAll("\n", "")}\n`;
     return page;
   };

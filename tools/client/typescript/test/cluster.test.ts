@@ -230,3 +230,36 @@ test("the relay's webhooks are verified, in full and truncated", async (t) => {
   }
   assert.deepEqual(received, [["account.opened", undefined], ["account.opened", true], ["transfer.posted", undefined]]);
 });
+
+test("getAccounts returns the readable accounts in the given order", async () => {
+  const names = [...Array.from({ length: 150 }, (_, number) => `many:${1000 - number}:${"w".repeat(30)}`), "17", "__proto__", 'é"+ &%41'];
+  await ledger.batch(names.map((account) => ({ open: { account, currency } })));
+  const found = await ledger.getAccounts(["missing", "", "x".repeat(5000), ...names, names[0]]);
+  assert.deepEqual([...found.keys()], names);
+  assert.deepEqual({ ...found.get("17"), read_index: 0 }, { ...(await ledger.account("17")), read_index: 0 });
+  await ledger.openAccount({ account: "ada-many", currency });
+  const scoped = new client.Ledger({ urls, token: setup.tokens.ada });
+  assert.deepEqual([...(await scoped.getAccounts(["17", "ada-many"])).keys()], ["ada-many"]);
+});
+
+test("a day that is selected by recording time causes one warning if its booking date differs", async (t) => {
+  const [ada, shop] = await open("notice");
+  await ledger.transfer({ ...pay(ada, shop, "7.00"), date: "2999-12-31" });
+  const warn = t.mock.method(process, "emitWarning", () => {}).mock;
+  const reads: ((at: string, by: "date" | "time") => Promise<unknown>)[] = [
+    (at, by) => ledger.account(ada, { at, by }),
+    (at, by) => ledger.trialBalance({ match: ada, at, by }),
+    (to, by) => all(ledger.entries(ada, { to, by, limit: 1 })),
+    (to, by) => all(ledger.statement(ada, { to, by, limit: 1 })),
+    (at, by) => ledger.balanceProof(ada, { at, by }),
+    (to, by) => ledger.statementProof(ada, { to, by }),
+  ];
+  for (const read of reads) {
+    warn.resetCalls();
+    await Promise.all([read("2999-01-01", "date"), read("2999-12-31", "time"), read("2999-01-01T00:00:00Z", "time")]);
+    assert.equal(warn.callCount(), 0, `${read}`);
+    await read("2999-01-01", "time");
+    assert.equal(warn.callCount(), 1, `${read}`);
+    assert.match(`${warn.calls[0].arguments[0]}`, /selected by recording time.* is 100.00 EUR.*by=date/);
+  }
+});

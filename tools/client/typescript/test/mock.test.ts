@@ -344,3 +344,16 @@ test("the next call uses the connection that won an overlap", async (t) => {
   await ledger.transfer(PAYMENT);
   assert.ok(earlier.includes(sockets[0]));
 });
+
+test("getAccounts divides a response that is too large, and never reads an earlier block", async (t) => {
+  const page = (read_index: number, ...names: string[]) => json(200, { accounts: names.map((account) => ({ account })), next: null, read_index });
+  const server = await node(t, problem(413, "too-large"), page(7, "c"), page(8, "another"), page(9, "b", "a"), problem(413, "too-large"));
+  const ledger = ledgerOf([server]);
+  assert.deepEqual([...(await ledger.getAccounts(["c", "b", "a"], { min_index: 2 })).keys()], ["c", "b", "a"]);
+  const sent = server.requests.map(({ url }) => new URL(`${url}`, server.url).searchParams).map((query) => `${query.get("names")} ${query.get("min_index")}`);
+  assert.deepEqual(sent, ['["c","b","a"] 2', '["c"] 2', '["b","a"] 7', '["b","a"] 7']);
+  await assert.rejects(ledger.getAccounts(["a"]), { name: "RejectedError" });
+  await assert.rejects(ledger.getAccounts("ada" as never), { name: "InvalidContentError" });
+  assert.equal((await ledger.getAccounts([])).size, 0);
+  assert.equal(server.requests.length, 5);
+});
