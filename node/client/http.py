@@ -23,7 +23,7 @@ from bitnexus.node.client.lazy_imports import asyncio, ssl, urllib_parse
 from bitnexus.node.protocol.input.texts import plain_text
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
     from contextlib import AbstractAsyncContextManager
 
     from bitnexus.node.client.trust import TrustStore
@@ -285,8 +285,16 @@ class HttpClient:
     thread gets each connection.
     """
 
-    def __init__(self, *, token: str | None, tls: TrustStore | None, keep_s: float) -> None:
-        """Create the pool. `token` is a bearer token, and `keep_s` is the idle timeout."""
+    def __init__(
+        self, *, token: str | None, tls: TrustStore | None, keep_s: float, urls: Iterable[str] = ()
+    ) -> None:
+        """Create the pool. `token` is a bearer token, and `keep_s` is the idle timeout.
+
+        The pool keeps the addresses of `urls` known while it is in use.
+        """
+        from bitnexus.node.client.resolver import StandbyNames
+
+        self._standby = StandbyNames((origin.host, origin.port) for origin in map(origin_of, urls))
         self._rights = {} if token is None else {"authorization": f"Bearer {plain_text(token)}"}
         self._tls = tls
         self._keep_s = keep_s
@@ -389,6 +397,7 @@ class HttpClient:
         connection = await self._take(origin) or await self._connect(url, origin, connect_s)
         if not is_outside(self.direct_loop):
             self._busy.add(connection)
+        self._standby.refresh((origin.host, origin.port))
         return connection
 
     def _release(self, origin: Origin, connection: _Connection) -> None:
@@ -466,10 +475,10 @@ class HttpClient:
 
 async def _peer(origin: Origin) -> dict[str, Any]:
     """Return the arguments of asyncio's `create_connection`: an address or a connected socket."""
-    if ":" in origin.host or origin.host.replace(".", "").isdigit():
-        return {"host": origin.host, "port": origin.port}
-    from bitnexus.node.client.resolver import connect_by_name
+    from bitnexus.node.client.resolver import connect_by_name, is_address
 
+    if is_address(origin.host):
+        return {"host": origin.host, "port": origin.port}
     return {"sock": await connect_by_name(origin.host, origin.port)}
 
 

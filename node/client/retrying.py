@@ -270,7 +270,7 @@ class HttpNodes(NodePicker):
         """The URLs without their passwords, so that any message can include them."""
         self._with_password = dict(zip(self.urls, (url.rstrip("/") for url in urls), strict=True))
         tls = TrustStore(ca_file) if any(url.startswith("https:") for url in urls) else None
-        self._http = HttpClient(token=token, tls=tls, keep_s=_KEEP_ALIVE_S)
+        self._http = HttpClient(token=token, tls=tls, keep_s=_KEEP_ALIVE_S, urls=urls)
         self._leader = LeaderFinder(self, self._read_status)
         self._traffic = Traffic()
         self._liveness_checks: dict[int, asyncio.Task[None]] = {}

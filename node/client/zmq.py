@@ -10,6 +10,7 @@ from zmq.utils import z85
 
 from bitnexus.node.client.errors import ProtocolError
 from bitnexus.node.client.outcomes import FINAL_ERRORS, check_known, checked, lost, refusal
+from bitnexus.node.client.resolver import StandbyNames
 from bitnexus.node.client.retrying import (
     RETRIED,
     Failure,
@@ -75,6 +76,7 @@ class Ports(NodePicker):
             raise ValueError(f"client_key must be {_KEY_BYTES} bytes long")
         self._links = [PortLink(PortAddress.of(url), client_key) for url in urls]
         self._names = [str(link.address) for link in self._links]
+        self._standby = StandbyNames((link.address.host, link.address.port) for link in self._links)
         self._checked: dict[int, object] = {}
         """The connection on which each node was checked. A recovery ends every connection."""
 
@@ -164,6 +166,7 @@ class Ports(NodePicker):
             except LinkError as error:
                 is_sent = error.may_be_recorded
                 return Failure(str(error), may_be_recorded=is_sent, is_unreachable=not is_sent)
+            self._standby.refresh((link.address.host, link.address.port))
             if self._pin.has_left(incarnation):
                 detail = f"incarnation {incarnation} was superseded during the request"
                 return Failure(f"{link.address}: {detail}", may_be_recorded=True)
