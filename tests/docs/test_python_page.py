@@ -11,6 +11,7 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
+import httpx
 import pytest
 
 import bitnexus
@@ -18,7 +19,7 @@ from bitnexus.cluster.local.directory import free_ports
 from tests.support.manual import examples, text_of
 from tests.support.subprocesses import run_pytest
 
-SCRIPT, BATCH, BALANCES, PAST, PROOF = examples("python.md", "python")
+SCRIPT, BATCH, BALANCES, PAST, FASTAPI, PROOF = examples("python.md", "python")
 (PAYMENT,) = examples("retries.md", "python")
 (EVENTS,) = examples("events.md", "python")
 _UNIT_TESTS, FAULT_TEST = examples("testing.md", "python")
@@ -53,6 +54,23 @@ def test_the_program_prints_its_comments(start):
     output, errors = process.communicate(timeout=DEADLINE_S)
     assert (0, "") == (process.returncode, errors)
     assert commented_output(program) == output.splitlines()
+
+
+@pytest.mark.asyncio
+async def test_the_fastapi_handler_returns_its_transfer(memory_ledger):
+    memory_ledger.open_account("cleo", currency="EUR", floor=None)
+    memory_ledger.open_account("cafe", currency="EUR")
+    page = {"ledger": memory_ledger}
+    exec(FASTAPI, page)  # noqa: S102 - our own page
+    page["app"].post("/plain")(lambda: memory_ledger.transfer("cleo", "cafe", "1.00", "EUR"))
+    transport = httpx.ASGITransport(page["app"], raise_app_exceptions=False)
+    async with httpx.AsyncClient(transport=transport, base_url="http://app.invalid") as http:
+        for _ in range(2):
+            response = await http.post("/orders/7/payment")
+            assert 200 == response.status_code
+            assert ["-4.50", "4.50"] == [row["amount"] for row in response.json()["postings"]]
+        assert 500 == (await http.post("/plain")).status_code
+    assert "5.50" == str(memory_ledger.account("cafe").balance)
 
 
 @contextmanager

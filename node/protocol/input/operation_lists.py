@@ -26,6 +26,7 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input import account_requests as requests
+from bitnexus.node.protocol.input.hints import MethodHints, check_keywords
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.references import uuid8
 from bitnexus.node.protocol.input.signing import attach_signatures
@@ -217,15 +218,19 @@ def _adding(
             if kwargs.get("timeout_s") is not None:
                 raise InvalidTransactionError("timeout_s", "pass it to atomic() or batch() instead")
         drafter = _Drafter(self.validating)
-        with suppress(StopIteration):
-            write(drafter, *args, **kwargs).send(None)
+        try:
+            with suppress(StopIteration):
+                write(drafter, *args, **kwargs).send(None)
+        except (TypeError, ValueError):
+            check_keywords(write, kwargs)
+            raise
         has_id = any(kwargs.get(name) is not None for name in ("id", "transaction_id", "key"))
         self.drafts.append(Draft(*drafter.built, has_id))
 
     return add
 
 
-class OperationList:
+class OperationList(MethodHints):
     """The operations of `atomic()` or `batch()`. Each method validates and adds one operation.
 
     The list is submitted when its `with` block ends without an exception. `results` then has one

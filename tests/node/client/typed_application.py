@@ -32,6 +32,8 @@ def mistakes(ledger: Ledger, now: dt.datetime) -> list[object]:
     ledger.update_account("ada", frozen="debit")  # arg-type
     with ledger.atomic() as group:
         group.capture("stay-4", amount=1.5)  # arg-type
+        group.refund("stay-4")  # attr-defined
+    ledger.refund(paid.id)  # attr-defined
     try:
         ledger.reverse(paid.id)
     except DeclinedError as error:
