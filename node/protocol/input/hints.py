@@ -139,11 +139,12 @@ def check_keywords(function: Callable[..., object], keywords: Iterable[str]) -> 
 
     from bitnexus.node.protocol.input.operations import Details
 
-    names = [name for name in signature(function).parameters if name != "self"]
-    if "filters" in names:  # the error of `filter_query` lists the filters
-        return
+    parameters = signature(function).parameters
+    names = [name for name in parameters if name != "self"]
     if "details" in names:
         names[-1:] = Details.__annotations__
+    elif any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
+        return  # the function passes its keywords on, or checks them itself
     for keyword in keywords:
         if keyword not in names:
             meant = [name for name in names if keyword in _KEYWORDS.get(name, "").split()]

@@ -103,6 +103,8 @@ def test_an_invalid_value_keeps_its_error(ledger):
     for client in (ledger, ledger.atomic()):
         with pytest.raises(bitnexus.InvalidContentError, match="amount"):
             client.transfer("a", "b", amount=1.5, currency="EUR", **details)
+    with pytest.raises(bitnexus.InvalidContentError, match="amount"):
+        ledger.prepare(ledger.transfer, "a", "b", amount=1.5, currency="EUR", **details)
 
 
 @pytest.mark.parametrize(
