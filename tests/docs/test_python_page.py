@@ -22,7 +22,7 @@ from tests.support.subprocesses import run_pytest
 SCRIPT, BATCH, BALANCES, PAST, FASTAPI, PROOF = examples("python.md", "python")
 (PAYMENT,) = examples("retries.md", "python")
 (EVENTS,) = examples("events.md", "python")
-_UNIT_TESTS, FAULT_TEST = examples("testing.md", "python")
+(FAULT_TEST,) = examples("testing.md", "python", "Fault tests")
 (EMBEDDED,) = examples("examples/embedding.md", "python")
 DEADLINE_S = 60.0
 
