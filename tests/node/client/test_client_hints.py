@@ -2,6 +2,8 @@
 
 import inspect
 import re
+import subprocess
+import sys
 import traceback
 from importlib.util import find_spec
 
@@ -49,7 +51,6 @@ def test_a_guessed_method_names_the_right_method_first(ledger, method):
         for guess in GUESSES[method].split():
             line = shown(AttributeError, f"client.{guess}", client=client)
             assert method == re.search(r"(?:[Cc]all|of) `(\w+)`", line)[1], line
-            assert "Did you mean" not in line
             assert not hasattr(client, guess)
 
 
@@ -57,6 +58,12 @@ def test_a_group_recommends_only_its_own_methods(ledger):
     group = ledger.atomic()
     assert "call `reverse`" in shown(AttributeError, "group.refund", group=group)
     assert "call" not in shown(AttributeError, "group.balance", group=group)
+
+
+def test_the_interpreter_adds_no_misleading_suggestion():
+    program = f"import bitnexus; bitnexus.Ledger('http://{NOWHERE}').get_transfers"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
+    assert done.stderr.rstrip().endswith(b"call `activity`")
 
 
 def test_python_can_still_suggest_the_correction_of_a_typo(ledger):
