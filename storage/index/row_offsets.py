@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from bitnexus.consensus.block import HASH_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS
-from bitnexus.consensus.compiled import LIBRARY, find_starts
+from bitnexus.consensus.compiled import LIBRARY, TABLE_LIBRARY, find_starts
 from bitnexus.storage.chain.rows import NUMBER, count_of
 from bitnexus.storage.index.keyed_sums import KEY_BYTES, NO_KEY, SUM_BYTES, keyed_sum
 
@@ -44,7 +44,7 @@ PIECE_BYTES: Final = 4096
 
 _FEW: Final = 16
 """Up to this many transactions, computing offsets in Python is faster than in C."""
-_LARGE_PIECES: Final = 16
+_LARGE_PIECES: Final = 14
 """With about this many pieces, reading one from the file is faster than loading the body."""
 _POSITION_BYTES: Final = 2
 _OFFSET_BYTES: Final = 4
@@ -54,6 +54,8 @@ _PLACES: Final = Struct(">QHHII")
 """The layout of the block index and table entry that a piece's MAC covers."""
 _OFFSETS: Final = Struct(">II")
 _END: Final = Struct(f">{HASH_BYTES}sQ")
+_FIXED_BYTES: Final = KEY_BYTES + _END.size - SUM_BYTES
+"""The size of a table with its key, less its entries. The entry after the last piece has no MAC."""
 # Size thresholds and headers of canonical msgpack arrays and byte strings.
 _FIXED_ARRAY: Final = 16
 _BIN_8: Final = 1 << 8
@@ -155,31 +157,51 @@ def read_row(
     `Environment.read`.
     """
     index, position = place
-    count, rest = divmod(len(table) - KEY_BYTES + SUM_BYTES - _END.size, _ENTRY_BYTES)
+    count, rest = divmod(len(table) - _FIXED_BYTES, _ENTRY_BYTES)
     if rest or count <= 1:
         return None
-    firsts = unpack_from(f">{count}H", table, KEY_BYTES)
-    piece = bisect_right(firsts, position) - 1
+    piece = bisect_right(unpack_from(f">{count}H", table, KEY_BYTES), position) - 1
     if not 0 <= piece < count - 1:
         return None
-    first, next_first = firsts[piece : piece + 2]
     offsets_at = KEY_BYTES + count * _POSITION_BYTES + piece * _OFFSET_BYTES
     start, stop = _OFFSETS.unpack_from(table, offsets_at)
-    sum_at = KEY_BYTES + count * _NUMBERS_BYTES + piece * SUM_BYTES
-    key, expected, end = table[:KEY_BYTES], table[sum_at : sum_at + SUM_BYTES], table[-_END.size :]
-    block_key, covered = (
-        NUMBER.pack(index),
-        _PLACES.pack(index, first, next_first, start, stop) + end,
-    )
+    block_key, bodies = NUMBER.pack(index), environment.databases["bodies"]
+    if count >= _LARGE_PIECES and stop <= MAX_BLOCK_BYTES:
+        raw = environment.read_slice("bodies", block_key, start, stop)
+        if row := _verified_row(place, table, piece, raw):
+            return row
+    if txn is None:
+        raw = environment.read_buffers(
+            lambda own: bytes(own.get(block_key, b"", bodies)[start:stop])
+        )
+    else:
+        raw = bytes(txn.get(block_key, b"", bodies)[start:stop])
+    return _verified_row(place, table, piece, raw)
 
-    def work(txn: BufferTransaction) -> bytes:
-        return bytes(txn.get(block_key, b"", environment.databases["bodies"])[start:stop])
 
-    is_large = len(table) - KEY_BYTES > _LARGE_PIECES * _ENTRY_BYTES and stop <= MAX_BLOCK_BYTES
-    raw = environment.read_slice("bodies", block_key, start, stop) if is_large else b""
-    if not raw or keyed_sum(key, covered + raw) != expected:
-        raw = environment.read_buffers(work) if txn is None else work(txn)
-        if keyed_sum(key, covered + raw) != expected:
-            return None
-    transactions = _TRANSACTIONS.decode(_ARRAY_16.pack(_ARRAY_16_MARK, next_first - first) + raw)
-    return StoredRow(transactions[position - first], *_END.unpack(end))
+def _verified_row(place: Place, table: bytes, piece: int, raw: bytes) -> StoredRow | None:
+    """Return the row at `place` from the bytes of its piece, or None if the MAC does not match."""
+    if TABLE_LIBRARY is None:
+        transaction = _verified_in_python(place, table, piece, raw)
+    else:
+        index, position = place
+        found = TABLE_LIBRARY.ledger_find_row(
+            table, len(table), index, piece, position, raw, len(raw)
+        )
+        transaction = raw[found >> 32 : found & 0xFFFFFFFF]
+    return StoredRow(transaction, *_END.unpack(table[-_END.size :])) if transaction else None
+
+
+def _verified_in_python(place: Place, table: bytes, piece: int, raw: bytes) -> bytes:
+    """Return the transaction at `place`, or no bytes if the MAC does not match."""
+    count = (len(table) - _FIXED_BYTES) // _ENTRY_BYTES
+    key, table = table[:KEY_BYTES], table[KEY_BYTES:]
+    first, next_first = unpack_from(">HH", table, piece * _POSITION_BYTES)
+    offsets = _OFFSETS.unpack_from(table, count * _POSITION_BYTES + piece * _OFFSET_BYTES)
+    covered = _PLACES.pack(place.index, first, next_first, *offsets) + table[-_END.size :]
+    sum_at = count * _NUMBERS_BYTES + piece * SUM_BYTES
+    if keyed_sum(key, covered + raw) != table[sum_at : sum_at + SUM_BYTES]:
+        return b""
+    header = _ARRAY_16.pack(_ARRAY_16_MARK, next_first - first)
+    transactions: list[bytes] = _TRANSACTIONS.decode(header + raw)
+    return transactions[place.position - first]

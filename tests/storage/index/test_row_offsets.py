@@ -12,6 +12,7 @@ from bitnexus.consensus.block import (
     encode_transaction,
 )
 from bitnexus.consensus.compiled import LIBRARY
+from bitnexus.storage.index import row_offsets
 from bitnexus.storage.index.keyed_sums import KEY_BYTES
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.row_offsets import (
@@ -131,6 +132,27 @@ def test_damaged_table_never_yields_a_wrong_row(two):
         assert all(row in {None, true} for row, true in zip(found, expected, strict=True))
     for size in range(KEY_BYTES, len(table), 3):
         assert chain.stored_row(Place(1, 5), table[:size]) is None
+
+
+@pytest.mark.parametrize("library", [row_offsets.TABLE_LIBRARY, None], ids=["C", "Python"])
+@pytest.mark.parametrize("padding", range(8))
+def test_the_mac_covers_the_key_and_every_byte_of_a_piece(monkeypatch, library, padding):
+    """The paddings end the piece at each byte of a SipHash word."""
+    monkeypatch.setattr(row_offsets, "TABLE_LIBRARY", library)
+    author = Author()
+    block = author.seal([make_transaction(author.random, memo="m" * size) for size in (1, padding)])
+    table = row_offsets_of(block, author.random.randbytes(KEY_BYTES))
+    piece = block.body[1:]
+
+    def rows(table, piece):
+        return [row_offsets._verified_row(Place(1, at), table, 0, piece) for at in range(2)]
+
+    assert expected_rows(block) == rows(table, piece)
+    for offset in range(KEY_BYTES):
+        assert [None, None] == rows(flip(offset)(table), piece)
+    for offset in range(len(piece)):
+        assert [None, None] == rows(table, flip(offset)(piece))
+        assert [None, None] == rows(table, piece[:offset])
 
 
 def test_table_of_another_block_yields_no_rows(two):
