@@ -7,63 +7,78 @@ import re
 import shutil
 import signal
 import subprocess
+import time
+from datetime import UTC, datetime
+from pathlib import Path
 from random import Random
 
+import psycopg
 import pytest
 import pytest_asyncio
 
 from bitnexus.cluster.new.authority import Authority
+from bitnexus.cluster.relay.webhooks import Webhook, parse_secrets, signed_headers
 from bitnexus.node import VERSION
 from tests.cluster.client_faults.generator import OUTCOMES, search_at
 from tests.cluster.client_faults.nodes import running_nodes
-from tests.cluster.client_faults.progress import hanging_node
+from tests.cluster.client_faults.progress import burst, hanging_node
 from tests.cluster.client_faults.proxy import FAULTS, Proxy
+from tests.cluster.up_stage import up
 from tests.house_rules import ROOT
-from tests.programs import require_program
+from tests.programs import require_commit, require_program
 from tests.stream_server import stream_server
-from tests.support.manual import examples
+from tests.support.manual import examples, examples_in, text_of
+from tests.support.waiting import block_until
 
-PACKAGE = "tools/client/elixir"
+THIN_PACKAGE = "tools/client/elixir"
+PACKAGE = f"{THIN_PACKAGE}/bitnexus_ledger"
+SCRIPTS = Path(__file__).parent / "elixir"
+RELEASED = "9f1e50ce"
+"""0.10.0, whose package had the name `bitnexus`."""
 ERL_OPTIONS = "+fnu +sbwt none +sbwtdcpu none +sbwtdio none"
 """File names are UTF-8 in any locale, and idle schedulers leave their cores to the nodes."""
-PHOENIX = """
-defmodule Phoenix.Controller do
-  defmacro __using__(_options), do: quote(do: import(Phoenix.Controller))
-  def put_status(conn, status), do: Map.put(conn, :status, status)
-  def json(conn, body), do: {conn.status, body}
+PROJECT = """
+defmodule Project do
+  use Mix.Project
+  def project, do: [app: :%s, version: "1.0.0", deps: [%s]]
 end
-"""
-AFTER_THE_GUIDE = """
-import ExUnit.Assertions
-import_with = fn change -> Shop.OldChain.import!(List.update_at(blocks, 1, change)) end
-assert %{type: :conflict} = catch_error(import_with.(&%{&1 | nonce: 1}))
-assert catch_error(import_with.(&%{&1 | transactions: []})).message =~ "old-1 of user old-chain"
-assert catch_error(import_with.(&%{&1 | previous_hash: "ff"})).message =~ "does not follow"
-
-pay = &ShopWeb.PaymentController.create(%{assigns: %{order: %{id: &1, user_id: 42, total: &2}}}, [])
-assert [{201, paid}, {201, paid}] = [pay.(1, "50.00"), pay.(1, "50.00")]
-assert {402, %{declined: "insufficient_funds"}} = pay.(2, "50.00")
-Application.delete_env(:bitnexus, :ca_file)
-assert {503, _} = pay.(3, "1.00")
 """
 
 
 def run(*command, cwd, **variables):
     """Run a command that must succeed. pytest shows its output after a failure."""
-    environment = os.environ | {"ELIXIR_ERL_OPTIONS": ERL_OPTIONS} | variables
+    environment = os.environ | {"ELIXIR_ERL_OPTIONS": ERL_OPTIONS, "MIX_ENV": "test"} | variables
     subprocess.run(command, cwd=cwd, env=environment, stdin=subprocess.DEVNULL, check=True)
 
 
-@pytest.fixture(scope="module")
-def repository(tmp_path_factory):
-    """A Git repository with a compiled copy of the package, including uncommitted changes."""
+def released(path):
+    require_commit(RELEASED)
+    return subprocess.check_output(["git", "show", f"{RELEASED}:{path}"], cwd=ROOT, text=True)
+
+
+@pytest.fixture(
+    scope="module", params=["otp-newest", pytest.param("otp-26", marks=pytest.mark.thorough)]
+)
+def otp(request):
+    """Selects the `erl` that Elixir finds in PATH."""
     require_program("mix")
-    root = tmp_path_factory.mktemp("elixir")
-    shutil.copytree(ROOT / PACKAGE, root / PACKAGE, ignore=shutil.ignore_patterns("_build"))
+    with pytest.MonkeyPatch.context() as patch:
+        if request.param == "otp-26":
+            directory = Path(require_program("erl26")).resolve().parent
+            patch.setenv("PATH", str(directory), prepend=os.pathsep)
+            run("elixir", "-e", '"26" = System.otp_release()', cwd=ROOT)
+        yield
+
+
+@pytest.fixture(scope="module")
+def repository(otp, tmp_path_factory):
+    """A Git repository with a compiled copy of the package, including uncommitted changes."""
+    root, ignore = tmp_path_factory.mktemp("elixir"), shutil.ignore_patterns("_build")
+    shutil.copytree(ROOT / THIN_PACKAGE, root / THIN_PACKAGE, ignore=ignore)
     git = "git", "-c", "user.name=test", "-c", "user.email=test@example.com"
     for arguments in ["init"], ["add", "."], ["commit", "--no-gpg-sign", "--message=test"]:
         run(*git, *arguments, cwd=root)
-    run("mix", "compile", "--warnings-as-errors", cwd=root / PACKAGE, MIX_ENV="test")
+    run("mix", "compile", "--warnings-as-errors", cwd=root / PACKAGE)
     return root
 
 
@@ -114,18 +129,23 @@ class Control:
         await self._nodes.wait_for_all()
 
 
-def test_the_package_has_the_version_and_the_licence_of_the_ledger():
-    assert f'version: "{VERSION}"' in (ROOT / PACKAGE / "mix.exs").read_text()
-    assert (ROOT / "LICENSE").read_bytes() == (ROOT / PACKAGE / "LICENSE").read_bytes()
+@pytest.mark.parametrize("package", [PACKAGE, THIN_PACKAGE])
+def test_the_package_has_the_version_and_the_licence_of_the_ledger(package):
+    assert f'version: "{VERSION}"' in (ROOT / package / "mix.exs").read_text()
+    assert (ROOT / "LICENSE").read_bytes() == (ROOT / package / "LICENSE").read_bytes()
 
 
-def test_the_package_is_formatted(repository):
-    run("mix", "format", "--check-formatted", cwd=repository / PACKAGE)
+def test_the_packages_are_formatted(repository):
+    run("mix", "format", "--check-formatted", cwd=repository / THIN_PACKAGE)
+
+
+def script_in(package, script):
+    options = "--erl", ERL_OPTIONS, "-pa", package / "_build/test/lib/bitnexus_ledger/ebin"
+    return ["elixir", *options, script]
 
 
 def driver_of(package):
-    options = "--erl", ERL_OPTIONS, "-pa", package / "_build/test/lib/bitnexus/ebin"
-    return ["elixir", *options, package / "test/fault_driver_helper.exs"]
+    return script_in(package, package / "test/fault_driver_helper.exs")
 
 
 @pytest.mark.asyncio(loop_scope="module")
@@ -140,12 +160,34 @@ async def test_the_fault_generator_finds_no_false_answer(repository, nodes):
 @pytest.mark.asyncio(loop_scope="module")
 async def test_all_rounds_of_the_fault_generator(repository, nodes, seed):
     driver = driver_of(repository / PACKAGE)
-    outcomes = await search_at(nodes, driver, [seed], progress=[hanging_node])
+    outcomes = await search_at(nodes, driver, [seed], progress=[hanging_node, burst])
     assert set(outcomes) >= OUTCOMES
 
 
-@pytest.mark.asyncio(loop_scope="module")
-async def test_exunit_with_three_nodes(repository, nodes, tmp_path):
+@pytest.mark.thorough
+def test_200_callers_succeed_on_a_fifth_of_a_core(repository, nodes, record_property):
+    arguments = " ".join(urls_of(nodes)), nodes.ca_file, nodes.operator_token
+    command = *script_in(repository / PACKAGE, SCRIPTS / "burst.exs"), *arguments
+    core = str(min(os.sched_getaffinity(0)))
+    with subprocess.Popen(["taskset", "-c", core, *command], stdout=subprocess.PIPE) as client:
+        assert b"ready\n" == client.stdout.readline()
+        while client.poll() is None:
+            client.send_signal(signal.SIGSTOP)
+            time.sleep(0.08)
+            client.send_signal(signal.SIGCONT)
+            time.sleep(0.02)
+        result = json.loads(client.stdout.read())
+    record_property("slowest_s", result["slowest_s"])
+    assert {"ok": 2000} == result["outcomes"]
+
+
+def read_routes():
+    """Return the segments of each route of the API that `read` must reach."""
+    paths = re.findall(r"(?m)^### GET /api/v1/(?:ledger/)?(.*)", text_of("reference/routes.md"))
+    return [path.split("/") for path in paths if path != "events"]
+
+
+async def run_exunit(project, nodes, tmp_path):
     violations, status = [], await nodes.status()
     proxy = Proxy(nodes, report=violations.append, trace=lambda _: None, checks_connections=False)
     (tmp_path / "ca.pem").write_text(Authority.create("other").certificate_pem)
@@ -160,23 +202,85 @@ async def test_exunit_with_three_nodes(repository, nodes, tmp_path):
             "other_ca_file": str(tmp_path / "ca.pem"),
             "cluster_id": status.cluster_id,
             "incarnation": status.incarnation,
+            "read_routes": read_routes(),
         }
         command = "mix", "test", "--warnings-as-errors", "--include", "cluster"
-        await asyncio.to_thread(run, *command, cwd=repository / PACKAGE, SETUP=json.dumps(setup))
+        await asyncio.to_thread(run, *command, cwd=project, SETUP=json.dumps(setup))
     assert [] == violations
 
 
-def test_the_guide_works_in_a_project_that_installs_from_git(repository, nodes, tmp_path):
-    dependency, config, *programs = examples("elixir.md", "elixir")
-    run("mix", "new", ".", "--app", "shop", cwd=tmp_path)
-    project, dependency = tmp_path / "mix.exs", dependency.replace("URL", repository.as_uri())
-    project.write_text(re.sub(r"# \{:dep_from_git.*", dependency, project.read_text()))
+@pytest.mark.asyncio(loop_scope="module")
+async def test_exunit_with_three_nodes(repository, nodes, tmp_path):
+    await run_exunit(repository / PACKAGE, nodes, tmp_path)
+
+
+def install(directory, name, dependency, repository, files):
+    """Create a Mix project that takes its dependency from Git."""
+    project = PROJECT % (name, dependency.replace("URL", repository.as_uri()))
+    for path, text in {"mix.exs": project, **files}.items():
+        (directory / path).parent.mkdir(exist_ok=True)
+        (directory / path).write_text(text)
+    run("mix", "deps.get", cwd=directory)
+
+
+def test_a_program_for_the_earlier_package_name_keeps_working(repository, nodes, tmp_path):
+    dependency, config, *_ = examples_in(released("docs/elixir.md"), "elixir")
     cluster = f'urls: {json.dumps(urls_of(nodes))}, ca_file: "{nodes.ca_file}"'
-    config, replaced = re.subn(r"urls: \[.*\]", cluster, config)
-    assert 1 == replaced
-    (tmp_path / "config").mkdir()
-    (tmp_path / "config/runtime.exs").write_text(config)
-    (tmp_path / "lib/phoenix.ex").write_text(PHOENIX)
-    (tmp_path / "guide.exs").write_text("\n".join([*programs, AFTER_THE_GUIDE]))
-    run("mix", "deps.get", cwd=tmp_path)
-    run("mix", "run", "guide.exs", cwd=tmp_path, BITNEXUS_TOKEN=nodes.operator_token)
+    files = {"config/runtime.exs": re.sub(r"urls: \[.*\]", cluster, config)}
+    install(tmp_path, "shop", dependency, repository, files)
+    script = SCRIPTS / "earlier_name.exs"
+    run("mix", "run", script, cwd=tmp_path, BITNEXUS_TOKEN=nodes.operator_token)
+
+
+@pytest.mark.thorough
+@pytest.mark.asyncio(loop_scope="module")
+async def test_the_released_tests_pass_with_the_earlier_package_name(repository, tmp_path):
+    paths = [f"test/{name}.exs" for name in ("cluster_test", "scripted_test", "test_helper")]
+    internal = r"BitNexus\.(Call|Config)\b", r"BitNexusLedger.\1"
+    files = {path: re.sub(*internal, released(f"{THIN_PACKAGE}/{path}")) for path in paths}
+    dependency = examples_in(released("docs/elixir.md"), "elixir")[0]
+    install(tmp_path, "shop", dependency, repository, files)
+    (tmp_path / "nodes").mkdir()
+    async with running_nodes(tmp_path / "nodes") as nodes:  # both suites use the same user ids
+        await run_exunit(tmp_path, nodes, tmp_path)
+
+
+def guide_files(url):
+    """Return the dependency of docs/elixir.md, and its other examples as a project's files."""
+    dependency, config, *programs = examples("elixir.md", "elixir")
+    test_config, suite = examples("elixir.md", "elixir", "Test with a local node")
+    modules = [one for one in programs if one.startswith("defmodule") and one != suite]
+    steps = [one for one in programs if one not in (test_config, suite, *modules)]
+    old_import = examples_in(released("docs/elixir.md"), "elixir")[-2]
+    modules.append(old_import.replace("Shop.", "Released.").replace("BitNexus.", "BitNexusLedger."))
+    return dependency, {
+        "config/runtime.exs": config + test_config.replace("http://127.0.0.1:8101", url),
+        "lib/guide.ex": "\n".join([(SCRIPTS / "stand_ins.ex").read_text(), *modules]),
+        "test/test_helper.exs": "\n".join([*steps, "ExUnit.start(assert_receive_timeout: 30_000)"]),
+        "test/wallet_test.exs": suite,
+        "test/guide_test.exs": (SCRIPTS / "after_the_guide.exs").read_text(),
+    }
+
+
+def relayed_webhook():
+    secret, body = "whsec_" + "A" * 43 + "=", '{"type": "transfer.posted", "data": "Zoë"}'
+    webhook = Webhook("msg_1", body.encode())
+    headers = signed_headers(webhook, parse_secrets(secret), int(time.time()) + 200)
+    request = json.dumps({"body": body, "headers": headers})
+    return {"BITNEXUS_WEBHOOK_SECRET": secret, "WEBHOOK": request}
+
+
+def test_the_guide_works_in_an_application_named_bitnexus(repository, tmp_path):
+    with up(tmp_path / "data", "--nodes", "1", "--http-port", "0") as node:
+        started = node.next_line()
+        dependency, files = guide_files(started["nodes"][0]["http"])
+        install(tmp_path, "bitnexus", dependency, repository, files)
+        run("mix", "test", cwd=tmp_path, **relayed_webhook())
+        (query,) = examples("elixir.md", "sql")
+        with psycopg.connect(started["postgres_dsn"], autocommit=True) as database:
+            block_until(lambda: len(database.execute(query).fetchall()) == 2)
+            old_time = datetime(2025, 1, 1, 1, tzinfo=UTC)
+            rows = [(old_time, "commission", "1.50"), (old_time, "transaction", "2.00")]
+            assert rows == database.execute(query).fetchall()
+        node.process.terminate()
+        node.process.wait()

@@ -5,10 +5,13 @@ defmodule BitNexus.MixProject do
     [
       app: :bitnexus,
       version: "0.10.0",
-      description: "The Elixir client of BitNexus Ledger",
-      elixir: "~> 1.17"
+      description: "The earlier name of the Elixir client of BitNexus Ledger",
+      elixir: "~> 1.17",
+      # The client is a subdirectory, because a sparse Git dependency contains only this directory.
+      deps: [{:bitnexus_ledger, path: "bitnexus_ledger"}]
     ]
   end
 
-  def application, do: [extra_applications: [:crypto, :inets, :public_key, :ssl]]
+  # Programs that use :httpc may rely on this package to start :inets.
+  def application, do: [mod: {BitNexus.Application, []}, extra_applications: [:inets]]
 end

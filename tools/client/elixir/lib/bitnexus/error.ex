@@ -1,18 +1,7 @@
 defmodule BitNexus.Error do
-  @moduledoc """
-  The cause of `{:error, error}` or `{:unknown, error}`.
+  @moduledoc "The error of `BitNexus`, with the fields of `BitNexusLedger.Error`."
 
-    * `problem` has the node's problem details (RFC 9457), such as the `"reason"` of a decline.
-      It is empty if the error is not from a node.
-    * `fields` is set if the outcome is unknown. It has the write's fields with its id or key.
-  """
-
-  @type t :: %__MODULE__{
-          type: :declined | :conflict | :rejected | :not_found | :unavailable | :unknown,
-          message: String.t(),
-          problem: map(),
-          fields: map() | nil
-        }
+  @type t :: %__MODULE__{type: atom(), message: String.t(), problem: map(), fields: map() | nil}
 
   defexception [:type, :message, :fields, problem: %{}]
 end

@@ -1,8 +1,8 @@
-defmodule BitNexus.Config do
+defmodule BitNexusLedger.Config do
   @moduledoc false
   # Merges and validates the settings of one call. Messages omit values, which can be secrets.
 
-  import BitNexus.Fields, only: [is_missing: 1]
+  import BitNexusLedger.Fields, only: [is_missing: 1]
 
   @derive {Inspect, except: [:token]}
   defstruct urls: [],
@@ -16,16 +16,16 @@ defmodule BitNexus.Config do
 
   @type t :: %__MODULE__{}
 
-  @spec load!([BitNexus.option()]) :: t()
+  @spec load!([BitNexusLedger.option()]) :: t()
   def load!(options) do
     config =
-      for {name, value} <- Enum.concat(Application.get_all_env(:bitnexus), options),
+      for {name, value} <- Enum.concat(Application.get_all_env(:bitnexus_ledger), options),
           into: %{},
           do: {name, if(is_missing(value), do: nil, else: value)}
 
     for {name, value} <- Map.merge(Map.from_struct(%__MODULE__{}), config) do
       {valid?, rule} = check(name, value)
-      valid? || raise ArgumentError, "the :bitnexus setting #{inspect(name)} #{rule}"
+      valid? || raise ArgumentError, "the ledger client's setting #{inspect(name)} #{rule}"
     end
 
     struct!(__MODULE__, config)

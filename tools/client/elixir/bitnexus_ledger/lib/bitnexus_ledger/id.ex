@@ -1,4 +1,4 @@
-defmodule BitNexus.Id do
+defmodule BitNexusLedger.Id do
   @moduledoc false
   # Generates ids, and compares the id of a request with the UUID in a response.
 

@@ -1,8 +1,8 @@
-defmodule BitNexus.Fields do
+defmodule BitNexusLedger.Fields do
   @moduledoc false
   # Converts Elixir terms to plain JSON values, so that every JSON library sends the same content.
 
-  alias BitNexus.Error
+  alias BitNexusLedger.Error
 
   @doc "Is true for Elixir's and Erlang's spellings of a missing value."
   defguard is_missing(value) when value in [nil, :undefined, :null]
@@ -21,11 +21,21 @@ defmodule BitNexus.Fields do
         {:ok, Map.new(object, &if(data?.(elem(&1, 0)), do: data(&1), else: field(&1)))}
 
       _other ->
-        reject("fields", "must be a map or a keyword list")
+        reject("fields", "must be a map, a struct or a keyword list")
     end
   rescue
     error in Error -> {:error, error}
   end
+
+  @doc "Replaces each `:json_null` of normalized fields with nil."
+  @spec with_nulls(term()) :: term()
+  def with_nulls(:json_null), do: nil
+
+  def with_nulls(%{} = object),
+    do: Map.new(object, fn {name, value} -> {name, with_nulls(value)} end)
+
+  def with_nulls(list) when is_list(list), do: Enum.map(list, &with_nulls/1)
+  def with_nulls(value), do: value
 
   defp field({name, value}) when name in ~w(payload metadata) and not is_missing(value),
     do: {name, data(value)}
@@ -34,6 +44,7 @@ defmodule BitNexus.Fields do
   defp field(%{} = object), do: Map.new(object, &field/1)
   defp field(list) when is_list(list), do: Enum.map(list, &field/1)
   defp field(value) when is_missing(value), do: nil
+  defp field(:json_null), do: :json_null
   defp field(value), do: data(value)
 
   # `undefined` and `null` stay text in data, or a retry of a write from 0.10.0 would conflict.
@@ -59,8 +70,20 @@ defmodule BitNexus.Fields do
     end
   end
 
-  defp plain(%type{}, path),
-    do: reject(path, "is a #{inspect(type)}. Convert it to a map or a string")
+  # The fields of a Range or a MapSet are internal. An Ecto schema's associations depend on what
+  # was preloaded, so they would make a retry conflict.
+  defp plain(%type{} = struct, path) do
+    cond do
+      Application.get_application(type) == :elixir ->
+        reject(path, "is a #{inspect(type)}. Convert it to a map or a string")
+
+      Code.ensure_loaded?(type) and function_exported?(type, :__schema__, 1) ->
+        object(Map.take(struct, type.__schema__(:fields)), path)
+
+      true ->
+        object(Map.from_struct(struct), path)
+    end
+  end
 
   defp plain(%{} = map, path), do: object(map, path)
   defp plain([{key, _} | _] = pairs, path) when not is_tuple(key), do: object(pairs, path)

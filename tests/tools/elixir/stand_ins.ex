@@ -1,0 +1,19 @@
+# Stand-ins for the libraries that the examples of docs/elixir.md use.
+defmodule Phoenix.Controller do
+  defmacro __using__(_options), do: quote(do: import(Phoenix.Controller))
+  def put_status(conn, status), do: Map.put(conn, :status, status)
+  def json(conn, body), do: {conn.status, body}
+end
+
+defmodule Plug.Conn do
+  def read_body(conn, length: limit),
+    do: {if(byte_size(conn.body) > limit, do: :more, else: :ok), conn.body, conn}
+
+  def send_resp(conn, status, _body), do: Map.put(conn, :status, status)
+  def halt(conn), do: Map.put(conn, :halted, true)
+end
+
+# The application is named like the old platform, so it has its own module of this name.
+defmodule BitNexus do
+  def platform?, do: true
+end

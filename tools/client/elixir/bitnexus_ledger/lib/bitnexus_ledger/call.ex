@@ -1,0 +1,230 @@
+defmodule BitNexusLedger.Call do
+  @moduledoc false
+  # Tries the nodes in turn until a request has an outcome or the call's time ends.
+  #
+  # Once an attempt may have recorded a write, only a result, a decline or a conflict settles the
+  # outcome. Every other ending is `:unknown`, because a rejection describes only its own attempt.
+
+  require Logger
+  alias BitNexusLedger.{Config, Error, HTTP, Request}
+
+  defstruct [
+    :request,
+    :config,
+    :urls,
+    :deadline,
+    :explanation,
+    failures: 0,
+    timeouts: 0,
+    uncertain?: false
+  ]
+
+  @compile {:no_warn_undefined, :telemetry}
+
+  # HTTP defines a request with these statuses as not processed, whichever server responds.
+  @not_processed [400, 401, 405, 407, 411, 413, 414, 415, 421, 426, 431]
+  @not_recorded ~w(queue-full no-space unavailable too-slow)
+  @settling_problems ~w(urn:bitnexus:problem:conflict urn:bitnexus:problem:declined)
+
+  defguardp is_temporary(status) when status >= 500 or status in [408, 429]
+
+  @doc "Returns a request's outcome. The result of a stream is its URL and its open response."
+  @spec run(Request.t(), [BitNexusLedger.option()]) ::
+          {:ok, term()} | {:error | :unknown, Error.t()}
+  def run(request, options) do
+    config = Config.load!(with_timeout(options, request.timeout_ms))
+    {last, first} = Enum.split(config.urls, preferred_index(config.urls))
+    deadline = now() + config.timeout_ms
+    call = %__MODULE__{request: request, config: config, urls: first ++ last, deadline: deadline}
+
+    if telemetry?() do
+      :telemetry.span([:bitnexus_ledger, :call], metadata(call), fn ->
+        {tag, result} = attempt(call)
+        outcome = if tag == :ok, do: :ok, else: result.type
+        {{tag, result}, Map.put(metadata(call), :outcome, outcome)}
+      end)
+    else
+      attempt(call)
+    end
+  end
+
+  @doc "Makes later calls start at the next node, unless another call has already left this node."
+  @spec avoid(String.t(), [String.t()]) :: :ok | nil
+  def avoid(url, urls) do
+    index = preferred_index(urls)
+
+    # Replacing a small integer in :persistent_term causes no global garbage collection.
+    if Enum.at(urls, index) == url,
+      do: :persistent_term.put({__MODULE__, urls}, rem(index + 1, length(urls)))
+  end
+
+  defp with_timeout(options, nil), do: options
+  defp with_timeout(options, ms), do: Map.update(Map.new(options), :timeout_ms, ms, &min(&1, ms))
+
+  defp attempt(%{urls: [url | others]} = call) do
+    timeout_ms = attempt_timeout_ms(call)
+    slow_from = now() + HTTP.node_timeout_ms(timeout_ms)
+    response = HTTP.request(url, call.request, call.config, timeout_ms, call.deadline)
+
+    case classify(response, call) do
+      {:ok, %{body: :open} = response} ->
+        {:ok, {url, response}}
+
+      {:ok, response} ->
+        log_notice(call.request, response)
+        {:ok, response.body}
+
+      {:error, error} ->
+        finish(call, error)
+
+      {action, effect, error} ->
+        error = %{error | message: "#{url}: #{error.message}"}
+        report_failure(call, url, error)
+        avoid(url, call.config.urls)
+
+        call = %{
+          call
+          | urls: if(action == :retry, do: others ++ [url], else: others),
+            failures: call.failures + 1,
+            timeouts: call.timeouts + if(now() >= slow_from, do: 1, else: 0),
+            explanation: if(explains_outage?(error), do: error, else: call.explanation),
+            uncertain?:
+              call.uncertain? or (effect == :maybe_recorded and call.request.body != nil)
+        }
+
+        retry(call, delay_ms(call, response), error)
+    end
+  end
+
+  defp retry(call, delay_ms, error) do
+    if call.urls != [] and now() + delay_ms < call.deadline do
+      Process.sleep(delay_ms)
+      attempt(call)
+    else
+      finish(call, explain(error, call.explanation))
+    end
+  end
+
+  # The last attempt often reaches a stopped node, or has no time left for a response.
+  defp explain(%{type: :unavailable} = last, %Error{} = earlier) when earlier != last,
+    do: %{earlier | message: "#{earlier.message} (last attempt: #{last.message})"}
+
+  defp explain(last, _earlier), do: last
+
+  defp explains_outage?(error), do: error.type == :unavailable and error.problem != %{}
+
+  defp finish(%{uncertain?: true} = call, error) when error.type not in [:declined, :conflict] do
+    fields = call.request.body
+    id = Enum.find(call.request.ids, & &1) || fields["key"] || call.request.path
+    message = "the write #{inspect(id)} may be recorded: #{error.message}"
+    {:unknown, %Error{type: :unknown, message: message, fields: fields}}
+  end
+
+  defp finish(_call, error), do: {:error, error}
+
+  # After `:retry`, the call can return to the node. After `:skip`, waiting would not help.
+  defp classify({:error, effect, {:tls_alert, {_alert, text}}}, _call),
+    do: {:skip, effect, error(:unavailable, String.trim("#{text}"))}
+
+  defp classify({:error, effect, :not_running}, _call),
+    do: {:skip, effect, error(:unavailable, "the application :bitnexus_ledger is not running")}
+
+  defp classify({:error, effect, reason}, _call),
+    do: {:retry, effect, error(:unavailable, "request failed (#{reason})")}
+
+  defp classify({:ok, %{body: %{"type" => "urn:bitnexus:problem:" <> type}} = response}, _call),
+    do: classify_problem(type, response.status, response.body)
+
+  defp classify({:ok, %{status: status, body: body} = response}, call)
+       when status in [200, 201, 207] and body != nil,
+       do: classify_items(Request.items(call.request, body), call) || {:ok, response}
+
+  defp classify({:ok, %{status: status}}, _call) do
+    message = "received status #{status} without a node's response"
+
+    cond do
+      status in @not_processed -> {:skip, :not_recorded, error(:rejected, message)}
+      is_temporary(status) -> {:retry, :maybe_recorded, error(:unavailable, message)}
+      true -> {:skip, :maybe_recorded, error(:unavailable, message)}
+    end
+  end
+
+  defp classify_problem(type, status, problem) do
+    error = &%Error{type: &1, message: problem["detail"], problem: problem}
+    # An unknown route has the type of an unknown account, but proves nothing about the ledger.
+    wrong_url? = status == 421 or match?("no endpoint at " <> _, problem["detail"])
+
+    cond do
+      type == "declined" -> {:error, error.(:declined)}
+      type == "conflict" -> {:error, error.(:conflict)}
+      wrong_url? -> {:skip, :not_recorded, error.(:rejected)}
+      type == "not-found" -> {:error, error.(:not_found)}
+      type in @not_recorded -> {:retry, :not_recorded, error.(:unavailable)}
+      is_temporary(status) -> {:retry, :maybe_recorded, error.(:unavailable)}
+      true -> {:error, error.(:rejected)}
+    end
+  end
+
+  # A batch or a group gets a success status even if its operations have none.
+  defp classify_items(items, call) do
+    problems = for item <- items, problem = item["problem"] || item, problem["type"], do: problem
+    temporary = Enum.find(problems, &is_temporary(&1["status"]))
+    rejection = Enum.find(problems, &(&1["type"] not in @settling_problems))
+    decline = Enum.find(items, &(&1["status"] == "declined" and &1["reason"] != "group_declined"))
+    group? = call.request.body["atomic"] == true and call.request.body["dry_run"] != true
+    error = &%Error{type: &1, message: &2["detail"], problem: &2}
+
+    cond do
+      temporary -> {:retry, :maybe_recorded, error.(:unavailable, temporary)}
+      rejection && call.uncertain? -> {:error, error.(:rejected, rejection)}
+      decline && group? -> {:error, error.(:declined, decline)}
+      true -> nil
+    end
+  end
+
+  defp error(type, message), do: %Error{type: type, message: message}
+
+  # The notice of these two routes is not about booking dates.
+  defp log_notice(%{segments: [route | _]}, _response) when route in ~w(transactions totals),
+    do: nil
+
+  defp log_notice(request, response) do
+    notice = if is_map(response.body), do: response.body["notice"]
+
+    if notice = notice || response.headers["bitnexus-notice"],
+      do: Logger.warning("#{request.path} was read by recording time. #{notice}")
+  end
+
+  defp report_failure(call, url, error) do
+    if telemetry?() do
+      metadata = Map.merge(metadata(call), %{url: url, message: error.message})
+      :telemetry.execute([:bitnexus_ledger, :attempt, :failure], %{count: 1}, metadata)
+    end
+  end
+
+  defp telemetry?, do: function_exported?(:telemetry, :span, 3)
+  defp metadata(call), do: %{method: call.request.method, path: call.request.segments}
+
+  defp preferred_index(urls), do: :persistent_term.get({__MODULE__, urls}, 0)
+
+  # The timeout doubles once all nodes have timed out, so that a slow request can complete.
+  defp attempt_timeout_ms(call) do
+    factor = 2 ** min(div(call.timeouts, length(call.urls)), 3)
+    (call.config.attempt_timeout_ms * factor) |> min(call.deadline - now()) |> max(1)
+  end
+
+  # All nodes share the leader's queue, so the Retry-After of a 429 applies to the next node too.
+  defp delay_ms(call, {:ok, %{status: 429, headers: %{"retry-after" => text}}}) do
+    case Integer.parse(text) do
+      {seconds, ""} when seconds > 0 -> seconds * 1_000 + :rand.uniform(100)
+      _zero_or_date -> backoff_ms(call)
+    end
+  end
+
+  defp delay_ms(call, _response), do: backoff_ms(call)
+
+  defp backoff_ms(call) when call.failures < length(call.config.urls), do: 0
+  defp backoff_ms(call), do: :rand.uniform(min(25 * call.failures, 1_000))
+
+  defp now, do: System.monotonic_time(:millisecond)
+end

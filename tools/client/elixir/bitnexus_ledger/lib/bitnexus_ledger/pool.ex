@@ -1,0 +1,172 @@
+defmodule BitNexusLedger.Pool do
+  @moduledoc false
+  # Lends the connections to one node, in the order of the calls. It never receives a request.
+  #
+  # A handshake does not belong to a call: it continues after the call has left, and a waiting call
+  # takes whichever connection is free first. Otherwise the retries of a burst would spend all CPU
+  # time on handshakes that they abandon. Each connection has an owner process, so that opening and
+  # closing block neither the pool nor a caller.
+
+  use GenServer, restart: :temporary
+  alias BitNexusLedger.Socket
+
+  @max_connections 64
+  @max_handshakes 8
+  @connect_timeout_ms 10_000
+  # An idle connection closes within twice this time, and so before the node's limit of 75 s.
+  @idle_ms 15_000
+
+  @type lease :: {pid(), reference()}
+
+  @doc "Waits for a connection until `deadline`, or until the node is silent for `patience_ms`."
+  @spec checkout(Socket.endpoint(), pos_integer(), integer()) ::
+          {:ok, lease(), Socket.t()} | Socket.failure()
+  def checkout(endpoint, patience_ms, deadline) do
+    GenServer.call(find_or_start(endpoint), {:checkout, patience_ms, deadline}, :infinity)
+  rescue
+    ArgumentError -> {:error, :not_running}
+  catch
+    :exit, _reason -> {:error, :not_running}
+  end
+
+  @doc "Returns a connection. `:failed` also closes the idle connections, which may be dead too."
+  @spec checkin(lease(), :reusable | :finished | :failed) :: :ok
+  def checkin({pool, monitor}, condition),
+    do: GenServer.cast(pool, {:checkin, monitor, condition})
+
+  @spec start_link(Socket.endpoint()) :: GenServer.on_start()
+  def start_link(endpoint), do: GenServer.start_link(__MODULE__, endpoint, name: name(endpoint))
+
+  defp find_or_start(endpoint) do
+    with nil <- GenServer.whereis(name(endpoint)) do
+      case DynamicSupervisor.start_child(BitNexusLedger.Pools, {__MODULE__, endpoint}) do
+        {:ok, pool} -> pool
+        {:error, {:already_started, pool}} -> pool
+      end
+    end
+  end
+
+  defp name(endpoint), do: {:via, Registry, {BitNexusLedger.Registry, endpoint}}
+
+  @impl true
+  def init(endpoint) do
+    :timer.send_interval(@idle_ms, :close_unused)
+    pool = %{endpoint: endpoint, handshakes: 0, idle: [], leased: %{}, responded_at: now()}
+    {:ok, Map.put(pool, :waiting, :gb_trees.empty())}
+  end
+
+  @impl true
+  def handle_call({:checkout, patience_ms, deadline}, from, pool) do
+    ticket = System.unique_integer([:monotonic])
+    call = %{from: from, patience_ms: patience_ms, deadline: deadline}
+    Process.send_after(self(), {:expire, ticket}, min(now() + patience_ms, deadline), abs: true)
+    # Earlier handshakes may hang at a frozen node behind a load balancer, so each call adds one.
+    pool = if pool.idle == [], do: connect(pool), else: pool
+    {:noreply, serve(%{pool | waiting: :gb_trees.insert(ticket, call, pool.waiting)})}
+  end
+
+  @impl true
+  def handle_cast({:checkin, monitor, condition}, pool) do
+    Process.demonitor(monitor, [:flush])
+    {connection, pool} = pop_in(pool.leased[monitor])
+
+    case condition do
+      :reusable -> {:noreply, add_idle(%{pool | responded_at: now()}, connection)}
+      :finished -> {:noreply, close(%{pool | responded_at: now()}, [connection])}
+      :failed -> {:noreply, close(%{pool | idle: []}, [connection | pool.idle])}
+    end
+  end
+
+  @impl true
+  def handle_info({:connected, owner, {:ok, socket}}, pool) do
+    connection = %{owner: owner, socket: socket, idle_since: nil}
+    {:noreply, add_idle(%{pool | handshakes: pool.handshakes - 1}, connection)}
+  end
+
+  # This timeout can belong to a handshake from long ago, and the calls have their own timeouts.
+  def handle_info({:connected, _owner, {:error, :timeout}}, pool),
+    do: {:noreply, serve(%{pool | handshakes: pool.handshakes - 1})}
+
+  def handle_info({:connected, _owner, failure}, pool) do
+    for call <- :gb_trees.values(pool.waiting), do: GenServer.reply(call.from, failure)
+    {:noreply, %{pool | handshakes: pool.handshakes - 1, waiting: :gb_trees.empty()}}
+  end
+
+  def handle_info({:expire, ticket}, pool) do
+    case :gb_trees.lookup(ticket, pool.waiting) do
+      {:value, call} -> {:noreply, expire(pool, ticket, call)}
+      :none -> {:noreply, pool}
+    end
+  end
+
+  def handle_info({:DOWN, monitor, :process, _caller, _reason}, pool) do
+    {connection, pool} = pop_in(pool.leased[monitor])
+    {:noreply, close(pool, [connection])}
+  end
+
+  def handle_info(:close_unused, pool) do
+    {unused, idle} = Enum.split_with(pool.idle, &(now() - &1.idle_since >= @idle_ms))
+    {:noreply, close(%{pool | idle: idle}, unused)}
+  end
+
+  defp expire(pool, ticket, call) do
+    limit = min(pool.responded_at + call.patience_ms, call.deadline)
+
+    if now() < limit do
+      Process.send_after(self(), {:expire, ticket}, limit, abs: true)
+      pool
+    else
+      GenServer.reply(call.from, {:error, :timeout})
+      %{pool | waiting: :gb_trees.delete(ticket, pool.waiting)}
+    end
+  end
+
+  defp add_idle(pool, connection),
+    do: serve(%{pool | idle: [%{connection | idle_since: now()} | pool.idle]})
+
+  defp close(pool, connections) do
+    for connection <- connections, do: send(connection.owner, :close)
+    serve(pool)
+  end
+
+  defp serve(pool) do
+    count = :gb_trees.size(pool.waiting)
+
+    cond do
+      count > 0 and pool.idle != [] -> serve(lend(pool))
+      count > pool.handshakes -> connect(pool)
+      true -> pool
+    end
+  end
+
+  defp lend(%{idle: [connection | idle]} = pool) do
+    {_ticket, %{from: {caller, _tag} = from}, waiting} = :gb_trees.take_smallest(pool.waiting)
+
+    if Process.alive?(caller) do
+      monitor = Process.monitor(caller)
+      GenServer.reply(from, {:ok, {self(), monitor}, connection.socket})
+      %{pool | waiting: waiting, idle: idle, leased: Map.put(pool.leased, monitor, connection)}
+    else
+      %{pool | waiting: waiting}
+    end
+  end
+
+  defp connect(pool)
+       when pool.handshakes >= @max_handshakes or
+              pool.handshakes + map_size(pool.leased) >= @max_connections,
+       do: pool
+
+  defp connect(%{endpoint: endpoint} = pool) do
+    parent = self()
+
+    spawn_link(fn ->
+      result = Socket.connect(endpoint, @connect_timeout_ms)
+      send(parent, {:connected, self(), result})
+      with {:ok, socket} <- result, do: receive(do: (:close -> Socket.close(socket)))
+    end)
+
+    %{pool | handshakes: pool.handshakes + 1}
+  end
+
+  defp now, do: System.monotonic_time(:millisecond)
+end

@@ -1,0 +1,123 @@
+defmodule BitNexusLedger.Response do
+  @moduledoc false
+  # Reads one HTTP/1.1 response from a socket (RFC 9112). Deadlines are monotonic milliseconds.
+
+  alias BitNexusLedger.Socket
+
+  defstruct [:socket, :version, :status, :framing, :body, headers: %{}, buffer: ""]
+
+  @type t :: %__MODULE__{}
+
+  @max_line_bytes 65_536
+
+  @spec read_head(Socket.t(), integer()) :: {:ok, t()} | Socket.failure()
+  def read_head(socket, deadline), do: head(%__MODULE__{socket: socket}, :http_bin, deadline)
+
+  @spec read_body(t(), integer(), iodata()) :: {:ok, t()} | Socket.failure()
+  def read_body(response, deadline, parts \\ []) do
+    case read_part(response, deadline) do
+      {:ok, part, response} -> read_body(response, deadline, [parts, part])
+      {:done, response} -> {:ok, %{response | body: IO.iodata_to_binary(parts)}}
+      {:error, reason} -> {:error, reason}
+    end
+  end
+
+  @doc "Returns the next bytes of the body."
+  @spec read_part(t(), integer()) :: {:ok, binary(), t()} | {:done, t()} | Socket.failure()
+  def read_part(%{framing: {:length, 0}} = response, _deadline), do: {:done, response}
+
+  def read_part(%{framing: framing} = response, deadline)
+      when framing in [:chunk_size, :trailers, {:chunk, 0}] do
+    with {:ok, line, response} <- packet(response, :line, deadline),
+         {:ok, framing} <- after_line(framing, String.trim_trailing(line)),
+         do: read_part(%{response | framing: framing}, deadline)
+  end
+
+  def read_part(%{buffer: ""} = response, deadline) do
+    case fill(response, deadline) do
+      {:ok, response} -> read_part(response, deadline)
+      {:error, :closed} when response.framing == :until_close -> {:done, response}
+      {:error, reason} -> {:error, reason}
+    end
+  end
+
+  def read_part(%{framing: :until_close} = response, _deadline),
+    do: {:ok, response.buffer, %{response | buffer: ""}}
+
+  def read_part(%{framing: {kind, left}} = response, _deadline) do
+    {part, rest} = :erlang.split_binary(response.buffer, min(left, byte_size(response.buffer)))
+    {:ok, part, %{response | framing: {kind, left - byte_size(part)}, buffer: rest}}
+  end
+
+  @doc "Returns true if the connection can carry another request after this complete response."
+  @spec reusable?(t()) :: boolean()
+  def reusable?(response) do
+    match?(%{version: {1, 1}, framing: {:length, 0}, buffer: ""}, response) and
+      not (String.downcase(response.headers["connection"] || "") =~ "close")
+  end
+
+  defp head(response, type, deadline) do
+    with {:ok, packet, response} <- packet(response, type, deadline) do
+      case packet do
+        {:http_response, version, status, _phrase} ->
+          head(%{response | version: version, status: status, headers: %{}}, :httph_bin, deadline)
+
+        {:http_header, _, _, name, value} ->
+          head(put_in(response.headers[String.downcase(name)], value), :httph_bin, deadline)
+
+        :http_eoh when response.status < 200 ->
+          head(response, :http_bin, deadline)
+
+        :http_eoh ->
+          with {:ok, framing} <- framing(response), do: {:ok, %{response | framing: framing}}
+
+        _other ->
+          {:error, :invalid_response}
+      end
+    end
+  end
+
+  defp framing(%{status: status}) when status in [204, 304], do: {:ok, {:length, 0}}
+  defp framing(%{headers: %{"transfer-encoding" => _chunked}}), do: {:ok, :chunk_size}
+
+  defp framing(%{headers: %{"content-length" => text}}) do
+    case Integer.parse(String.trim(text)) do
+      {size, ""} when size >= 0 -> {:ok, {:length, size}}
+      _invalid -> {:error, :invalid_response}
+    end
+  end
+
+  defp framing(_response), do: {:ok, :until_close}
+
+  defp after_line(:chunk_size, line) do
+    case Integer.parse(line, 16) do
+      {0, _extensions} -> {:ok, :trailers}
+      {size, _extensions} when size > 0 -> {:ok, {:chunk, size}}
+      _invalid -> {:error, :invalid_response}
+    end
+  end
+
+  defp after_line({:chunk, 0}, ""), do: {:ok, :chunk_size}
+  defp after_line({:chunk, 0}, _line), do: {:error, :invalid_response}
+  defp after_line(:trailers, ""), do: {:ok, {:length, 0}}
+  defp after_line(:trailers, _line), do: {:ok, :trailers}
+
+  defp packet(response, type, deadline) do
+    case :erlang.decode_packet(type, response.buffer, packet_size: @max_line_bytes) do
+      {:ok, packet, rest} ->
+        {:ok, packet, %{response | buffer: rest}}
+
+      {:more, _size} ->
+        with {:ok, more} <- fill(response, deadline), do: packet(more, type, deadline)
+
+      {:error, _reason} ->
+        {:error, :invalid_response}
+    end
+  end
+
+  defp fill(response, deadline) do
+    left_ms = deadline - System.monotonic_time(:millisecond)
+    result = if left_ms > 0, do: Socket.read(response.socket, left_ms), else: {:error, :timeout}
+    with {:ok, data} <- result, do: {:ok, %{response | buffer: response.buffer <> data}}
+  end
+end

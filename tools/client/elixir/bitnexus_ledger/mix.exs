@@ -1,0 +1,19 @@
+defmodule BitNexusLedger.MixProject do
+  use Mix.Project
+
+  def project do
+    [
+      app: :bitnexus_ledger,
+      version: "0.10.0",
+      description: "The Elixir client of BitNexus Ledger",
+      elixir: "~> 1.17"
+    ]
+  end
+
+  def application do
+    [
+      mod: {BitNexusLedger.Application, []},
+      extra_applications: [:crypto, :logger, :public_key, :ssl]
+    ]
+  end
+end

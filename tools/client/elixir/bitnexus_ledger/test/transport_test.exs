@@ -1,0 +1,229 @@
+defmodule BitNexusLedger.TransportTest do
+  @moduledoc "Framing, timeouts, certificates and the pool, against servers in this process."
+  use ExUnit.Case
+  import ExUnit.CaptureLog
+  import ScriptedServer
+
+  @record [user_id: 1, kind: :login, payload: %{}, key: 1]
+  @page ~s({"next": null})
+
+  test "a response is complete exactly at its last byte, in every framing and fragmentation" do
+    :rand.seed(:exsss, 1)
+
+    for _ <- 1..100 do
+      page = %{
+        "text" => Enum.map_join(1..:rand.uniform(30), fn _ -> Enum.random(~w(ë 0 \r\n)) end)
+      }
+
+      body = JSON.encode!(page)
+
+      chunks =
+        for part <- fragments(body),
+            into: "",
+            do: "#{Integer.to_string(byte_size(part), 16)};a=b\r\n#{part}\r\n"
+
+      whole =
+        Enum.random(["", "HTTP/1.1 103 Early Hints\r\ncontent-length: 1\r\n\r\n"]) <>
+          Enum.random([
+            "HTTP/1.1 200 OK\r\nContent-Length: #{byte_size(body)}\r\n\r\n#{body}",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n#{chunks}0\r\nA: b\r\n\r\n",
+            "HTTP/1.0 200 OK\r\n\r\n#{body}"
+          ])
+
+      cut = binary_part(whole, 0, :rand.uniform(byte_size(whole) - 1))
+
+      for {bytes, expected} <- [{whole, page}, {cut, %{"next" => nil}}] do
+        parts = fragments(bytes)
+        send_parts = fn socket -> Enum.each(parts, &:gen_tcp.send(socket, &1)) end
+
+        options = [
+          urls: [serve([send_parts]), serve([response(200, @page)])],
+          attempt_timeout_ms: 30_000
+        ]
+
+        assert {bytes, BitNexusLedger.read(["users"], [], options)} == {bytes, {:ok, expected}}
+      end
+    end
+  end
+
+  @tag timeout: 30_000
+  test "timeout_ms limits a call among the filters, with an endless response and with a blocked body" do
+    long = [timeout_ms: 600_000, attempt_timeout_ms: 600_000]
+
+    endless = fn socket ->
+      "HTTP/1.1 100 Continue\r\n\r\n"
+      |> List.wrap()
+      |> Stream.cycle()
+      |> Enum.find(&(:gen_tcp.send(socket, &1) != :ok))
+    end
+
+    for responses <- [[], [endless]] do
+      assert {:error, %{type: :unavailable}} =
+               BitNexusLedger.account(
+                 "ada",
+                 [timeout_ms: 100],
+                 [urls: [serve(responses)]] ++ long
+               )
+    end
+
+    {url, ca_file} = serve_tls(certificate(), serve: fn _socket -> Process.sleep(:infinity) end)
+    large = Keyword.put(@record, :payload, String.duplicate("a", 8_000_000))
+
+    for url <- [serve([]), url] do
+      options = [urls: [url], ca_file: ca_file, timeout_ms: 1_000]
+
+      assert {_unknown_or_unsent, %BitNexusLedger.Error{}} =
+               BitNexusLedger.record_transaction(large, options)
+    end
+  end
+
+  test "a read is not repeated behind the call's back after a 503 with Retry-After" do
+    busy = problem(503, "unavailable", "retry-after: 0\r\n")
+    urls = [serve([busy, busy]), serve([response(200, @page)])]
+    assert {:ok, _} = BitNexusLedger.read(["users"], [], urls: urls, attempt_timeout_ms: 30_000)
+    for _ <- urls, do: assert_received({:request, _})
+    refute_received _
+  end
+
+  test "if an application stops during a call, the caller gets an outcome and no log has the token" do
+    for application <- [:bitnexus_ledger, :ssl] do
+      test = self()
+      report = fn socket -> send(test, :ssl.recv(socket, 0)) && Process.sleep(:infinity) end
+      {url, ca_file} = serve_tls(certificate(), serve: report)
+
+      urls = [url, serve([problem(403, "forbidden")])]
+      options = [urls: urls, ca_file: ca_file, token: "secret", attempt_timeout_ms: 30_000]
+
+      {result, log} =
+        with_log(fn ->
+          call = Task.async(fn -> BitNexusLedger.record_transaction(@record, options) end)
+          assert_receive {:ok, _request}
+          :ok = Application.stop(application)
+          Task.await(call, :infinity)
+        end)
+
+      :ok = Application.start(application)
+      assert {:unknown, _} = result
+      refute inspect(result) <> log =~ "secret"
+    end
+  end
+
+  test "a self-signed certificate must be in the CA file, be valid now and have the host's name" do
+    own = certificate()
+    expired = certificate(validity: {{2020, 1, 1}, {2020, 1, 2}})
+    named = certificate(name: {:dNSName, ~c"localhost"})
+
+    for {served, trusted, host, expected} <- [
+          {own, [certificate(), own], "127.0.0.1", :ok},
+          {named, [named], "localhost", :ok},
+          {own, [certificate()], "127.0.0.1", :error},
+          {own, nil, "127.0.0.1", :error},
+          {own, [own], "localhost", :error},
+          {named, [named], "127.0.0.1", :error},
+          {expired, [expired], "127.0.0.1", :error}
+        ] do
+      {url, _own_file} = serve_tls(served)
+
+      options = [
+        urls: [String.replace(url, "127.0.0.1", host)],
+        ca_file: trusted && ca_file(trusted)
+      ]
+
+      assert {^expected, result} = BitNexusLedger.read(["users"], [], options)
+      if expected == :error, do: assert(result.message =~ "TLS client")
+    end
+  end
+
+  test "a burst completes over few connections, although a handshake outlasts an attempt" do
+    handshakes = :counters.new(1, [])
+    slowly = fn -> Process.sleep(500) && :counters.add(handshakes, 1, 1) end
+    {url, ca_file} = serve_tls(certificate(), before_handshake: slowly)
+    options = [urls: [url], ca_file: ca_file, attempt_timeout_ms: 50]
+    read = fn _ -> BitNexusLedger.read(["users"], [], options) end
+    results = Task.async_stream(1..200, read, max_concurrency: 200, timeout: :infinity)
+    assert Enum.uniq(results) == [ok: {:ok, %{"next" => nil}}]
+    assert :counters.get(handshakes, 1) <= 100
+  end
+
+  test "callers that exit return their connections" do
+    test = self()
+
+    serve = fn socket ->
+      with {:ok, "POST" <> _} <- :ssl.recv(socket, 0),
+           do: send(test, :waiting) && :ssl.recv(socket, 0),
+           else: (_read -> :ssl.send(socket, response(200, @page)))
+    end
+
+    {url, ca_file} = serve_tls(certificate(), serve: serve)
+    options = [urls: [url], ca_file: ca_file, attempt_timeout_ms: 30_000]
+
+    callers =
+      for _ <- 1..70, do: spawn(fn -> BitNexusLedger.record_transaction(@record, options) end)
+
+    for _ <- 1..64, do: assert_receive(:waiting)
+    Enum.each(callers, &Process.exit(&1, :kill))
+    assert {:ok, _} = BitNexusLedger.read(["users"], [], options)
+  end
+
+  defp fragments(""), do: []
+
+  defp fragments(bytes) do
+    {part, rest} = :erlang.split_binary(bytes, min(:rand.uniform(20), byte_size(bytes)))
+    [part | fragments(rest)]
+  end
+
+  defp certificate(options \\ []) do
+    {name, options} = Keyword.pop(options, :name, {:iPAddress, <<127, 0, 0, 1>>})
+    names = {:Extension, {2, 5, 29, 17}, false, [name]}
+    options = [key: {:namedCurve, :secp256r1}, digest: :sha256, extensions: [names]] ++ options
+    :public_key.pkix_test_root_cert(~c"node", options)
+  end
+
+  defp ca_file(certificates) do
+    file = Path.join(System.tmp_dir!(), "#{BitNexusLedger.Id.generate()}.pem")
+
+    File.write!(
+      file,
+      :public_key.pem_encode(
+        for %{cert: der} <- certificates, do: {:Certificate, der, :not_encrypted}
+      )
+    )
+
+    on_exit(fn -> File.rm(file) end)
+    file
+  end
+
+  # Returns a server's URL and a CA file for it. By default, each request receives a page.
+  defp serve_tls(certificate, options \\ []) do
+    {:ok, listener} = :gen_tcp.listen(0, [:binary, ip: :loopback, active: false, backlog: 500])
+    {:ok, port} = :inet.port(listener)
+
+    tls = [
+      cert: certificate.cert,
+      key: {:ECPrivateKey, :public_key.der_encode(:ECPrivateKey, certificate.key)}
+    ]
+
+    spawn_link(fn -> accept(listener, tls, options) end)
+    {"https://127.0.0.1:#{port}", ca_file([certificate])}
+  end
+
+  defp accept(listener, tls, options) do
+    with {:ok, socket} <- :gen_tcp.accept(listener) do
+      spawn_link(fn -> accept(listener, tls, options) end)
+      Keyword.get(options, :before_handshake, fn -> :ok end).()
+
+      try do
+        with {:ok, socket} <- :ssl.handshake(socket, tls),
+             do: Keyword.get(options, :serve, &send_pages/1).(socket)
+      catch
+        :exit, _ssl_stopped -> :ok
+      end
+    end
+  end
+
+  defp send_pages(socket) do
+    with {:ok, _request} <- :ssl.recv(socket, 0),
+         :ok <- :ssl.send(socket, keep_alive(response(200, @page))),
+         do: send_pages(socket)
+  end
+end
