@@ -250,7 +250,8 @@ class _Search:
         """Raise AssertionError with the story of a run that has failed or has tested nothing."""
         injector, plan = outcome.injector, outcome.choices.plan
         if outcome.has_failed:
-            faults = "1 fault" if count_faults(plan) == 1 else f"{count_faults(plan)} faults"
+            injected = count_faults(plan)
+            faults = {0: "no fault", 1: "1 fault"}.get(injected, f"{injected} faults")
             paragraphs = [
                 f"{self._name} failed in run {number}, with {faults}:",
                 injector.story.format(),

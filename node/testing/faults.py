@@ -158,7 +158,7 @@ class Injector:
         job = worker.job
         line = calling_line(sys._current_frames().get(worker.thread_id))  # noqa: SLF001 - documented
         name = attempts.calls[0].name.removesuffix("_page") if attempts.calls else "read"
-        place = f"{name} at {line}" if line else name
+        place = f"{name}() at {line}" if line else f"{name}()"
         async with job.calls:
             worker.check_alive()
             self._count_step()
@@ -187,6 +187,8 @@ class Injector:
             step.response = await nodes.send(request, renewed, lambda _: True)
         if fault in {Fault.LOST_REQUEST, Fault.CRASH_BEFORE, Fault.PARTIAL_BATCH}:
             self._in_flight.append(_InFlight(nodes, step, self._received))
+        if fault is Fault.PARTIAL_BATCH:
+            self._received += 1
         if fault in {Fault.CRASH_BEFORE, Fault.CRASH_AFTER}:
             worker.crash()
         if fault in {Fault.UNAVAILABLE, Fault.LOST_REQUEST, Fault.LOST_RESPONSE}:

@@ -79,7 +79,9 @@ class Story:
 
     def add_event(self, job: int, event: str) -> None:
         """Record a sentence whose subject is a job."""
-        self.steps.append(f"Job {job} ({self.job_names[job - 1]}) {event}.")
+        name = self.job_names[job - 1]
+        subject = f"Job {job}" if name == "<lambda>" else f"Job {job} ({name})"
+        self.steps.append(f"{subject} {event}.")
 
     def add_arrival(self, step: CallStep, response: Response) -> None:
         """Record that the request of an earlier step has reached the node."""
@@ -131,14 +133,16 @@ def describe_error(error: BaseException | None, stop_reason: str) -> str:
     """Return the application's line at which a run ended, and the reason or the error."""
     if error is None:
         return stop_reason
-    text = stop_reason or f"{type(error).__name__}: {error}".removesuffix(": ")
+    first_line = f"{type(error).__name__}: {error}".partition("\n")[0]
+    text = stop_reason or first_line.removesuffix(": ")
     frames = [pair for pair in traceback.walk_tb(error.__traceback__) if _is_application(pair[0])]
     return "".join([*traceback.StackSummary.extract(frames[-1:]).format(), text])
 
 
 def _is_application(frame: FrameType) -> bool:
     package = frame.f_globals.get("__name__", "").partition(".")[0]
-    return package != "bitnexus" and package not in sys.stdlib_module_names
+    is_library = package in sys.stdlib_module_names or "site-packages" in frame.f_code.co_filename
+    return package != "bitnexus" and not is_library
 
 
 def _text_ids(request: Request) -> Iterator[tuple[str, str]]:

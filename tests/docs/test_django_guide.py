@@ -109,7 +109,7 @@ def test_the_guide_quotes_the_example():
 
 
 def test_the_example_s_own_tests(shop):
-    assert "Ran 4 tests" in shop.shell("python -m django test 2>&1")
+    assert "Ran 5 tests" in shop.shell("python -m django test 2>&1")
 
 
 def test_the_example_logs_a_slow_call(shop):

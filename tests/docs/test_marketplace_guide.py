@@ -32,7 +32,7 @@ def test_the_example_s_own_tests(tmp_path):
     tests = tmp_path / "test_marketplace.py"
     code, output = run_pytest(tmp_path, code=tests.read_text())
     assert 0 == code, output
-    assert "15 passed" in output
+    assert "18 passed" in output
 
 
 @contextmanager

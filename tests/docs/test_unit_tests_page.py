@@ -1,6 +1,8 @@
 """Runs the unit tests of docs/testing.md in a project of its own."""
 
-from tests.support.manual import examples
+import re
+
+from tests.support.manual import examples, text_of
 from tests.support.subprocesses import run_pytest
 
 NOT_REWRITTEN = """
@@ -17,3 +19,22 @@ def test_the_example_passes(tmp_path):
     code, output = run_pytest(tmp_path, "-W", "error", code=example + NOT_REWRITTEN)
     assert 0 == code, output
     assert "5 passed" in output
+
+
+def test_the_explored_examples_have_the_described_outcomes(tmp_path):
+    program = "\n\n".join(
+        block for block in examples("testing.md", "python") if "explore(" in block
+    )
+    (story,) = examples("testing.md", "text")
+    code, output = run_pytest(tmp_path, "-W", "error", "-rf", code=program)
+    assert 1 == code, output
+    assert ["test_checkout", "test_limit"] == re.findall(r"FAILED \S+::(\w+)", output)
+    assert "2 failed, 1 passed" in output
+    shown = " ".join(re.sub(r"(?m)^E ", "", output).replace("test_it.py", "test_shop.py").split())
+    for line in story.splitlines():
+        assert " ".join(line.split()) in shown
+
+    wrong_line = re.search(r"Delete the line `(.*?)`", text_of("testing.md"))[1]
+    variables = {}
+    exec(program.replace(wrong_line, ""), variables)  # noqa: S102 - our own page
+    variables["test_checkout"]()

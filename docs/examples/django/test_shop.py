@@ -5,19 +5,24 @@ from unittest.mock import patch
 from uuid import uuid4
 
 from django.core.management import call_command
-from django.test import TransactionTestCase
+from django.test import Client, TransactionTestCase
+from shop.models import Order
 
-from bitnexus.testing import MemoryLedger
+from bitnexus.testing import MemoryLedger, explore
+
+
+def open_accounts(ledger):
+    ledger.open_account("bank", currency="EUR", floor=None)
+    for account in ("shop:customer:1", "shop:sales"):
+        ledger.open_account(account, currency="EUR")
+    ledger.transfer("bank", "shop:customer:1", "50.00", "EUR")
 
 
 class OrderTests(TransactionTestCase):  # TestCase never commits, so it would skip `on_commit`
     def setUp(self):
         self.ledger = self.enterContext(MemoryLedger())
         self.enterContext(patch("shop.payments.ledger", self.ledger))
-        self.ledger.open_account("bank", currency="EUR", floor=None)
-        for account in ("shop:customer:1", "shop:sales"):
-            self.ledger.open_account(account, currency="EUR")
-        self.ledger.transfer("bank", "shop:customer:1", "50.00", "EUR")
+        open_accounts(self.ledger)
         self.url = f"/orders/{uuid4()}"
 
     def order(self, total):
@@ -48,3 +53,20 @@ class OrderTests(TransactionTestCase):  # TestCase never commits, so it would sk
         self.ledger.advance(seconds=3600)
         call_command("complete_orders")
         assert self.state() == ("request_expired", 0)
+
+    def test_a_double_click_pays_once_under_any_faults(self):
+        def submit():
+            Client().post(self.url, {"customer": 1, "total": "10.00"})
+
+        def order_is_paid_once(ledger, run):
+            Order.objects.all().delete()  # each run starts with an empty database
+            open_accounts(ledger)
+            with patch("shop.payments.ledger", ledger):
+                run.concurrently(submit, submit)
+                while Order.objects.filter(status="pending").exists():
+                    run.job(call_command, "complete_orders")
+            assert Order.objects.get().status == "paid"
+            assert ledger.account("shop:sales").balance == 10
+
+        with self.assertLogs("shop.payments"):  # hides the warnings about pending orders
+            explore(order_is_paid_once)

@@ -13,7 +13,7 @@ import pytest
 from marketplace import DAY_S, Chargeback, Deposit, Marketplace, Order, Payout, Refund, Ship
 
 from bitnexus import AccessError, ConflictError, UnknownOutcomeError
-from bitnexus.testing import MemoryLedger
+from bitnexus.testing import MemoryLedger, explore
 
 STORY = {
     "d1": Deposit(1, Decimal("30.00")),
@@ -241,6 +241,27 @@ def test_a_lost_request_or_response(tmp_path, expected, recorded):
         yield
 
     assert run_story(tmp_path / "market.db", lose) == (expected, len(ONE_OF_EACH))
+
+
+@pytest.mark.parametrize("name", ["o1", "r1", "p1"])
+def test_a_duplicate_request_under_any_fault(tmp_path, expected, name):
+    database, position = tmp_path / "market.db", list(ONE_OF_EACH).index(name)
+
+    def takes_effect_once(ledger, run):
+        def handle():
+            with start(ledger, database) as market:
+                return market.handle(name, ONE_OF_EACH[name])
+
+        database.unlink(missing_ok=True)
+        open_accounts(ledger)
+        with start(ledger, database) as market:
+            for earlier in list(ONE_OF_EACH)[:position]:
+                market.handle(earlier, ONE_OF_EACH[earlier])
+            first, second = run.concurrently(handle, handle)
+            assert first == second
+            assert state(ledger, market) == expected[position]
+
+    explore(takes_effect_once, faults=1)
 
 
 def test_concurrent_orders_keep_the_limit_while_the_leader_dies(ledger_cluster, nemesis, tmp_path):

@@ -5,8 +5,9 @@ import inspect
 import itertools
 import re
 import signal
+import sqlite3
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -179,7 +180,7 @@ def test_a_limit_that_is_checked_before_it_is_spent_fails_without_a_fault():
 
     failure = failure_of(spends_within_the_limit(spend), faults=0)
     assert "switch-2" == deviations(failure)
-    assert "Job 1 (<lambda>) is suspended after account at test_explore.py" in str(failure)
+    assert "Job 1 is suspended after account() at test_explore.py" in str(failure)
 
 
 @pytest.mark.parametrize("faults", [0, pytest.param(2, marks=pytest.mark.thorough)])
@@ -190,6 +191,22 @@ def test_a_limit_that_the_ledger_checks_passes(faults):
         return False
 
     assert explore(spends_within_the_limit(spend), faults=faults) > 2
+
+
+@pytest.mark.thorough
+def test_a_limit_under_a_database_lock_passes(tmp_path):
+    def spend(ledger, name):
+        with closing(sqlite3.connect(tmp_path / "db", timeout=60)) as database, database:
+            database.execute("BEGIN IMMEDIATE")
+            is_allowed = ledger.account("shop").balance == 0 or exists(ledger, name)
+            return is_allowed and bool(pay(ledger, name, if_version={"shop": 1}))
+
+    def spend_unless_declined(ledger, name):
+        with suppress(DeclinedError):
+            return spend(ledger, name)
+        return False
+
+    assert explore(spends_within_the_limit(spend_unless_declined), faults=1) > 50
 
 
 def test_either_job_can_start_first():

@@ -11,6 +11,7 @@ DATABASES = {
         "NAME": "shop.db",
         "ATOMIC_REQUESTS": True,
         "OPTIONS": {"transaction_mode": "IMMEDIATE"},  # SQLite only: concurrent writers wait
+        "TEST": {"NAME": "test-shop.db"},  # in memory, concurrent writers would fail instead
     }
 }
 LOGGING = {  # without a handler, the client's warnings about slow calls are dropped
