@@ -63,7 +63,7 @@ class OrderTests(TransactionTestCase):  # TestCase never commits, so it would sk
             open_accounts(ledger)
             with patch("shop.payments.ledger", ledger):
                 run.concurrently(submit, submit)
-                while Order.objects.filter(status="pending").exists():
+                for _ in range(3):  # two faults can fail two runs of the worker
                     run.job(call_command, "complete_orders")
             assert Order.objects.get().status == "paid"
             assert ledger.account("shop:sales").balance == 10
