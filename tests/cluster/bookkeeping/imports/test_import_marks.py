@@ -146,6 +146,7 @@ def test_generated_statement_with_one_mark_is_never_misread(seed, preview):
     [
         (["8,Charge", "9,"], "--sign-column Type --debit-values Charges", "'Charge' counts as"),
         (["8,", "-1,", "9,Credit"], "", "'Credit', which usually means money in"),
+        (["8,", "-1,", "9,Payment"], "--unsigned debit", "'Payment' in only some rows"),
         (["8,P", "1,F", "9,C"], "--unsigned debit", "--debit-values f,p"),
         (["8,Credit", "9,Credit"], "--unsigned debit", "'Credit', which usually means money in"),
     ],

@@ -146,6 +146,19 @@ def test_statement_without_its_key_causes_only_a_warning(books, monkeypatch, oth
     assert 121 == books.balance("savings")
 
 
+def test_advice_about_a_statement_without_its_key_covers_running_balances(books, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
+        books.statement("other", [(1, -7, "fees"), (2, -50, "bank")])
+    text = "Date,Amount,Balance\n2026-03-04,50.00,50.00\n2026-03-05,-1.50,48.50"
+    advice = "--skip-rows 2 --balance none"
+    assert f"`{advice}`" in books.run(text, OWN, ExitCode.INPUT).stderr
+    answer = "--ignore-columns Balance"
+    assert f"`{answer}`" in books.run(text, f"{OWN} {advice}", ExitCode.INPUT).stderr
+    books.run(text, f"{OWN} {advice} {answer}")
+    assert Decimal("48.50") == books.balance()
+
+
 @pytest.mark.parametrize("similar", ["", "--similar skip"])
 def test_statement_after_a_list_records_payments_of_the_same_price(books, similar):
     past = [f"2026-03-{day},@other,@bank,9.99,Customer {day}" for day in (29, 30, 31)]
