@@ -28,15 +28,16 @@ export function HealthView({ clusterState, access }) {
     </section>
     <div class="side-by-side">
       <${RateChart} rates=${cluster.transactions_per_second} />
-      <${PostgresCopy} checkpoint=${cluster.checkpoint} />
+      <${PostgresCopy} checkpoint=${cluster.checkpoint} alarms=${cluster.alarms} />
     </div>
-    <${Backup} backup=${cluster.backup} />
+    <${Backup} backup=${cluster.backup} alarms=${cluster.alarms} />
     ${mayRead && html`<${LatestBlocks} cluster=${cluster} limit=${SHOWN_BLOCKS} show=${clock} />`}`;
 }
 
 function Verdict({ clusterState, mayRead }) {
   const { tone, text } = verdictOf(clusterState);
   const { cluster } = clusterState;
+  const alarms = [...new Set(cluster.alarms.map((alarm) => beyondHeading(alarm, text)))].filter(Boolean);
   return html`
     <section class="verdict ${tone}"><${StatusIcon} tone=${tone} />
       <div><${Title}>${text}<//>
@@ -44,9 +45,19 @@ function Verdict({ clusterState, mayRead }) {
         ${mayBeStale(clusterState) ? html`<p>The last known term is ${number(cluster.term)}.</p><${OtherNodes} cluster=${cluster} />` : html`
           <p>${cluster.leader} is the leader in term ${number(cluster.term)}${mayRead && html`<${TermStart} cluster=${cluster} />`}.
             ${" "}The chain has ${count(cluster.applied_index + 1, "block")}.</p>`}
-        ${cluster.alarms.length > 0 && html`<ul class="alarms" role="alert">${cluster.alarms.map((alarm) => html`<li key=${alarm}>${alarm}</li>`)}</ul>`}
+        ${alarms.length > 0 && html`<ul class="alarms" role="alert">${alarms.map((alarm) => html`<li key=${alarm}>${alarm}</li>`)}</ul>`}
       </div>
     </section>`;
+}
+
+/** What an alarm adds to the heading. If the heading states the alarm's fact, only the code and the remedy remain. */
+function beyondHeading(alarm, heading) {
+  const [, code, fact, remedy] = alarm.match(/^([A-Z_]+): (.*?)(?:\. (.*))?$/s) ?? [];
+  if (!code) return heading.includes(alarm) ? null : alarm;
+  if (heading.toLowerCase().includes(alarm.slice(code.length + ": ".length).toLowerCase())) return null;
+  const silent = fact.match(/^no response from (\S+) for /)?.[1];
+  const isStated = silent ? heading.split(", ").some((part) => part.startsWith(`${silent} silent`)) : code === "LEADERLESS" && heading.startsWith("No leader");
+  return isStated && remedy ? `${code}: ${remedy}` : alarm;
 }
 
 /** When the current term began. A new leader seals a block at once, so the chain has this time even after a restart. */
@@ -69,7 +80,7 @@ function NodeCard({ member, cluster, isUnreachable }) {
       <h3><${StatusIcon} tone=${tone} /><span>${name}</span>${isLeader && html`<span class="tag leads">leader</span>`}
         ${member.role === "learner" && html`<span class="tag">learner</span>`}</h3>
       <p class="state">${isUnreachable ? "unknown" : stateOf(member)}${isOwn && html`<span> · this node</span>`}</p>
-      ${member.alarms?.map((alarm) => html`<p class="alarm" key=${alarm}>${alarm}</p>`)}
+      ${!isOwn && member.alarms?.map((alarm) => html`<p class="alarm" key=${alarm}>${alarm}</p>`)}
       <dl>
         <dt>Block</dt><dd>${blockOf(member)}</dd>
         ${member.disk_total_bytes > 0 && html`<${Disk} free=${member.disk_free_bytes} total=${member.disk_total_bytes} />`}
@@ -84,7 +95,7 @@ function blockOf(member) {
 }
 
 function stateOf(member) {
-  if (member.state === "silent") return member.silent_s == null ? "unreachable" : `unreachable for ${duration(member.silent_s)}`;
+  if (member.state === "silent") return "unreachable";
   if (member.state === "behind") return `${count(member.behind_blocks ?? 0, "block")} behind`;
   return member.state === "in step" ? "in sync" : "unknown";
 }
@@ -123,7 +134,10 @@ function RateChart({ rates }) {
     </section>`;
 }
 
-function Backup({ backup }) {
+/** The last error of a copy, unless an alarm of this node already quotes it. */
+const LastError = ({ error, alarms }) => error && !alarms.some((alarm) => alarm.includes(error)) && html`<p class="alarm">${error}</p>`;
+
+function Backup({ backup, alarms }) {
   if (!backup) return null;
   const { index, age_s: age, lag_blocks: lag, lag_s: waited, last_error: error } = backup;
   const tone = error ? "bad" : index < 0 ? "warn" : "good";
@@ -131,11 +145,11 @@ function Backup({ backup }) {
     <section class="card" aria-labelledby="backup-title"><h2 id="backup-title">Backup</h2>
       <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "no blocks waiting" : `${count(lag, "block")} behind`}</p>
       <p>${index < 0 ? "No backed-up block is known." : html`The newest backed-up block, <b>${number(index)}</b>, is ${duration(age)} old.`}${lag > 0 && ` The next block has waited ${duration(waited)}.`}</p>
-      ${error && html`<p class="alarm">${error}</p>`}
+      <${LastError} error=${error} alarms=${alarms} />
     </section>`;
 }
 
-function PostgresCopy({ checkpoint }) {
+function PostgresCopy({ checkpoint, alarms }) {
   if (!checkpoint) return null;
   const { index, lag_blocks: lag, rows_per_second: rate, last_error: error } = checkpoint;
   const tone = error ? "bad" : "good";
@@ -143,6 +157,6 @@ function PostgresCopy({ checkpoint }) {
     <section class="card copied" aria-labelledby="copy-title"><h2 id="copy-title">PostgreSQL copy</h2>
       <p class="large ${tone}"><${StatusIcon} tone=${tone} />${lag === 0 ? "up to date" : `${count(lag, "block")} behind`}</p>
       <p>${index < 0 ? "No blocks have been copied yet." : html`SQL queries include all blocks up to <b>${number(index)}</b>.`}${rate > 0 && ` Copying ${count(rate, "row")} per second.`}</p>
-      ${error && html`<p class="alarm">${error}</p>`}
+      <${LastError} error=${error} alarms=${alarms} />
     </section>`;
 }

@@ -29,9 +29,11 @@ export function TransferView({ subject: id, clusterState: { cluster }, access })
 
 function Transfer({ transfer, cluster, access, reload }) {
   const story = useStory(transfer, cluster?.applied_index);
-  const amounts = amountsOf(transfer);
+  const isOpenHold = transfer.kind === "hold" && transfer.status === "held" && transfer.remaining?.length > 0;
+  const amounts = isOpenHold ? totalsOf(transfer.remaining) : amountsOf(transfer);
+  const kind = isOpenHold && JSON.stringify(amounts) !== JSON.stringify(amountsOf(transfer)) ? "Still on hold" : kindText(transfer.kind);
   // The page of a hold also offers the refund of its capture, unless there is a choice of captures.
-  const captures = transfer.kind === "hold" && story.data?.isWhole ? story.data.steps.filter(({ kind, remaining }) => kind === "capture" && remaining?.length > 0) : [];
+  const captures = transfer.kind === "hold" && story.data?.isWhole ? story.data.steps.filter((step) => step.kind === "capture" && step.remaining?.length > 0) : [];
   const subjects = captures.length === 1 ? [transfer, ...captures] : [transfer];
   const actions = subjects.flatMap((subject) => transferActions(subject, access, cluster)).map((action, place) => ({ ...action, isMain: action.isMain && place === 0 }));
   const reloadAll = () => {
@@ -39,8 +41,8 @@ function Transfer({ transfer, cluster, access, reload }) {
     story.retry();
   };
   return html`
-    <div class="heading"><div class="headline"><${Title} kind=${amounts.length > 0 && kindText(transfer.kind)}>
-      ${amounts.length ? html`<${Totals} of=${amounts} />` : kindText(transfer.kind)}<//><${Status} transfer=${transfer} /></div>
+    <div class="heading"><div class="headline"><${Title} kind=${amounts.length > 0 && kind}>
+      ${amounts.length ? html`<${Totals} of=${amounts} />` : kind}<//><${Status} transfer=${transfer} /></div>
       <div class="take-away"><${Actions} actions=${actions} version=${JSON.stringify(subjects.map(({ remaining }) => remaining))}
         access=${access} cluster=${cluster} onRecorded=${reloadAll} /></div></div>
     <${Freshness} data=${{ ...transfer, read_index: cluster?.applied_index }} />

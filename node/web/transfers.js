@@ -2,11 +2,11 @@
 
 import { html } from "./html.js";
 import { addressOf } from "./router.js";
-import { AccountLink, Day } from "./components.js";
+import { AccountLink, Day, Timestamp } from "./components.js";
 import { declineText } from "./declines.js";
 import { Money } from "./money.js";
 import { padded, partiesOf, refundedOf, sideOf, totalsOf } from "./remainders.js";
-import { label, number } from "./format.js";
+import { clock, label, moment, number, shortDay } from "./format.js";
 
 export const ACTIVITY_PATH = "api/v1/ledger/activity";
 const SHOWN_NAMES = 2;
@@ -25,7 +25,7 @@ export const TransferTable = ({ rows, otherRow }) => html`
     <thead><tr><th scope="col">Date</th><th scope="col">Description</th><th scope="col">From</th><th scope="col">To</th>
       <th scope="col">Status</th><th scope="col" class="n">Amount</th></tr></thead>
     <tbody>${rows.map((row) => (row.postings ? html`<tr key=${row.id}>
-      <td class="date"><${Day} date=${row.date} /></td>
+      <td class="date"><${Day} date=${row.date} /><${RecordedAt} transfer=${row} /></td>
       <td class="what"><a href=${transferAddress(row.id)} dir="auto">${row.memo || kindText(row.kind)}</a>
         ${row.memo && row.kind !== "transfer" && (row.original || row.status !== "held") && html` <span class="tag">${kindText(row.kind)}</span>`}
         <small><bdi>${row.reference}</bdi></small></td>
@@ -34,6 +34,12 @@ export const TransferTable = ({ rows, otherRow }) => html`
       <td class="status"><${Status} transfer=${row} />${row.reason && html`<small>${declineText(row)}</small>`}<${Remainder} transfer=${row} /></td>
       <td class="n amount ${row.reason ? "declined" : ""}"><${TransferAmount} transfer=${row} /></td></tr>` : otherRow(row)))}</tbody>
   </table>`;
+
+/** The time at which a transfer was recorded, with its day if the booking date is another day. */
+function RecordedAt({ transfer: { date, timestamp } }) {
+  const isSameDay = shortDay(timestamp) === shortDay(date);
+  return html` <small>${!isSameDay && "recorded "}<${Timestamp} at=${timestamp} show=${isSameDay ? clock : moment} /></small>`;
+}
 
 /** The tag of a `status`, or of a `transfer`, which also shows a partial refund. */
 export function Status({ transfer, status = transfer.status }) {

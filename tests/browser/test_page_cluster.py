@@ -113,6 +113,24 @@ def test_the_backup_shows_its_age_and_its_error(page, cluster):
     expect(card).to_contain_text("<b>SlowDown</b>")
 
 
+def test_an_alarm_states_its_fact_once(page, cluster):
+    with page.expect_response("**/api/v1/cluster*") as response:
+        page.goto(cluster.url("node1") + "/#health")
+    status, backup = response.value.json(), "BACKUP: the upload failed: SlowDown"
+    status["verdict"] = {"state": "degraded", "text": "node3 silent for 28 s"}
+    status["alarms"] = [backup, "SILENT: no response from node3 for 28 s. Start that node"]
+    status["members"][0]["alarms"] = [backup]
+    status["members"][1]["alarms"] = ["SLOWDISK: a save took 3 s"]
+    status["members"][2] |= {"state": "silent", "silent_s": 28}
+    status["backup"] = {"index": 7, "age_s": 600, "lag_blocks": 2, "lag_s": 90}
+    status["backup"]["last_error"] = "SlowDown"
+    page.route("**/api/v1/cluster*", lambda route: route.fulfill(json=status))
+    page.reload()
+    expect(page.get_by_role("alert")).to_contain_text("SILENT: Start that node")
+    shown = page.get_by_role("main").inner_text()
+    assert [1, 1, 1] == [shown.count(fact) for fact in ("for 28 s", "SlowDown", "SLOWDISK")]
+
+
 def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
     """Without a majority, the page labels its data as local and links to the other nodes."""
     with Ledger(cluster.urls) as ledger:
@@ -123,9 +141,7 @@ def test_the_verdict_names_a_lost_node_and_a_lost_majority(page, cluster):
     expect(verdict).to_have_text("All 3 nodes in sync")
     with cluster.nemesis.kill("node2"):
         expect(verdict).to_contain_text("node2 silent")
-        expect(page.get_by_role("article").filter(has_text="node2")).to_contain_text(
-            "unreachable for"
-        )
+        expect(page.get_by_role("article").filter(has_text="node2")).to_contain_text("unreachable")
         expect(page.get_by_text("Recording still works")).to_be_visible()
         with cluster.nemesis.kill("node3"):
             expect(verdict).to_contain_text("No majority is reachable from this node")

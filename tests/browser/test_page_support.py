@@ -138,6 +138,20 @@ def test_capture_moves_only_the_amount_that_was_confirmed(page, books, rest, hel
     assert held == books.run(node.account(ada)).held
 
 
+@pytest.mark.parametrize("context_options", [{"timezone_id": "UTC"}])
+def test_latest_transfers_show_the_time_and_a_hold_shows_its_remainder(page, books):
+    node, (_, ada, shop) = books.node, books.run(books.open())
+    hold = books.run(node.transfer(ada, shop, "30", "EUR", hold_s=600, date="2020-01-02"))
+    capture = books.run(node.capture(hold.id, amount="8", final=False))
+    visit(page, books, "overview")
+    newest, backdated = (page.locator(".transfers td.date").nth(row) for row in range(2))
+    expect(newest.locator("small")).to_have_text(capture.timestamp[11:19])
+    expect(backdated).to_contain_text("2 Jan 2020 recorded ")
+    expect(backdated).to_contain_text(hold.timestamp[11:19])
+    visit(page, books, f"transfer/{hold.id}")
+    expect(page.get_by_role("heading", level=1)).to_have_text("Still on hold22.00 EUR")
+
+
 @pytest.mark.parametrize("context_options", [PHONE])
 def test_actions_and_history_of_a_hold_from_sources_on_a_phone(page, books):
     node, (bank, ada, shop) = books.node, books.run(books.open())
