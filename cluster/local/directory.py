@@ -11,6 +11,7 @@ Addresses are fixed when the directory is created, because the genesis block con
 
 from __future__ import annotations
 
+import errno
 import random
 import re
 import shutil
@@ -40,6 +41,7 @@ from bitnexus.node.config import (
     join_address,
     load_config,
     split_address,
+    url_of,
 )
 from bitnexus.node.keys.identity import IdentityError, create_identity
 from bitnexus.node.process.errors import ExitCode
@@ -66,6 +68,10 @@ _PEER_PORTS: Final = range(20_000, 32_768)
 """Peer ports lie below the usual ephemeral range, so outgoing connections cannot occupy them."""
 _LOOPBACK: Final = "127.0.0.1"
 _PORT_TRIES: Final = 200
+_FIXED_PORTS: Final = (
+    "The ports of an existing cluster cannot change. Stop the process that uses this port, or "
+    "create another cluster with --data-dir and --http-port"
+)
 _NODE_DIRECTORY: Final = re.compile(r"node[1-9]")
 
 
@@ -175,7 +181,7 @@ class ClusterDirectory:
             )
         binds = [join_address(_LOOPBACK, port) for port in ports]
         for member, bind in zip(self.members, binds, strict=True):
-            _check_port(bind, f"the client port of {member.name}")
+            _check_port(bind, f"the client port of {member.name}", _other_ports("--client-port"))
         return binds
 
     def _kept_client_binds(self, taken: set[int]) -> list[str] | None:
@@ -209,7 +215,7 @@ def open_directory(path: Path, shape: Shape) -> ClusterDirectory:
         lock = DirectoryLock(path / LOCK_FILE)
         lock.take()
     except DataFolderInUseError as error:
-        raise ClusterError(str(error), ExitCode.FOLDER_IN_USE) from error
+        raise ClusterError(_in_use_text(path, error), ExitCode.FOLDER_IN_USE) from error
     except OSError as error:
         raise _unwritable(path, error) from error
     try:
@@ -232,8 +238,21 @@ def check_ports(members: Iterable[Member]) -> None:
         ClusterError: an address is unavailable. The message names the address and its node.
     """
     for member in members:
-        _check_port(member.http, f"the HTTP port of {member.name}")
-        _check_port(member.peer, f"the peer port of {member.name}")
+        _check_port(member.http, f"the HTTP port of {member.name}", _FIXED_PORTS)
+        _check_port(member.peer, f"the peer port of {member.name}", _FIXED_PORTS)
+
+
+def _in_use_text(path: Path, error: DataFolderInUseError) -> str:
+    """Describe the cluster that has locked `path`. A new cluster may have no genesis file yet."""
+    try:
+        genesis = load_genesis((path / GENESIS_FILE).read_text(encoding="utf-8"))
+    except (GenesisError, OSError):
+        return f"{error}. Stop that process, or choose another --data-dir"
+    urls = [url_of(member.http) for member in genesis.members]
+    return (
+        f"{error}: its cluster is already running at {', '.join(urls)}. Check it with `bitnexus "
+        f"status --node {urls[0]}`. For a second cluster, pass another --data-dir and --http-port 0"
+    )
 
 
 def _refuse_foreign(path: Path) -> None:
@@ -378,7 +397,7 @@ def _http_ports(toml: _ClusterToml) -> list[int]:
         return free_ports(toml.http_host, toml.nodes)
     ports = _ports_from(toml.http_port, toml.nodes, "HTTP ports")
     for port in ports:
-        _check_port(join_address(toml.http_host, port), "an HTTP port")
+        _check_port(join_address(toml.http_host, port), "an HTTP port", _other_ports("--http-port"))
     return ports
 
 
@@ -412,14 +431,19 @@ def free_ports(host: str, count: int, *, taken: Collection[int] = ()) -> list[in
     raise ClusterError(f"cannot find {count} free ports on {host}", ExitCode.PORT_IN_USE)
 
 
-def _check_port(address: str, use: str) -> None:
+def _other_ports(option: str) -> str:
+    return f"Choose another {option}, or pass {option} 0 for free ports"
+
+
+def _check_port(address: str, use: str, advice_if_taken: str) -> None:
     try:
         _bind_once(*split_address(address))
     except OSError as error:
         cause = (error.strerror or str(error)).lower()
-        raise ClusterError(
-            f"{use}, {address}, cannot be used: {cause}", ExitCode.PORT_IN_USE
-        ) from error
+        detail = f"{use}, {address}, cannot be used: {cause}"
+        if error.errno in {errno.EADDRINUSE, errno.EACCES}:
+            detail += f". {advice_if_taken}"
+        raise ClusterError(detail, ExitCode.PORT_IN_USE) from error
 
 
 def _bind_once(host: str, port: int) -> None:

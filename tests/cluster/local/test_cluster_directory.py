@@ -198,7 +198,8 @@ def test_a_folder_in_use_is_refused(tmp_path):
     finally:
         folder.close()
     assert error.code is ExitCode.FOLDER_IN_USE
-    assert str(error) == f"{tmp_path} is in use by process {os.getpid()}"
+    assert str(error).startswith(f"{tmp_path} is in use by process {os.getpid()}: ")
+    assert f"already running at http://{folder.members[0].http}, " in str(error)
     make(tmp_path)
 
 
@@ -318,6 +319,7 @@ def test_a_port_in_use_is_named(tmp_path, use):
         check_ports(folder.members)
     assert caught.value.code is ExitCode.PORT_IN_USE
     assert f"port of node2, {address}, cannot be used: address already in use" in str(caught.value)
+    assert "The ports of an existing cluster cannot change" in str(caught.value)
 
 
 def test_a_port_in_use_keeps_a_cluster_from_being_made(tmp_path):
@@ -326,6 +328,7 @@ def test_a_port_in_use_keeps_a_cluster_from_being_made(tmp_path):
         port = server.getsockname()[1]
         error = refusal(tmp_path, Shape(nodes=1, http_port=port))
     assert error.code is ExitCode.PORT_IN_USE
+    assert "Choose another --http-port" in str(error)
     assert not (tmp_path / "cluster.toml").exists()
     make(tmp_path, Shape(nodes=1, http_port=port))
 
