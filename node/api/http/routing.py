@@ -39,6 +39,16 @@ _SERVER: Final = "*"
 """The OPTIONS target that refers to the whole server."""
 _WORD: Final = re.compile("[a-z]{2,}")
 _COMMON_WORDS: Final = frozenset({"api", "ledger", "by", "id", "json", "html"})
+_SYNONYMS: Final = {
+    "health": "ready",
+    "healthcheck": "ready",
+    "ping": "liv",
+    "statu": "cluster",
+    "payment": "transfer",
+    "refund": "rever",
+    "history": "entri",
+}
+"""Maps a word that other APIs use to the word of a route. Both are results of `_words_of`."""
 _MAX_SUGGESTIONS: Final = 3
 _LISTING: Final = "GET /openapi.json lists all routes"
 
@@ -148,6 +158,7 @@ class Router:
         """
         path = line.path[:_MAX_SHOWN].decode("latin-1")
         words, parent = _words_of(path), path.rsplit("/", 2)[0] + "/"
+        words |= {_SYNONYMS[word] for word in words & _SYNONYMS.keys()}
         endings = [
             f"{{{place.parameter}}}{after}"
             for (before, after), place in self._places.items()
