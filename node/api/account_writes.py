@@ -27,6 +27,7 @@ from bitnexus.node.protocol.account_types import encode_exact
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import Decided, Refusal, RefusalReason
 from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.runtime.list_results import explain_decline
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -108,6 +109,10 @@ async def decided_reply(
     if (body := posted_bodies([outcome], scope, [hold])[0]) is not None:
         return Reply(_CREATED, body)
     recorded = await read_after(outcome, node.books.with_original(Recorded.of(outcome)))
+    if recorded.decision.reason is not None:
+        return error_reply(
+            await read_after(outcome, explain_decline(node, recorded.decision, scope))
+        )
     return recorded_reply(node, recorded, scope)
 
 
@@ -166,7 +171,8 @@ async def _account_reply(api: ApiContext, outcome: Decided, changed_status: int)
     """Respond with today's account, so that a retry never reports an outdated balance."""
     decision = Recorded.of(outcome).decision
     if decision.reason is not None:
-        raise decline_error(decision, scope=None)  # the caller may manage this account
+        # The caller may manage this account, so no scope applies.
+        raise await read_after(outcome, explain_decline(api.node, decision, scope=None))
     account = await read_after(outcome, api.node.books.account(decision.operation.user_id))
     assert account is not None, "an outcome is reported after its block is applied"
     return Reply(changed_status if decision.results else _OK, encode_exact(account))

@@ -25,6 +25,10 @@ if TYPE_CHECKING:
     from bitnexus.node.books.account_reads import AccountReader
     from bitnexus.node.keys.access import ApiClient
 
+_DECLINED_ADVICE: Final = (
+    "That operation changed nothing, but its id stays used. Send this operation with a new id"
+    " or key"
+)
 _GROUP: Final = "its group"
 _REQUEST_NAMES: Final = {
     "group": _GROUP,
@@ -79,9 +83,10 @@ class ConflictExplainer:
         detail += " is already recorded with different content"
         if fields:
             detail += f" (it differs in {', '.join(fields)})"
-        if first is not None and first.reason is not None:
-            detail += f", and was declined as {first.reason.value}"
-        return replace(refusal, detail=f"{detail}. {CONFLICT_ADVICE}")
+        if first is None or first.reason is None:
+            return replace(refusal, detail=f"{detail}. {CONFLICT_ADVICE}")
+        detail += f", and was declined as {first.reason.value}"
+        return replace(refusal, detail=f"{detail}. {_DECLINED_ADVICE}")
 
     async def _compare(self, sent: Sent) -> tuple[Decision | None, list[str]]:
         """Return the recorded decision and the differing fields, if the client may read them."""

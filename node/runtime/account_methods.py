@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.node.books.account_reads import EntryQuery
-from bitnexus.node.books.account_views import Recorded, decline_error, lock_view, transfer_view
+from bitnexus.node.books.account_views import Recorded, lock_view, transfer_view
 from bitnexus.node.books.decision_reads import STEP_ROWS
 from bitnexus.node.member.build_outcome import group_refusal
 from bitnexus.node.protocol.account_types import (
@@ -45,7 +45,7 @@ from bitnexus.node.protocol.input.write_methods import WriteMethods
 from bitnexus.node.protocol.operation_results import OperationResult
 from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusedError
 from bitnexus.node.runtime.dry_run import DryRun
-from bitnexus.node.runtime.list_results import dry_result, recorded_result
+from bitnexus.node.runtime.list_results import dry_result, explain_decline, recorded_result
 from bitnexus.node.runtime.required_format import require_format_of
 from bitnexus.node.runtime.write_budget import check_budget
 
@@ -367,7 +367,7 @@ class AccountMethods(ListMethods):
         (outcome,) = await self.submit([raw], timeout_s=timeout_s)
         recorded = _recorded(outcome)
         if recorded.decision.reason is not None:
-            raise decline_error(recorded.decision, scope=None, cached=self.account_at_hand)
+            raise await explain_decline(self, recorded.decision, scope=None)
         return await self.books.with_original(recorded)
 
     async def _sign(self, raws: list[bytes]) -> list[bytes]:

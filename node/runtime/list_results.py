@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import asdict
 
-from bitnexus.consensus.accounts.operations import LockPeriod, Movement
+from bitnexus.consensus.accounts.operations import LockPeriod, Movement, Reverse
+from bitnexus.consensus.accounts.results import DeclineReason
 from bitnexus.node.books.account_views import (
     Recorded,
     author_shown,
@@ -17,11 +19,13 @@ from bitnexus.node.books.account_views import (
 from bitnexus.node.protocol.input.times import time_text
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.operation_results import DeclinedTransfer, OperationResult
-from bitnexus.node.protocol.outcomes import NodeReceipt
+from bitnexus.node.protocol.outcomes import LedgerError, NodeReceipt
+from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
     from bitnexus.consensus.accounts.results import Decision
     from bitnexus.node.books.account_views import Scope
+    from bitnexus.node.protocol.account_types import DeclinedError
     from bitnexus.node.protocol.operation_results import AnyResult
     from bitnexus.node.runtime.dry_run import BooksNode
 
@@ -31,7 +35,8 @@ _NO_RECEIPT: Final = NodeReceipt(bytes(16), 0, 0, b"", 0)
 async def recorded_result(node: BooksNode, recorded: Recorded, scope: Scope) -> AnyResult:
     """Return the result of a committed operation. Raises the errors of `AccountReader`."""
     receipt, decision = recorded.receipt, recorded.decision
-    terms, fields = decision.operation.terms, _fields(node, decision, scope)
+    error = None if decision.reason is None else await explain_decline(node, decision, scope)
+    terms, fields = decision.operation.terms, _fields(decision, error)
     if isinstance(terms, Movement):
         transfer = transfer_view(await node.books.with_original(recorded), scope)
         if decision.reason is None:
@@ -54,10 +59,22 @@ def dry_result(node: BooksNode, decision: Decision, scope: Scope) -> OperationRe
     postings = []
     if decision.status is not None:
         postings = transfer_view(Recorded(_NO_RECEIPT, decision, 0), scope).postings
-    return OperationResult(**_fields(node, decision, scope), dry_run=True, postings=postings)
+    error = decline_error(decision, scope, node.account_at_hand) if decision.reason else None
+    return OperationResult(**_fields(decision, error), dry_run=True, postings=postings)
 
 
-def _fields(node: BooksNode, decision: Decision, scope: Scope) -> dict[str, Any]:
+async def explain_decline(node: BooksNode, decision: Decision, scope: Scope) -> DeclinedError:
+    """Return the error for the sender of a declined operation. This can read the original."""
+    terms, original = decision.operation.terms, None
+    if decision.reason is DeclineReason.NOT_REVERSIBLE and isinstance(terms, Reverse):
+        with suppress(LedgerError, DamagedBlockError):  # the decline is final without this read
+            found = await node.books.decisions.recorded(terms.original)
+            if found is not None and await node.books.transfers.is_visible(found.decision, scope):
+                original = found.decision
+    return decline_error(decision, scope, node.account_at_hand, original)
+
+
+def _fields(decision: Decision, error: DeclinedError | None) -> dict[str, Any]:
     operation = decision.operation
     fields: dict[str, Any] = {
         "id": uuid_text(operation.id),
@@ -65,8 +82,7 @@ def _fields(node: BooksNode, decision: Decision, scope: Scope) -> dict[str, Any]
         "status": "accepted" if decision.status is None else decision.status.value,
         "through": operation.terms.through if isinstance(operation.terms, LockPeriod) else None,
     }
-    if decision.reason is None:
+    if error is None:
         return fields
-    error = decline_error(decision, scope, node.account_at_hand)
     facts = {"reason": error.reason, "account": error.account, "available": error.available}
     return fields | facts | {"status": "declined", "detail": str(error)}

@@ -35,6 +35,7 @@ FREEZES = {
     "Currency exchange": ("ada:wallet", "debits"),
     "Capture with a tip": ("hotel", "all"),
     "Capture after expiry": ("hotel", "all"),
+    "Waterfall": ("loan:transit", "debits"),
     "Budget for tiny charges": ("bank", "debits"),
 }
 """For each recipe, a freeze that declines it."""
@@ -118,7 +119,8 @@ def test_a_second_worker_at_any_point_has_the_effect_of_one_run(name):
 @pytest.mark.parametrize("name", NAMES)
 def test_every_run_reports_a_decline_even_after_its_cause_is_gone(memory_ledger, name):
     application, (account, frozen) = Application(memory_ledger, name), FREEZES[name]
-    memory_ledger.open_account("guard:from", currency="EUR")
+    for opened_by_a_recipe in ("guard:from", "loan:transit"):
+        memory_ledger.open_account(opened_by_a_recipe, currency="EUR")
     memory_ledger.update_account(account, frozen=frozen)
     assert "account_frozen" == reason_of(application.run)
     memory_ledger.update_account(account, frozen=None)

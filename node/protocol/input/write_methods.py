@@ -9,10 +9,10 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, Unpack
 
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.protocol.account_types import Account, PeriodLock, Transfer
+from bitnexus.node.protocol.account_types import Account, DeclinedError, PeriodLock, Transfer
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.input.account_requests import requested_movement, requested_postings
-from bitnexus.node.protocol.input.identifiers import IdSource, warn_if_ambiguous
+from bitnexus.node.protocol.input.identifiers import IdSource, id_to_uuid, warn_if_ambiguous
 from bitnexus.node.protocol.input.operations import UNCHANGED
 
 if TYPE_CHECKING:
@@ -295,12 +295,12 @@ class WriteMethods(ABC):
         details: Details,
     ) -> Transfer:
         warn_if_ambiguous(original)
-        original = self._original_id(original)
+        original_id = self._original_id(original)
         with self._validating():
             given = _one_id(*ids)
             raw = operations.follow_up_operation(
                 action,
-                original,
+                original_id,
                 amount=part.amount,
                 postings=None if part.postings is None else requested_postings(part.postings),
                 final=part.final,
@@ -308,7 +308,13 @@ class WriteMethods(ABC):
                 operation_id=given,
                 **details,
             )
-        return await self._decide(raw, IdSource.of(given, details.get("key")), Transfer, timeout_s)
+        source = IdSource.of(given, details.get("key"))
+        try:
+            return await self._decide(raw, source, Transfer, timeout_s)
+        except DeclinedError as error:
+            if (text := IdSource.of(original, None).text) is not None:  # a node has only the UUID
+                error.args = (str(error).replace(f"(id {id_to_uuid(text)})", f"(id {text!r})"),)
+            raise
 
     @abstractmethod
     async def _decide(

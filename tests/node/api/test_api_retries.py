@@ -52,7 +52,9 @@ def test_conflicts_of_other_operations(ledger):
     assert "in the kind of operation)" in conflict(ledger.transfer, **ORDER | {"id": "limit"})
     with pytest.raises(DeclinedError):
         ledger.transfer("ada", "shop", "500", "EUR", key="k")
-    text = conflict(ledger.transfer, "ada", "shop", "5", "EUR", key="k")
+    with pytest.raises(ConflictError, match="with a new id or key") as caught:
+        ledger.transfer("ada", "shop", "5", "EUR", key="k")
+    text = str(caught.value)
     assert text.startswith("the key 'k'")
     assert "declined as insufficient_funds" in text
 
