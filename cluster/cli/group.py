@@ -9,7 +9,6 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from copy import copy
-from difflib import get_close_matches
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -19,6 +18,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_group
 
+from bitnexus.cluster.cli.guesses import arguments_advice, command_advice, option_advice
 from bitnexus.node.process.errors import NO_INDEX, CommandError, ExitCode, known_errors, print_error
 
 CommandTable: TypeAlias = dict[str, dict[str, str]]
@@ -26,7 +26,12 @@ CommandTable: TypeAlias = dict[str, dict[str, str]]
 
 _NEGATIVE: Final = re.compile(r"-[0-9]+")
 _LINE_BREAK: Final = re.compile(r"(?<!\n)\n(?!\n)")
-_UNKNOWN_COMMAND: Final = re.compile(r"No such command (['\"])(?P<name>.*?)\1\.")
+_WRONG_ARGUMENTS: Final = ("Got unexpected extra ", "Missing argument ", "Missing option ")
+_LOCAL_REFUSAL: Final = re.compile(
+    rf"http://(127\.0\.0\.1|localhost|\[::1\]):\d+: ConnectError .*Errno {errno.ECONNREFUSED}\b"
+)
+_OWN_NODES: Final = frozenset({"up", "node", "cluster", "kubernetes", "chaos", "bench"})
+"""The commands whose nodes on this machine are not those of `bitnexus up`."""
 _DASH_MEANS: Final = {
     ("submit", "file"): Path("-"),
     ("operations", "file"): Path("-"),
@@ -62,6 +67,8 @@ class NamesCommand(TyperCommand):
         except typer.TyperException as error:
             option = getattr(error, "option_name", "")
             if not option or option.startswith("--") or type(error).__name__ != "NoSuchOption":
+                raise
+            if option in given and option_advice(option, ctx):
                 raise
             text = next((one for one in given if one.startswith(option)), option)
             advice = "To pass it as a name or an amount, write the options, then --, then the rest"
@@ -116,9 +123,6 @@ def _convert_lazily(command: Any, ctx: Any) -> Any:  # noqa: ANN401 - typer's si
         converter = getattr(param, "get_runtime_param", None)
         if converter is not None and not isinstance(converter, partial):
             param.get_runtime_param = partial(_LazyConverter, converter)
-    if isinstance(command, TyperGroup) and not isinstance(command, OneLineGroup):
-        for subcommand in command.commands.values():
-            _convert_lazily(subcommand, ctx)
     return command
 
 
@@ -133,6 +137,37 @@ class OneLineGroup(TyperGroup):
         """Parse the arguments that precede the subcommand."""
         _convert_lazily(self, ctx)
         return super().parse_args(ctx, args)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - the base's signature
+        """Find the subcommand. Raises CommandError with a next step if it does not exist."""
+        if args[0].startswith("-") or self.get_command(ctx, args[0]) is not None:
+            return super().resolve_command(ctx, args)
+        group = "" if ctx.parent is None else ctx.info_name
+        names, help_command = ", ".join(self.list_commands(ctx)), f"`{ctx.command_path} --help`"
+        sentences = [
+            f"No such command {args[0]!r}.",
+            command_advice(group, args, ctx.find_root().command),
+            f"The commands are {names}. See {help_command}"
+            if group
+            else f"{help_command} lists all commands",
+        ]
+        raise CommandError(" ".join(filter(None, sentences)), ExitCode.USAGE)
+
+    def invoke(self, ctx: Any) -> Any:  # noqa: ANN401 - the base's signature
+        """Run the subcommand. If no node listens on this machine, the error suggests `up`."""
+        try:
+            with known_errors():
+                return super().invoke(ctx)
+        except CommandError as error:
+            is_client = ctx.parent is None and ctx.invoked_subcommand not in _OWN_NODES
+            is_unreachable = error.exit_code == ExitCode.UNREACHABLE
+            if not (is_client and is_unreachable and _LOCAL_REFUSAL.search(str(error))):
+                raise
+            advice = (
+                "No node listens there. Start a local cluster with `bitnexus up`, or pass the URL"
+                " of a running node in --node or BITNEXUS_NODES"
+            )
+            raise CommandError(f"{error}. {advice}", error.exit_code) from error
 
     def main(self, *args: Any, **extra: Any) -> NoReturn:  # noqa: ANN401 - the base's signature
         """Run the command and exit with its code. Ctrl-C exits silently with 130."""
@@ -153,7 +188,7 @@ class OneLineGroup(TyperGroup):
         except typer.TyperException as error:
             if message := error.format_message():  # empty if help was shown instead
                 message = message.replace(": Value error, ", ": ", 1)  # pydantic's prefix
-                print_error(_with_next_step(message, getattr(error, "ctx", None)))
+                print_error(_with_next_step(message, error))
             sys.exit(error.exit_code)
         except UnicodeEncodeError as error:
             # Only a command-line argument can contain undecodable bytes.
@@ -173,21 +208,19 @@ class OneLineGroup(TyperGroup):
         sys.exit(code if isinstance(code, int) else ExitCode.OK)
 
 
-def _with_next_step(message: str, ctx: Any) -> str:  # noqa: ANN401 - typer's class is private
-    """Add the valid choices, or where to find them, to typer's error about an unknown word."""
-    if ctx is None or not message.startswith(("No such ", "Got unexpected extra ")):
+def _with_next_step(message: str, error: typer.TyperException) -> str:
+    """Add the next step to typer's error about an unknown option or wrong arguments."""
+    if (ctx := getattr(error, "ctx", None)) is None:
         return message
-    help_command = f"`{ctx.command_path} --help`"
-    unknown = _UNKNOWN_COMMAND.match(message)
-    if unknown is None:
-        return f"{message}. See {help_command}"
-    names = ctx.command.list_commands(ctx)
-    if ctx.parent is not None:
-        return f"{unknown[0]} The commands are {', '.join(names)}. See {help_command}"
-    # typer's own cutoff suggests `status` for `start`.
-    similar = get_close_matches(unknown["name"].lower(), names, cutoff=0.8)
-    question = f" Did you mean {' or '.join(map(repr, similar))}?" if similar else ""
-    return f"{unknown[0]}{question} {help_command} lists all commands"
+    if type(error).__name__ == "NoSuchOption":  # typer's own suggestions are too remote
+        option = getattr(error, "option_name", "")
+        message, advice = f"No such option: {option}", option_advice(option, ctx)
+    elif message.startswith(_WRONG_ARGUMENTS):
+        advice = arguments_advice(ctx)
+    else:
+        return message
+    sentences = [f"{message.removesuffix('.')}.", advice, f"See `{ctx.command_path} --help`"]
+    return " ".join(filter(None, sentences))
 
 
 class TableGroup(OneLineGroup):
@@ -204,6 +237,11 @@ class TableGroup(OneLineGroup):
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401 - the base's signature
         super().__init__(**settings)
         self.commands = _LazyCommands(self.table, self.classes)  # type: ignore[assignment] # only read
+
+    def summaries(self) -> dict[str, str]:
+        """Return each command's summary, without importing the command."""
+        panels = self.table.values()
+        return {_name_of(target): text for panel in panels for target, text in panel.items()}
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - the base's signature
         """List the commands with the table's summaries, without importing them."""

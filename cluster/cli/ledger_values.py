@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from bitnexus.node.client.http_calls import Consistency
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import Transfer
+    from bitnexus.node.protocol.input.identifiers import IdSource
     from bitnexus.node.protocol.shapes import HistoryItem, Receipt
 
 
@@ -64,9 +65,21 @@ def place_text(receipt: Receipt | HistoryItem) -> str:
     return f"block {receipt.index} position {receipt.position}"
 
 
-def print_receipt(receipt: Receipt, nodes: ClientOptions) -> None:
+def typed_fields(source: IdSource) -> list[tuple[str, str]]:
+    """Return the label and the value of the text id or the key from which a UUID is derived."""
+    fields = (("text id", source.text), ("key", source.key))
+    return [(label, value) for label, value in fields if value is not None]
+
+
+def typed_suffix(source: IdSource) -> str:
+    """Return `typed_fields` for the end of a one-line result."""
+    return "".join(f" ({label} {value})" for label, value in typed_fields(source))
+
+
+def print_receipt(receipt: Receipt, nodes: ClientOptions, source: IdSource) -> None:
     """Print the receipt of a new record."""
     text = f"recorded {receipt.id}  {place_text(receipt)}  {receipt.timestamp}"
+    text += typed_suffix(source)
     print_result(receipt, text, as_json=nodes.as_json)
 
 

@@ -32,7 +32,7 @@ DEFAULT_NODES: Final = (
 )
 """The default node URLs of `bitnexus up`."""
 _PORT_SCHEME: Final = "tcp://"
-_QUERY_PARAMETER: Final = re.compile(r"query\.(\w+)(: .*)")
+_INVALID_FIELD: Final = re.compile(r"(?:query\.)?(\w+)(: .*)")
 
 NodeOption = Annotated[
     list[str] | None,
@@ -141,7 +141,7 @@ class ClientOptions:
         """Run `work` with a client for these nodes, and return its result."""
         urls = node_urls(self.node, may_be_ports=may_be_ports)
         from bitnexus.cluster.calls import call
-        from bitnexus.node.client.errors import RejectedError
+        from bitnexus.node.client.errors import InvalidContentError, RejectedError
 
         async def run(ledger: LedgerClient) -> Value:
             try:
@@ -150,7 +150,7 @@ class ClientOptions:
                 if self.as_json:  # a decline is a recorded result
                     write_json({"status": "declined", **vars(error), "detail": str(error)})
                 raise
-            except RejectedError as error:
+            except (InvalidContentError, RejectedError) as error:
                 failure = command_error(error)
                 raise CommandError(_name_option(str(failure)), failure.exit_code) from error
 
@@ -208,8 +208,8 @@ def _checked(url: str, *, may_be_ports: bool) -> str:
 
 
 def _name_option(message: str) -> str:
-    """Replace the query parameter that starts a node's error with the option of the same name."""
-    found, context = _QUERY_PARAMETER.fullmatch(message), get_current_context(silent=True)
+    """Replace the field or parameter that starts an error with the option of the same name."""
+    found, context = _INVALID_FIELD.fullmatch(message), get_current_context(silent=True)
     if found is None or context is None:
         return message
     option = f"--{found[1].replace('_', '-')}"

@@ -121,15 +121,14 @@ def report_decision(
         withheld += [counted(proved.withheld_results, "part")] * (proved.withheld_results > 0)
         signed = {"author": proved.author, "signed_by": proved.signed_by}
         hidden = {"withheld": " and ".join(withheld) or None}
+        is_reversal = proved.outcome == "posted" and operation.get("type") == "reverse"
+        usual = _REVERSED if is_reversal else _CONCLUSIONS[proved.outcome]
+        verdict = (conclusion or usual) + _GROUPED * ("group" in operation)
+        print_verdict(verdict, proved, is_known=is_known)
+        _print_warnings(proved.warnings)
         _print_rows(summary, proved.facts, operation, signed, state or {}, hidden, place)
         print_line("")
         print_line(disclosure_text(proved))
-        is_reversal = proved.outcome == "posted" and operation.get("type") == "reverse"
-        usual = _REVERSED if is_reversal else _CONCLUSIONS[proved.outcome]
-        conclude(
-            (conclusion or usual) + _GROUPED * ("group" in operation), proved, is_known=is_known
-        )
-        _print_warnings(proved.warnings)
 
 
 def disclosure_text(proved: ProvedDecision) -> str:
@@ -171,6 +170,8 @@ def report_statement(
         if as_json:
             _write_statement(proved, entries)
             return
+        print_verdict(_statement_conclusion(proved), proved, is_known=is_known)
+        _print_warnings(proved.warnings)
         columns = "VERSION", *["DATE"] * (proved.by == "date"), *_ENTRY_COLUMNS
         table = TextTable(columns, right="VERSION AMOUNT BALANCE HELD")
         while rows := [
@@ -183,8 +184,6 @@ def report_statement(
     if proved.attesters:
         fields["attested_by"] = ", ".join(member.name for member in proved.attesters)
     _print_rows(fields)
-    conclude(_statement_conclusion(proved), proved, is_known=is_known)
-    _print_warnings(proved.warnings)
 
 
 def _statement_fields(proved: ProvedStatement) -> dict[str, object]:
@@ -240,8 +239,8 @@ def _write_statement(proved: ProvedStatement, entries: Iterator[bytes]) -> None:
 
 def _print_warnings(warnings: Mapping[str, str]) -> None:
     for message in warnings.values():
-        print_line("")
         print_line(f"WARNING: {message}")
+        print_line("")
 
 
 def _statement_conclusion(proved: ProvedStatement) -> str:
@@ -304,15 +303,15 @@ def _lock_text(proved: ProvedStatement) -> str:
     )
 
 
-def conclude(sentence: str, proved: Proved, *, is_known: bool) -> None:
+def print_verdict(sentence: str, proved: Proved, *, is_known: bool) -> None:
     """Print the result of a verification, the recoveries, and a warning for an unchecked id."""
-    print_line("")
     print_line(sentence)
     print_trust(proved)
     if not is_known:
         print_line(
             "Check that the cluster id is the expected one, or pass --cluster-id or --genesis."
         )
+    print_line("")
 
 
 def print_trust(proved: Proved, *, head: str = "The head") -> None:
@@ -338,7 +337,7 @@ def _print_rows(*groups: Mapping[str, object]) -> None:
         for group in groups
         for name, value in group.items()
         if value is not None
-        and name not in {"recoveries", "cosigners", "witnesses"}  # `conclude` prints these
+        and name not in {"recoveries", "cosigners", "witnesses"}  # `print_trust` prints these
         for text in _row_texts(name, value)
     )
 

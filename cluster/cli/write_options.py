@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 import msgspec
 import typer
 
+from bitnexus.cluster.cli.declines import decline_message
 from bitnexus.cluster.cli.node_options import ClientOptions
 from bitnexus.cluster.files import naming, write_new
 from bitnexus.cluster.output import counted, print_result
 from bitnexus.node.client.environment import pinned_cluster_id
-from bitnexus.node.process.errors import ExitCode, exit_on
+from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
+from bitnexus.node.protocol.account_types import DeclinedError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -79,7 +81,15 @@ class WriteOptions(SigningOptions):
                 return write(*args, **kwargs)
             return ledger.prepare(write, *args, **kwargs)
 
-        result = self.call(work, may_be_ports=method == "record_transaction")
+        try:
+            result = self.call(work, may_be_ports=method == "record_transaction")
+        except CommandError as failure:
+            if not isinstance(decline := failure.__cause__, DeclinedError):
+                raise
+            option = next((f"--{name}" for name in ("id", "key") if kwargs.get(name)), None)
+            subject = args[0] if args else None
+            message = decline_message(decline, str(failure), self, subject=subject, option=option)
+            raise CommandError(message, failure.exit_code) from decline
         return result if self.prepare is None else self.save(result)
 
     def save(self, prepared: Prepared) -> NoReturn:

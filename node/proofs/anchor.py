@@ -54,6 +54,7 @@ if TYPE_CHECKING:
 MAX_PROOF_BYTES: Final = 16 << 20
 """The size limit for a proof or one page of it. It allows for a thousand membership changes."""
 
+_INCOMPLETE: Final = "it is incomplete, because its JSON is truncated. Copy or fetch it again"
 _Shape = TypeVar("_Shape")
 
 
@@ -138,8 +139,18 @@ def decode_proof(raw: bytes | str, shape: type[_Shape]) -> _Shape:
         proof = msgspec.json.decode(raw, type=shape)
         load_unique(raw)
     except (ValueError, RecursionError) as error:
-        raise ProofError("$", f"malformed proof: {error}") from None
+        cause = _INCOMPLETE if is_truncated(raw) else error
+        raise ProofError("$", f"malformed proof: {cause}") from None
     return proof
+
+
+def is_truncated(raw: bytes) -> bool:
+    """Return True if `raw` is only the start of a JSON value."""
+    try:
+        msgspec.json.decode(raw, type=msgspec.Raw)
+    except (ValueError, RecursionError) as error:
+        return "truncated" in str(error)  # msgspec has no separate exception for this
+    return False
 
 
 def check_anchor(

@@ -113,7 +113,7 @@ class ShortPeriod:
         """Check that the last page was added, and that the entries lead to the closing amounts."""
         summary = self.summary
         if summary.next is not None:
-            raise ProofError("summary.next", "the last page is missing")
+            raise ProofError("summary.next", "the last page is missing, so the proof is incomplete")
         if (self._balance, self._held) != (int(summary.closing_balance), int(summary.closing_held)):
             raise ProofError("summary", "the entries do not lead to the closing amounts")
 

@@ -246,6 +246,7 @@ class StatementVerifier:
         if self._through_us is None:
             version = self._previous[0].version
             detail = f"the statement stops at version {version}, and later entries may be missing"
+            detail += ". The proof is incomplete, so copy or fetch it again"
             raise ProofError("newest", detail)
         (page, anchor, signer), state = self._last, self._previous[0]
         zero = Decimal(format_units(0, state.decimals))

@@ -100,10 +100,10 @@ def test_the_readmes_and_the_accounts_page(terminal):
         if line.startswith("psql"):  # the copy lags behind the ledger
             terminal.wait_for(_psql_command(ready["postgres_dsn"]), "85.01")
         output = terminal.expect(line, line.partition(" # ")[2] or "...")
-        if line.endswith("--id order-17"):
+        if line.partition(" # ")[0].rstrip().endswith("--id order-17"):
             payments.append(output)
     payment, repeated = payments
-    replay, _, after_refund = repeated.rpartition("\n\n")
+    replay, _, after_refund = repeated.partition("\n\n")[2].rpartition("\n\n")
     assert (payment, True) == (f"{replay}\n", "remaining" in after_refund)
     assert "2\n" == terminal.run('grep -c event=node_started "data/$leader/log"')
 

@@ -11,7 +11,7 @@ import typer
 
 from bitnexus.cluster.cli.group import NamesCommand, OneLineGroup
 from bitnexus.cluster.cli.key_options import key_or_file
-from bitnexus.cluster.cli.ledger_values import MAX_PAGE, parse_id, read_json_option
+from bitnexus.cluster.cli.ledger_values import MAX_PAGE, parse_id, read_json_option, typed_suffix
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.proof_report import report_statement
 from bitnexus.cluster.cli.trust_options import TrustOptions
@@ -30,6 +30,7 @@ from bitnexus.cluster.output import (
     write_json,
 )
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.input.identifiers import IdSource
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -124,6 +125,11 @@ class IdOptions:
             "--valid-until", metavar="TIME", help="Decline the request from this RFC 3339 time on."
         ),
     ] = None
+
+    @property
+    def source(self) -> IdSource:
+        """The text id or the key, as the user has typed it."""
+        return IdSource.of(self.given_id, self.key)
 
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for the client. Raises CommandError."""
@@ -411,7 +417,7 @@ def _change(
     method: str, account: str, ids: IdOptions, nodes: WriteOptions, **terms: object
 ) -> None:
     current: Account = nodes.write(method, account, **ids.arguments(), **terms)
-    print_change(current, nodes)
+    print_change(current, nodes, ids.source)
     if method == "update_account" and (names := _differing_terms(current, terms)):
         warn(
             f"this request was recorded, but a later update has changed {', '.join(names)}. "
@@ -435,11 +441,12 @@ def metadata_of(text: str | None) -> object:
     return None if text is None else read_json_option(text, "--metadata")
 
 
-def print_change(account: Account, nodes: ClientOptions) -> None:
+def print_change(account: Account, nodes: ClientOptions, source: IdSource) -> None:
     """Print an account that was opened or changed."""
     text = f"balance {_balance_text(account)}, floor {_floor_text(account.floor)}"
     text += f", ceiling {_floor_text(account.ceiling)}" * (account.ceiling is not None)
     text += f", {_keys_text(account)}" * bool(account.keys)
+    text += typed_suffix(source)
     print_result(account, f"{account.account} is {_status(account)}: {text}", as_json=nodes.as_json)
 
 

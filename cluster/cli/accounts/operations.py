@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
@@ -18,7 +18,7 @@ from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.cluster.cli.node_options import with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.files import reading
-from bitnexus.cluster.output import counted, print_line, print_table, warn, write_json
+from bitnexus.cluster.output import counted, print_line, print_note, print_table, warn, write_json
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
 from bitnexus.node.api.operation_decoder import read_operations
 from bitnexus.node.client.errors import BatchError, LedgerClientError
@@ -27,15 +27,17 @@ from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.problem_kinds import ProblemError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from bitnexus.cluster.cli.node_options import ClientOptions
     from bitnexus.node.api.operation_decoder import RequestedList
     from bitnexus.node.client.ledger import LedgerClient
-    from bitnexus.node.protocol.input.operation_lists import AsyncOperations
+    from bitnexus.node.protocol.input.operation_lists import AsyncOperations, Draft
     from bitnexus.node.protocol.operation_results import AnyResult
 
+_Result = TypeVar("_Result")
 _MAX_FILE_BYTES: Final = 16 << 20
+_STATUS_TIMEOUT_S: Final = 2.0
 
 
 @with_options(timeout=30.0)
@@ -80,10 +82,33 @@ def operations_command(
     if nodes.prepare is not None:
         nodes.save(nodes.call(lambda ledger: ledger.prepare(listed(ledger))))
     sent = datetime.now(UTC)
-    results = nodes.call(submit)
+    results, index_before = nodes.call(partial(submit_after_status, submit, nodes))
     if not is_dry_run:
+        note_repeats(results, index_before)
         warn_of_outdated(results, nodes, sent)
-    print_results(results, nodes, is_dry_run=is_dry_run)
+    print_results(results, nodes, read.drafts, is_dry_run=is_dry_run)
+
+
+async def submit_after_status(
+    submit: Callable[[LedgerClient], Awaitable[_Result]], nodes: ClientOptions, ledger: LedgerClient
+) -> tuple[_Result, int]:
+    """Return the result of `submit`, and a block that was applied before it was sent, or else 0."""
+    index = 0
+    if not nodes.as_json:
+        with suppress(LedgerClientError, TimeoutError):  # the write does not depend on this read
+            async with asyncio.timeout(_STATUS_TIMEOUT_S):
+                index = (await ledger.cluster()).applied_index
+    return await submit(ledger), index
+
+
+def note_repeats(results: Sequence[object], index_before: int) -> None:
+    """Report the results whose blocks were applied before the request was sent."""
+    blocks = [getattr(one, "index", None) for one in results]
+    if repeats := [index for index in blocks if index is not None and index <= index_before]:
+        print_note(
+            f"{len(repeats)} of {counted(len(results), 'operation')} had been recorded earlier, "
+            f"from block {min(repeats)} on. A repeat changes nothing"
+        )
 
 
 def warn_of_outdated(results: Sequence[object], nodes: ClientOptions, sent: datetime) -> None:
@@ -105,6 +130,7 @@ def warn_of_outdated(results: Sequence[object], nodes: ClientOptions, sent: date
 def print_results(
     results: Sequence[AnyResult | LedgerClientError],
     nodes: ClientOptions,
+    drafts: Sequence[Draft],
     *,
     is_dry_run: bool = False,
 ) -> None:
@@ -116,8 +142,14 @@ def print_results(
         ]
         write_json({"results": shown, "dry_run": is_dry_run})
     else:
-        rows = [(str(position), *_row(one)) for position, one in enumerate(results)]
-        print_table(("#", "id", "kind", "status", "detail"), rows)
+        headers = ["#", "id", "kind", "status", "detail"]
+        rows = [[str(position), *_row(one)] for position, one in enumerate(results)]
+        typed = [draft.source.text or draft.source.key or "" for draft in drafts]
+        if any(typed):
+            headers.insert(1, "text id or key")
+            for row, text in zip(rows, typed, strict=True):
+                row.insert(1, text)
+        print_table(headers, rows)
         if is_dry_run:
             print_line("This was a dry run. Nothing was recorded.")
     for one in results:

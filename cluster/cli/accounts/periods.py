@@ -8,6 +8,7 @@ import typer
 
 from bitnexus.cluster.cli.accounts.accounts import IdOptions
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
+from bitnexus.cluster.cli.ledger_values import typed_suffix
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.output import (
@@ -24,6 +25,7 @@ from bitnexus.node.process.errors import CommandError, ExitCode
 if TYPE_CHECKING:
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.account_types import PeriodLock
+    from bitnexus.node.protocol.input.identifiers import IdSource
 
 
 @with_options(timeout=30.0)
@@ -49,7 +51,7 @@ def lock_period(
         nodes.call(lambda ledger: _list_locks(ledger, nodes))
         return
     question_dates([through])
-    print_lock(nodes.write("lock_period", through.lower(), **ids.arguments()), nodes)
+    print_lock(nodes.write("lock_period", through.lower(), **ids.arguments()), nodes, ids.source)
 
 
 async def _list_locks(ledger: LedgerClient, nodes: ClientOptions) -> None:
@@ -68,10 +70,11 @@ async def _list_locks(ledger: LedgerClient, nodes: ClientOptions) -> None:
         print_line("no period has been locked")
 
 
-def print_lock(lock: PeriodLock, nodes: ClientOptions) -> None:
+def print_lock(lock: PeriodLock, nodes: ClientOptions, source: IdSource) -> None:
     """Print the lock that is in force after a write. With --json, print the write's own result."""
     current, note = nodes.call(lambda ledger: _compare_with_history(ledger, lock))
-    print_result(lock, _lock_text(current), as_json=nodes.as_json)
+    suffix = typed_suffix(source) if current.id == lock.id else ""
+    print_result(lock, _lock_text(current) + suffix, as_json=nodes.as_json)
     if current.through != lock.through:
         warn(
             f"this request was recorded in block {lock.index}, and a later lock has replaced it: "

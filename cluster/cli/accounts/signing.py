@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
 from bitnexus.cluster.cli.accounts.accounts import print_change
-from bitnexus.cluster.cli.accounts.operations import print_results, warn_of_outdated
+from bitnexus.cluster.cli.accounts.operations import (
+    note_repeats,
+    print_results,
+    submit_after_status,
+    warn_of_outdated,
+)
 from bitnexus.cluster.cli.accounts.periods import print_lock
 from bitnexus.cluster.cli.accounts.transfers import print_recorded
 from bitnexus.cluster.cli.group import OneLineGroup
@@ -22,6 +28,7 @@ from bitnexus.node.client.environment import pinned_cluster_id
 from bitnexus.node.client.prepared import Prepared
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.account_types import Account, PeriodLock, Transfer
+from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.signing import new_key_file
 from bitnexus.node.system.files.staged import write_atomically
 
@@ -116,18 +123,22 @@ def submit_prepared(files: PreparedFiles, *, nodes: SigningOptions) -> None:
     If an account needs more signatures, nothing is sent, so the file remains usable.
     """
     prepared, sent = _read(files), datetime.now(UTC)
-    result = nodes.call(lambda ledger: ledger.submit_prepared(prepared))
+    result, index_before = nodes.call(
+        partial(submit_after_status, lambda ledger: ledger.submit_prepared(prepared), nodes)
+    )
+    source = IdSource(prepared.key, prepared.text_id)
     if isinstance(result, list):
+        note_repeats(result, index_before)
         warn_of_outdated(result, nodes, sent)
-        print_results(result, nodes)
+        print_results(result, nodes, getattr(prepared, "drafts", ()))
     elif isinstance(result, Transfer):
-        print_recorded(result, nodes)
+        print_recorded(result, nodes, source)
     elif isinstance(result, Account):
-        print_change(result, nodes)
+        print_change(result, nodes, source)
     elif isinstance(result, PeriodLock):
-        print_lock(result, nodes)
+        print_lock(result, nodes, source)
     else:
-        print_receipt(result, nodes)
+        print_receipt(result, nodes, source)
 
 
 def _read(files: list[Path]) -> Prepared:

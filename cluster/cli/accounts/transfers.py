@@ -10,7 +10,7 @@ import typer
 
 from bitnexus.cluster.cli.accounts.accounts import IdOptions, metadata_of
 from bitnexus.cluster.cli.accounts.far_dates import question_dates
-from bitnexus.cluster.cli.ledger_values import parse_id, status_text
+from bitnexus.cluster.cli.ledger_values import parse_id, status_text, typed_fields
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.output import (
@@ -24,6 +24,7 @@ from bitnexus.cluster.output import (
 )
 from bitnexus.node.client.errors import RejectedError
 from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.input.identifiers import IdSource
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -188,11 +189,12 @@ def transfer(
     if len(words) == len(_SIMPLE_FORM) - (terms.up_to is not None) and not postings:
         source, target, *amount, currency = words
         route = [source, *(then_from or ())], target, amount[0] if amount else None, currency
-        print_recorded(nodes.write("transfer", *route, **arguments), nodes)
+        print_recorded(nodes.write("transfer", *route, **arguments), nodes, booking.source)
     elif then_from or (postings and words):
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif postings:
-        print_recorded(nodes.write("transfer", postings=_postings(postings), **arguments), nodes)
+        result = nodes.write("transfer", postings=_postings(postings), **arguments)
+        print_recorded(result, nodes, booking.source)
     elif nodes.key_files or nodes.prepare:
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif len(words) == 1 and not given:
@@ -231,7 +233,10 @@ def void(
     booking: BookingOptions,
     nodes: WriteOptions,
 ) -> None:
-    """Release all or part of the money that a hold has reserved."""
+    """Release all or part of the money that a hold has reserved.
+
+    Example: `bitnexus void booking-4 --amount 20.00 --id booking-4-void`
+    """
     _follow_up("void", hold, postings, booking, nodes, amount=amount)
 
 
@@ -252,7 +257,10 @@ def increase(
     booking: BookingOptions,
     nodes: WriteOptions,
 ) -> None:
-    """Reserve more money for a hold, or move its deadline later."""
+    """Reserve more money for a hold, or move its deadline later.
+
+    Example: `bitnexus increase booking-4 --amount 15.00 --id booking-4-minibar`
+    """
     if (amount, hold_s) == (None, None) and not postings:
         raise CommandError("specify --amount, --posting or --hold", ExitCode.USAGE)
     _follow_up("increase", hold, postings, booking, nodes, amount=amount, hold_s=hold_s)
@@ -285,7 +293,8 @@ def _follow_up(
     **terms: object,
 ) -> None:
     terms |= booking.arguments() | {"postings": _postings(postings)}
-    print_recorded(nodes.write(method, parse_id(original, "ID"), **terms), nodes)
+    parse_id(original, "ID")  # only to validate, because the client names a text id in its errors
+    print_recorded(nodes.write(method, original, **terms), nodes, booking.source, original)
 
 
 def _postings(texts: list[str] | None) -> list[tuple[str, str, str]] | None:
@@ -322,7 +331,8 @@ def _print_by_id(wanted: str, show: str | None, nodes: ClientOptions) -> None:
     """Print a transfer, its follow-ups or its group."""
     parse_id(wanted, "ID")  # only to validate, because the client names a text id in its errors
     if show is None:
-        print_transfer(nodes.call(lambda ledger: ledger.get_transfer(wanted)), nodes)
+        found = nodes.call(lambda ledger: ledger.get_transfer(wanted))
+        print_transfer(found, nodes, IdSource.of(wanted, None))
     elif show == "group":
         group = nodes.call(lambda ledger: ledger.get_group(wanted))
         if nodes.as_json:
@@ -368,12 +378,14 @@ async def _print_all(transfers: AsyncIterator[Transfer], nodes: ClientOptions) -
     async for found in transfers:
         if count and not nodes.as_json:
             print_line("")
-        print_transfer(found, nodes)
+        print_transfer(found, nodes, IdSource())
         count += 1
     return count
 
 
-def print_recorded(result: Transfer, nodes: ClientOptions) -> None:
+def print_recorded(
+    result: Transfer, nodes: ClientOptions, source: IdSource, original: str | None = None
+) -> None:
     """Print the result of a write. Without --json, a replay shows the transfer's current state."""
     current = result
     if result.replayed:
@@ -381,7 +393,13 @@ def print_recorded(result: Transfer, nodes: ClientOptions) -> None:
             current = nodes.call(lambda ledger: ledger.get_transfer(result.id))
         except CommandError as error:  # The transfer is recorded, so the command must not fail.
             warn(f"this is the result of an earlier request, and may be outdated: {error}")
-    print_transfer(result if nodes.as_json else current, nodes)
+    if result.replayed and not nodes.as_json:
+        print_line(
+            f"This request was recorded earlier, in block {result.index}, and was not applied "
+            "again. The balances below are from that time."
+        )
+        print_line("")
+    print_transfer(result if nodes.as_json else current, nodes, source, original)
     if current.status != result.status:
         warn(
             f"this request was already recorded in block {result.index}, and its status is now "
@@ -389,13 +407,16 @@ def print_recorded(result: Transfer, nodes: ClientOptions) -> None:
         )
 
 
-def print_transfer(found: Transfer, nodes: ClientOptions) -> None:
-    """Print a transfer with its signers and postings."""
+def print_transfer(
+    found: Transfer, nodes: ClientOptions, source: IdSource, original: str | None = None
+) -> None:
+    """Print a transfer with its signers and postings. `source` and `original` are as typed."""
     if nodes.as_json:
         write_json(found)
         return
-    group = found.group
+    group, original_text = found.group, IdSource.of(original, None).text
     fields = {
+        **dict(typed_fields(source)),
         "id": found.id,
         "kind": None if found.kind == "transfer" else found.kind,
         "status": status_text(found),
@@ -404,7 +425,7 @@ def print_transfer(found: Transfer, nodes: ClientOptions) -> None:
         "author": found.author,
         "date": found.date,
         "expires": found.expires_at,
-        "original": found.original,
+        "original": f"{found.original} ({original_text})" if original_text else found.original,
         "ended by": found.ended_by,
         "requested": _request_text(found.requested) if found.requested else None,
         "group": f"position {group.position} of {group.size} members" if group else None,

@@ -24,9 +24,9 @@ from bitnexus.cluster.cli.node_options import ClientOptions, JsonOption, with_op
 from bitnexus.cluster.cli.proof_report import (
     AllowOption,
     allowed_outcomes,
-    conclude,
     disclosure_text,
     print_trust,
+    print_verdict,
     report_decision,
     report_statement,
     require_outcome,
@@ -41,6 +41,7 @@ from bitnexus.node.api.serializers import time_text
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head, latest_head
 from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
+from bitnexus.node.proofs.anchor import is_truncated
 from bitnexus.node.proofs.decisions import OUTCOMES, ProvedDecision, verify_decision
 from bitnexus.node.proofs.errors import PaymentError, PolicyError
 from bitnexus.node.proofs.payments import verify_payment
@@ -162,6 +163,8 @@ class ProofGroup(OneLineGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - the base's signature
         """Resolve the subcommand, using `get` if the first argument resembles no subcommand."""
         is_id = not get_close_matches(args[0], self.list_commands(ctx), cutoff=0.8)
+        if args[0].isalpha() and args[1:] and not args[1].startswith("-"):
+            is_id = False  # `get` takes one argument, so this is a guess such as `validate FILE`
         return super().resolve_command(ctx, [_GET, *args] if is_id else args)
 
 
@@ -347,7 +350,7 @@ def _not_a_proof(file: Path, raw: bytes, stated: str | None) -> str | None:
         return "it is an export. Pass it to `bitnexus verify --export`"
     if file.suffix.lower() in {".csv", ".xlsx"}:
         return "a report contains no proof. Save a proof with `bitnexus statement --proof FILE`"
-    if raw.startswith(b'{"format":"bitnexus-statement/'):
+    if raw.startswith(b'{"format":"bitnexus-statement/') and not is_truncated(raw):
         return "line 1 is not valid JSON. The file is truncated or was edited"
     return None
 
@@ -394,12 +397,12 @@ def _show(proved: ProvedTransaction, *, is_known: bool) -> None:
         for name, value in _facts(proved)
         if name not in {"recoveries", "cosigners", "witnesses"}
     ]
-    print_fields(rows)
-    conclude(
+    print_verdict(
         "The proof is valid: the transaction is in this cluster's chain. It is not a transfer.",
         proved,
         is_known=is_known,
     )
+    print_fields(rows)
 
 
 @head_app.command("get")

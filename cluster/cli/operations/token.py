@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
+from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import ClientOptions, JsonOption, with_options
 from bitnexus.cluster.cli.operations.live_tokens import issue, list_live, revoke
 from bitnexus.cluster.cli.operations.token_options import (
@@ -38,7 +39,7 @@ from bitnexus.node.protocol.rights import Right
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 from bitnexus.node.system.files.text import read_text
 
-token_app = typer.Typer(no_args_is_help=True, help="Manage API tokens.")
+token_app = typer.Typer(cls=OneLineGroup, no_args_is_help=True, help="Manage API tokens.")
 
 _DEFAULT_FILE: Final = Path("access.toml")
 _NOT_THE_CHAIN: Final = (
@@ -63,7 +64,9 @@ CopyToOption = Annotated[
         show_default=False,
     ),
 ]
-client_key_app = typer.Typer(no_args_is_help=True, help="Manage keys for the ZeroMQ client port.")
+client_key_app = typer.Typer(
+    cls=OneLineGroup, no_args_is_help=True, help="Manage keys for the ZeroMQ client port."
+)
 
 
 token_app.command()(issue)

@@ -109,6 +109,8 @@ def submit(
     If a file has an invalid line, nothing is recorded. Run the same command again to resume an
     interrupted import. --json prints the receipt, or one object per transaction in file order.
 
+    Example: `bitnexus submit --user 42 --kind login --payload '{"device": "phone"}'`
+
     --node also accepts a client port, as tcp://HOST:PORT?key=PUBLIC_KEY.
     """
     node_urls(nodes.node, may_be_ports=True)  # report an invalid URL first
@@ -126,7 +128,7 @@ def submit(
         raise CommandError("import options require --file", ExitCode.USAGE)
     record = {"user_id": user, "kind": kind, "key": key, **_ids(transaction_id, if_last)}
     record["payload"] = read_json_option(payload, "--payload")
-    print_receipt(nodes.write("record_transaction", **record), nodes)
+    print_receipt(nodes.write("record_transaction", **record), nodes, IdSource(key=key))
 
 
 def _ids(transaction_id: str | None, if_last: str | None) -> dict[str, Any]:

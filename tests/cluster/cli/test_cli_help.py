@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 import typer.main
 
+from bitnexus.cluster.cli import guesses
 from bitnexus.cluster.cli.app import CLUSTER_COMMANDS, COMMANDS, NODE_COMMANDS, app
 from bitnexus.cluster.local.supervisor import PERMANENT_CODES
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
@@ -92,15 +93,30 @@ def test_no_command_at_all_shows_the_help(path):
 @pytest.mark.parametrize(
     ("guess", "advice"),
     [
-        ("statos", "No such command 'statos'. Did you mean 'status'? `"),
-        ("Blocks", "Did you mean 'block'?"),
-        ("start", "No such command 'start'. `"),
+        ("statos", "No such command 'statos'. Did you mean `bitnexus status`? `"),
+        ("Blocks", "Did you mean `bitnexus block`?"),
+        ("start", "Did you mean `bitnexus up`?"),
+        ("refund order-17", "Did you mean `bitnexus reverse`?"),
+        ("history ada", "Did you mean `bitnexus statement`?"),
+        ("down", "press Ctrl-C"),
+        ("cluster status", "Did you mean `bitnexus status`?"),
+        ("cluster history", "'history'. The commands are"),
+        ("create account ada", "Did you mean `bitnexus account open`?"),
+        ("close ada", "Did you mean `bitnexus account close`?"),
+        ("webhooks", "The help of `bitnexus relay` mentions"),
+        ("proof validate p.json", "Did you mean `bitnexus proof verify`?"),
+        ("transfer --from ada", "--from. Pass FROM as an argument: "),
+        ("statement ada --since 2026-01-01", "--since. Did you mean --from? "),
+        ("up --restart", "--restart. See `"),
+        ("export --format csv", "`bitnexus statement`"),
+        ("submit {}", "--payload"),
+        ("account open ada EUR", "Example: `bitnexus account open bank --currency EUR"),
         ("it's", "--help` lists all commands"),
         ("account create", "The commands are open, show, list,"),
         ("token create", "The commands are issue, revoke,"),
         ("node start", "The commands are init, genesis, run,"),
         ("status now", " status --help`"),
-        ("-h", "No such option: -h. See `"),
+        ("-h", "No such option: -h. Did you mean --help? See `"),
     ],
 )
 def test_an_unknown_word_gets_a_next_step_in_one_line(guess, advice):
@@ -108,6 +124,20 @@ def test_an_unknown_word_gets_a_next_step_in_one_line(guess, advice):
     assert result.code == ExitCode.USAGE
     assert advice in result.error
     assert "--help`" in result.error
+
+
+def test_every_suggestion_in_the_tables_exists_and_no_synonym_is_a_command():
+    root = typer.main.get_command(app)
+    for line, words in guesses._COMMAND_SYNONYMS.items():
+        command = root
+        for word in line.split():
+            if word.startswith("--"):
+                assert any(word in one.opts for one in command.params), line
+            else:
+                command = command.commands[word]
+        assert set(words.split()).isdisjoint(root.commands), line
+    options = {name for _, command in commands(root) for one in command.params for name in one.opts}
+    assert set(guesses._OPTION_SYNONYMS) <= options | {"--help", "--version"}
 
 
 def test_a_wrong_choice_is_answered_with_the_right_ones():

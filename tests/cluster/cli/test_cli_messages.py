@@ -1,9 +1,12 @@
 """Error messages name the real cause, against a follower of a real cluster."""
 
+import socket
+
 import pytest
 
 from bitnexus import DeclinedError, NotFoundError
 from bitnexus.node.process.errors import ExitCode
+from tests.node.cli_stage import run
 
 
 @pytest.mark.parametrize("token", ["admin", "ada"])
@@ -83,3 +86,97 @@ def test_majority_uses_the_cluster_id_in_the_environment(served, command, monkey
     ]:
         monkeypatch.setenv("BITNEXUS_CLUSTER_ID", pinned)
         command("head get --majority", code)
+
+
+def test_decline_names_what_it_compared(served, command):
+    _, ada, shop = served.open()
+    command(f"transfer {ada} {shop} 10 EUR --id {ada}:order")
+    command(f"account update {shop} --ceiling 12")
+    for line, expected in [
+        (f"transfer {ada} {shop} 1 USD", f"(account '{ada}' is in EUR, not USD)"),
+        (f"transfer {ada} {shop} USD --up-to 1", f"(account '{ada}' is in EUR, not USD)"),
+        (f"transfer {ada} {shop} 1.001 EUR", f"(account '{ada}' has 2 decimals)"),
+        (f"transfer {ada} {shop}p 1 EUR", f"(account '{shop}p'). Correct the name or open"),
+        (f"transfer {ada} {shop} 3 EUR", "now has balance 10.00 EUR and ceiling 12.00 EUR"),
+        (f"transfer {ada} {shop} 1 EUR --if-version {ada}=1", "now has version 3 and available"),
+        (f"account open {ada} --currency USD", "was opened with currency EUR, not USD"),
+        (f"account open {ada} --currency EUR --floor -5", "was opened with floor 0, not -5"),
+        (f"account close {ada}", "now has balance 90.00 EUR and held 0.00 EUR"),
+        ("reverse order-71", "unknown transfer (id 'order-71')"),
+        (f"reverse {ada}:order --amount 11", f"posted, with 10.00 EUR to '{shop}' remaining"),
+    ]:
+        assert expected in command(line, ExitCode.DECLINED).stderr
+
+
+def test_decline_reveals_nothing_about_an_account_outside_the_scope(served, command):
+    _, ada, shop = served.open()
+    with served.ledger() as ledger:
+        ledger.open_account(f"{shop}:yen", currency="JPY")
+        ledger.open_account(f"{shop}:whole", currency="EUR", decimals=0)
+        ledger.update_account(shop, ceiling="7.77")
+    for payment, secret in [
+        (f"{shop}:yen 1 EUR", "JPY"),
+        (f"{shop}:whole 1.5 EUR", "0 decimals"),
+        (f"{shop} 8 EUR", "7.77"),
+    ]:
+        line = f"transfer {ada} {payment} --json"
+        assert secret in command(line, ExitCode.DECLINED).stderr
+        scoped = command(line, ExitCode.DECLINED, token="ada")
+        receipt = command(f"receipt {scoped.document['id']}", ExitCode.DECLINED, token="ada")
+        assert secret not in scoped.stdout + scoped.stderr + receipt.stderr
+
+
+def test_reuse_of_a_declined_id_advises_a_new_id(served, command):
+    bank, ada, shop = served.open()
+    line = f"transfer {ada} {shop} 101 EUR --id {ada}:order"
+    command(line, ExitCode.DECLINED)
+    command(f"transfer {bank} {ada} 1 EUR --id {ada}:top-up")
+    assert "A new attempt needs a new --id" in command(line, ExitCode.DECLINED).stderr
+    assert "with a new id" in command(line.replace(" 101 ", " 99 "), ExitCode.REFUSED).error
+    posted = command(f"transfer {bank} {ada} 2 EUR --id {ada}:top-up", ExitCode.REFUSED)
+    assert "with a new id" not in posted.error
+
+
+def test_reversal_of_a_transfer_that_moved_nothing_names_that_cause(served):
+    _, ada, shop = served.open()
+    with served.ledger() as ledger:
+        empty = ledger.transfer(shop, ada, currency="EUR", up_to="all", at_least="0")
+        paid = ledger.transfer(ada, shop, "1", "EUR")
+        with pytest.raises(DeclinedError, match="The transfer moved nothing"):
+            ledger.reverse(empty.id)
+        group = ledger.atomic()
+        group.reverse(paid.id)
+        group.reverse(empty.id)
+        with (
+            pytest.raises(DeclinedError, match=r"operation 1 .* The transfer moved nothing"),
+            group,
+        ):
+            pass
+        hold = ledger.transfer(ada, shop, "1", "EUR", hold_s=600)
+        with pytest.raises(DeclinedError, match=r"not reversible\. Only a posted transfer"):
+            ledger.reverse(hold.id)
+
+
+def test_write_shows_the_typed_id_and_reports_a_repeat(served, command):
+    _, ada, shop = served.open()
+    line = f"transfer {ada} {shop} 10 EUR --id {ada}:order"
+    first, repeat = command(line).stdout, command(line).stdout
+    assert first.startswith(f"text id  {ada}:order\n")
+    notice, _, rest = repeat.partition("\n\n")
+    assert "recorded earlier" in notice
+    assert "balances below are from that time" in notice
+    assert first == rest
+    assert "posted" == command(f"{line} --json").document["status"]
+    refund = command(f"reverse {ada}:order --key refund").stdout
+    assert refund.startswith("key       refund\n")
+    assert f"({ada}:order)" in refund
+
+
+@pytest.mark.parametrize("line", ["balance ada", "status", "member list"])
+def test_stopped_local_cluster_suggests_up(line):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # refuses connections, because it does not listen
+        url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        result = run(*line.split(), "--node", url, "--timeout", "0.3")
+    assert ExitCode.UNREACHABLE == result.code
+    assert "`bitnexus up`" in result.error

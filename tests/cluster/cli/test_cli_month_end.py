@@ -96,7 +96,9 @@ def test_a_replayed_update_warns_that_it_was_undone(served, command, change, und
     assert ["", ""] == [command(line).stderr for _ in range(2)]
     assert "" == command(f"account {undo} {shop}").stderr
     replay = command(line)
-    assert f"{shop} is open: balance 0.00 EUR, floor 0.00\n" == replay.stdout
+    assert (
+        f"{shop} is open: balance 0.00 EUR, floor 0.00 (text id change-{shop})\n" == replay.stdout
+    )
     assert f"a later update has changed `{term}`." in replay.stderr
 
 

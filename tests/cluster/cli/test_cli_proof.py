@@ -43,6 +43,21 @@ def kept(tmp_path):
     return out
 
 
+def test_the_verdict_is_the_first_line(kept):
+    assert run("proof", "verify", kept).stdout.startswith("The proof is valid: ")
+
+
+def test_a_proof_that_is_cut_anywhere_is_reported_as_incomplete(kept):
+    whole = kept.read_bytes().rstrip()
+    for size in range(1, len(whole), 97):
+        kept.write_bytes(whole[:size])
+        result = run("proof", "verify", kept)
+        assert ExitCode.VERIFY_FAILED == result.code
+        assert "it is incomplete" in result.error
+    kept.write_bytes(whole.replace(b":", b";", 1))
+    assert "incomplete" not in run("proof", "verify", kept).error
+
+
 def test_a_proof_is_verified_by_the_genesis_alone(kept, tmp_path):
     """The cluster id or no trust anchor works too, and no request is sent."""
     node = FakeNode()

@@ -48,7 +48,7 @@ def test_signed_commands_show_keys_and_signers(served, command, keys):
     command(f"account update {ada}", ExitCode.USAGE)
     command(f"account update {ada} --threshold 1 {both}", ExitCode.REFUSED)
     rotation = command(f"account update {ada} --keys {','.join(keys)} {both}", ExitCode.REFUSED)
-    assert rotation.error.startswith("threshold: is required")
+    assert rotation.error.startswith("--threshold: is required")
     command(
         f"account update {ada} --keys none {both} --cluster-id {'0' * 64}", ExitCode.OTHER_CLUSTER
     )

@@ -71,7 +71,11 @@ def test_a_replayed_batch_warns_that_its_hold_has_ended(served, command, tmp_pat
     file = tmp_path / "batch.json"
     file.write_text(json.dumps({"atomic": False, "operations": [{"transfer": hold}]}))
     line = f"operations {file}"
-    assert ["", ""] == [command(line, token=token).stderr for token in ("pay", "admin")]
+    first, repeat = (command(line, token=token) for token in ("pay", "admin"))
+    assert "" == first.stderr
+    assert f"0  {ada} " in first.stdout
+    assert repeat.stderr.startswith("note: 1 of 1 operation had been recorded earlier")
+    assert "warning" not in repeat.stderr
     command(f"void {ada}")
     assert "its status is now voided" in command(line).stderr
     assert "may be outdated" in command(line, token="pay").stderr
