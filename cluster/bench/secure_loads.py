@@ -42,6 +42,7 @@ MIXES: Final = {
     Workload.ONE_FEE_32: Application(processes=32, fee_accounts=1),
     Workload.ONE_FEE_RATE: Application(processes=32, per_s=200, fee_accounts=1),
     Workload.BALANCES_8: Application(processes=8, steps=("balance",)),
+    Workload.MANY_BALANCES_8: Application(processes=8, steps=("balances",)),
     Workload.PAGES_8: Application(processes=8, steps=("page",)),
     Workload.APPLICATION: Application(
         processes=32,
@@ -53,6 +54,10 @@ SECURE_LOADS: Final = MIXES | {
     Workload.PAYMENTS_BATCHED: Application(processes=4, batch=BATCH),
     Workload.PAYMENTS_SPREAD: MIXES[Workload.PAYMENTS_32],
     Workload.FOLLOWER_PAGES: MIXES[Workload.APPLICATION]._replace(pages_at_followers=True),
+    Workload.LOCAL_PAGES: MIXES[Workload.APPLICATION]._replace(
+        pages_at_followers=True, local="page"
+    ),
+    Workload.LOCAL_BALANCES_8: MIXES[Workload.BALANCES_8]._replace(local="balance"),
 }
 READ_PAGES: Final = frozenset(one for one, mix in SECURE_LOADS.items() if "page" in mix.steps)
 """The workloads that need the dormant wallets."""
@@ -65,6 +70,7 @@ _SHORT_TURNS: Final = {
     Workload.PAYMENTS_8,
     Workload.ONE_FEE_8,
     Workload.BALANCES_8,
+    Workload.LOCAL_BALANCES_8,
 }
 """A short turn of another workload would contain too few calls of each client."""
 _START_TIMEOUT_S: Final = 60.0
@@ -81,7 +87,8 @@ async def measure_secure_loads(stages: Mapping[str, Stage], plan: Plan, recorder
     if plan.workloads.isdisjoint(SECURE_LOADS):
         return
     for subject, stage in stages.items():
-        recorder.report(f"{subject} has chain format {await _prepare(stage, plan)}")
+        chain_format = await prepare_stage(stage, with_dormant=plan.wants(*READ_PAGES))
+        recorder.report(f"{subject} has chain format {chain_format}")
     async with AsyncExitStack() as stack:
         settings = {one: await stack.enter_async_context(secured(one)) for one in stages.values()}
         await asyncio.gather(*(stage.drain_date_indexes() for stage in settings))
@@ -90,26 +97,26 @@ async def measure_secure_loads(stages: Mapping[str, Stage], plan: Plan, recorder
             turn_s = _SHORT_TURN_S if workload in _SHORT_TURNS else _LONG_TURN_S
             turns = math.ceil(plan.seconds / turn_s) if len(stages) > 1 else 1
             rounds = [
-                await _measure_round(application, settings, [plan.seconds / turns] * turns)
+                await measure_round(application, settings, [plan.seconds / turns] * turns)
                 for _ in range(plan.rounds)
             ]
             for subject, *trials in zip(stages, *rounds, strict=True):
                 recorder.add_median(subject, workload, trials, application.note)
 
 
-async def _prepare(stage: Stage, plan: Plan) -> int:
+async def prepare_stage(stage: Stage, *, with_dormant: bool) -> int:
     """Open the accounts, and switch to the newest chain format of the nodes. Return that format."""
     await payments.open_accounts(stage)
     async with LedgerClient(list(stage.urls.values())) as client:
         chain_format = await client.upgrade_chain()
-    if plan.wants(*READ_PAGES):  # the restart in `secured` then empties the block cache
+    if with_dormant:  # the restart in `secured` then empties the block cache
         await payments.fill_dormant(stage)
     await stage.fill(_RECORDS)
     await stage.rest()
     return chain_format
 
 
-async def _measure_round(
+async def measure_round(
     application: Application, settings: Mapping[Stage, Sequence[str]], turns_s: Sequence[float]
 ) -> list[Trial]:
     """Give each cluster these turns. Its CPU time includes its work during the others' turns."""

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
 import sys
 from contextlib import AsyncExitStack
 from functools import partial
@@ -13,19 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import psycopg
 import uvloop
-from psycopg.conninfo import make_conninfo
 
 from bitnexus.cluster.bench import client_transfers
 from bitnexus.cluster.bench.figures import BenchError, Workload
-from bitnexus.cluster.bench.processes import output_of
-from bitnexus.cluster.bench.secure_loads import MIXES, READ_PAGES, write_certificates
+from bitnexus.cluster.bench.secure_loads import MIXES, READ_PAGES
 from bitnexus.cluster.bench.stage import ACCOUNTS, BATCH
 from bitnexus.cluster.bench.timings import keep_calling
-from bitnexus.cluster.local.postgres import POSTGRES_MAJOR
 from tools.bench import payments
 from tools.bench.loads import pgbench
-from tools.bench.postgres import PRIMARY, Postgres
-from tools.bench.store import HOST
+from tools.bench.postgres import NO_TLS, PRIMARY, Postgres, enable_tls, programs_on_path
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.timings import Timings
@@ -67,7 +61,7 @@ class DoubleEntry(Postgres):
 
     async def start(self) -> None:
         """Start the servers, create the tables and open the accounts."""
-        self.programs = await _programs_on_path()
+        self.programs = await programs_on_path()
         await super().start()
         async with await psycopg.AsyncConnection.connect(self.dsn, autocommit=True) as connection:
             await connection.execute(_SCHEMA.read_bytes())
@@ -76,19 +70,9 @@ class DoubleEntry(Postgres):
                 (_LAST,),
             )
             await connection.execute("VACUUM ANALYZE accounts")
-            if self.programs is not None:
-                await self._enable_tls(connection)
+        if self.programs is not None:
+            self._tls_dsn = await enable_tls(self.directory / PRIMARY, self.dsn)
         await payments.create(self.dsn)
-
-    async def _enable_tls(self, connection: psycopg.AsyncConnection) -> None:
-        data = self.directory / PRIMARY / "cluster"
-        ca_file, key_pair = write_certificates(data, HOST)
-        os.chown(key_pair, data.stat().st_uid, -1)
-        for name in ("ssl_cert_file", "ssl_key_file"):
-            await connection.execute(f"ALTER SYSTEM SET {name} = '{key_pair.name}'".encode())
-        await connection.execute("ALTER SYSTEM SET ssl = on")
-        await connection.execute("SELECT pg_reload_conf()")
-        self._tls_dsn = make_conninfo(self.dsn, sslmode="verify-full", sslrootcert=str(ca_file))
 
     async def prepare(self, workload: Workload) -> None:
         """Fill the dormant wallets before the first workload that reads their pages."""
@@ -100,10 +84,7 @@ class DoubleEntry(Postgres):
         """Load the primary."""
         if mix := MIXES.get(workload):
             if self._tls_dsn is None:
-                raise BenchError(
-                    "the embedded PostgreSQL has no TLS: add the directory with `postgres` of"
-                    f" PostgreSQL {POSTGRES_MAJOR} to PATH"
-                )
+                raise BenchError(NO_TLS)
             return await mix.run(sys.executable, payments.__file__, seconds, self._tls_dsn)
         if workload is Workload.TRANSFER_TASKS:
             return await asyncio.to_thread(uvloop.run, _run_tasks(self.dsn, clients, seconds))
@@ -111,14 +92,6 @@ class DoubleEntry(Postgres):
         return await pgbench(
             sql, clients=clients, seconds=seconds, directory=directory, dsn=self.dsn
         )
-
-
-async def _programs_on_path() -> Path | None:
-    """Return the directory of the `postgres` on PATH, if it has the embedded server's version."""
-    program = shutil.which("postgres")
-    if program and f") {POSTGRES_MAJOR}." in await output_of(program, "--version"):
-        return Path(program).parent
-    return None
 
 
 async def _run_tasks(dsn: str, tasks: int, seconds: float) -> Timings:

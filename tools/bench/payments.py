@@ -89,6 +89,10 @@ class _SqlReads:
     def balance(self, account: int) -> object:
         return self._cursor.execute("SELECT * FROM accounts WHERE id = %s", (account,)).fetchone()
 
+    def balances(self, accounts: list[int]) -> Sequence[object]:
+        query = "SELECT * FROM accounts WHERE id = ANY (%s::int[])"
+        return self._cursor.execute(query, (accounts,)).fetchall()
+
     def page(self, account: int) -> Sequence[object]:
         return self._cursor.execute(
             "SELECT version, transfer, amount, balance, held, recorded_at, reference, accounts"

@@ -6,13 +6,16 @@ The primary waits for `ANY 1` of its standbys, so an acknowledged write is on tw
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+import shutil
+from pathlib import Path
+from typing import Final
 
 import psycopg
 from psycopg.conninfo import make_conninfo
 
 from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.processes import output_of
+from bitnexus.cluster.bench.secure_loads import write_certificates
 from bitnexus.cluster.bench.stage import wait_until
 from bitnexus.cluster.local.directory import free_ports
 from bitnexus.cluster.local.postgres import (
@@ -24,11 +27,11 @@ from bitnexus.cluster.local.postgres import (
 )
 from tools.bench.store import HOST, Store
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-
 PRIMARY: Final = "node1"
+NO_TLS: Final = (
+    "the embedded PostgreSQL has no TLS: add the directory with `postgres` of"
+    f" PostgreSQL {POSTGRES_MAJOR} to PATH"
+)
 SETTINGS: Final = {
     "fsync": "on",
     "synchronous_commit": "on",
@@ -90,20 +93,8 @@ class Postgres(Store):
         return self.dsns[PRIMARY]
 
     async def _start_server(self, name: str, settings: dict[str, str]) -> None:
-        (port,) = free_ports(HOST, 1)
-        self.servers[name] = EmbeddedPostgres(
-            self.directory / name,
-            settings={**SETTINGS, **settings, "port": str(port)},
-            programs=self.programs,
-            environment={"LD_PRELOAD": os.environ.get("LD_PRELOAD", "")},  # for `zones`
-            stop_timeout_s=0,  # the data is discarded
-        )
-        try:
-            await self.servers[name].start()
-        except PostgresError as error:
-            raise BenchError(str(error)) from error
-        self.dsns[name] = make_conninfo(
-            host=HOST, port=port, user="postgres", dbname="postgres", sslmode="disable"
+        self.servers[name], self.dsns[name] = await start_server(
+            self.directory / name, settings, self.programs
         )
 
     async def _copy_primary(self, name: str) -> None:
@@ -124,3 +115,45 @@ class Postgres(Store):
         """Stop the standbys before the primary, to avoid replication errors."""
         for server in reversed(self.servers.values()):
             await server.stop()
+
+
+async def start_server(
+    directory: Path, settings: dict[str, str], programs: Path | None
+) -> tuple[EmbeddedPostgres, str]:
+    """Start a server on a free port. Return it with its DSN, or raise BenchError."""
+    (port,) = free_ports(HOST, 1)
+    server = EmbeddedPostgres(
+        directory,
+        settings={**SETTINGS, **settings, "port": str(port)},
+        programs=programs,
+        environment={"LD_PRELOAD": os.environ.get("LD_PRELOAD", "")},  # for `zones`
+        stop_timeout_s=0,  # the data is discarded
+    )
+    try:
+        await server.start()
+    except PostgresError as error:
+        raise BenchError(str(error)) from error
+    return server, make_conninfo(
+        host=HOST, port=port, user="postgres", dbname="postgres", sslmode="disable"
+    )
+
+
+async def programs_on_path() -> Path | None:
+    """Return the directory of the `postgres` on PATH, if it has the embedded server's version."""
+    program = shutil.which("postgres")
+    if program and f") {POSTGRES_MAJOR}." in await output_of(program, "--version"):
+        return Path(program).parent
+    return None
+
+
+async def enable_tls(directory: Path, dsn: str) -> str:
+    """Enable TLS on the server that runs in `directory`, and return a DSN that verifies it."""
+    data = directory / "cluster"
+    ca_file, key_pair = write_certificates(data, HOST)
+    os.chown(key_pair, data.stat().st_uid, -1)
+    async with await psycopg.AsyncConnection.connect(dsn, autocommit=True) as connection:
+        for name in ("ssl_cert_file", "ssl_key_file"):
+            await connection.execute(f"ALTER SYSTEM SET {name} = '{key_pair.name}'".encode())
+        await connection.execute("ALTER SYSTEM SET ssl = on")
+        await connection.execute("SELECT pg_reload_conf()")
+    return make_conninfo(dsn, sslmode="verify-full", sslrootcert=str(ca_file))

@@ -27,6 +27,7 @@ from bitnexus.cluster.bench.run import measure as measure_ledger
 from bitnexus.cluster.bench.run import result_of, try_part
 from bitnexus.cluster.bench.secure_loads import SECURE_LOADS, measure_secure_loads
 from bitnexus.cluster.bench.stage import options_for, running
+from tools.bench.copy_reads import COPY_LOADS, measure_copy_reads
 from tools.bench.double_entry import DoubleEntry
 from tools.bench.etcd import Etcd
 from tools.bench.store import measure
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from tools.bench.store import Store
 
 PEERS: Final[tuple[type[Store], ...]] = (Etcd, DoubleEntry)
+_SECURE_ON_BASELINE: Final = frozenset(SECURE_LOADS) - {Workload.MANY_BALANCES_8}
+"""The clients before release 0.11 lack `get_accounts`."""
 ON_BASELINE: Final = frozenset(
     {
         *AT_THE_PORT,
@@ -51,7 +54,7 @@ ON_BASELINE: Final = frozenset(
         Workload.TRANSFER_BATCHED,
         Workload.HOLD_BATCHED,
         Workload.EXPIRY,
-        *SECURE_LOADS,
+        *_SECURE_ON_BASELINE,
     }
 )
 """The workloads that a baseline release runs in every round."""
@@ -74,7 +77,7 @@ TRANSFERS: Final = frozenset(
 )
 """The workloads that `--transfers` selects."""
 BASELINE: Final = "baseline release"
-PAIRED: Final = frozenset(SECURE_LOADS) - {Workload.PAYMENTS_SPREAD}
+PAIRED: Final = _SECURE_ON_BASELINE - {Workload.PAYMENTS_SPREAD}
 """The workloads that alternate with a baseline in short turns. Spreading needs a steady load."""
 IN_TURNS: Final = ON_BASELINE | TRANSFERS - COMMANDS
 """The ledger's workloads that run in every round. Its other workloads run once."""
@@ -105,11 +108,15 @@ async def run_all(
             recorder.skip(peer.name, peer.install)
     paired = replace(plan, workloads=ours & PAIRED if baseline else frozenset(), rounds=1)
     ours -= paired.workloads
+    copy_plan = replace(plan, workloads=ours.intersection(COPY_LOADS))
     for number in range(1, plan.rounds + 1):
         recorder.report = _numbered(report, f"round {number} of {plan.rounds}")
         pair = Recorder(recorder.report)
         await try_part(paired, partial(_measure_pair, baseline, paired, pair), pair)
         results = [result_of(paired, base.machine, pair)]
+        copy = Recorder(recorder.report)
+        await try_part(copy_plan, partial(measure_copy_reads, copy_plan, copy), copy)
+        results.append(result_of(copy_plan, base.machine, copy))
         if ours & IN_TURNS:
             turn = replace(plan, workloads=ours & IN_TURNS, rounds=1)
             results.append(await measure_ledger(turn, report=recorder.report))

@@ -8,7 +8,7 @@ import pytest
 
 from bitnexus.cluster.bench import payments
 from bitnexus.cluster.bench.figures import BenchError, Workload
-from bitnexus.cluster.bench.secure_loads import MIXES
+from bitnexus.cluster.bench.secure_loads import MIXES, SECURE_LOADS
 from bitnexus.cluster.bench.timings import Timings
 
 
@@ -65,10 +65,35 @@ def test_the_application_keeps_its_rates_and_reports_only_its_payments(clock):
     assert pytest.approx([0.001] * len(reported)) == reported
 
 
-def test_a_short_page_fails_the_load():
-    steps = payments.worker_steps(MIXES[Workload.PAGES_8], 0, Mock(), Mock(page=lambda _: []))
-    with pytest.raises(BenchError, match="0 entries instead of 20"):
+@pytest.mark.parametrize(
+    ("workload", "error"),
+    [
+        (Workload.PAGES_8, "0 entries instead of 20"),
+        (Workload.MANY_BALANCES_8, "0 accounts instead of 50"),
+    ],
+)
+def test_a_short_result_fails_the_load(workload, error):
+    reads = Mock(page=lambda _: [], balances=lambda _: [])
+    steps = payments.worker_steps(MIXES[workload], 0, Mock(), reads)
+    with pytest.raises(BenchError, match=error):
         list(islice(steps, payments.CYCLE + 1))
+
+
+@pytest.mark.parametrize(
+    ("workload", "balances", "pages"),
+    [
+        (Workload.APPLICATION, "linearizable", "linearizable"),
+        (Workload.LOCAL_BALANCES_8, "local", "linearizable"),
+        (Workload.LOCAL_PAGES, "linearizable", "local"),
+    ],
+)
+def test_only_the_named_reads_are_local(workload, balances, pages):
+    ledger, reports = Mock(), Mock()
+    reads = payments._Reads(ledger, reports, None, SECURE_LOADS[workload].local)
+    reads.balance(0)
+    reads.page(0)
+    assert balances == ledger.account.call_args.kwargs["consistency"]
+    assert pages == reports.entries_page.call_args.kwargs["consistency"]
 
 
 SCRIPT = """

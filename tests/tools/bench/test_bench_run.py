@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -113,6 +114,7 @@ async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
         )
 
     monkeypatch.setattr(run, "measure_ledger", measure_ledger)
+    monkeypatch.setattr(run, "measure_copy_reads", copy_reads := AsyncMock())
     await run_all(
         replace(PLAN, workloads=frozenset(Workload)), [], with_ledger=True, report=lambda _: None
     )
@@ -121,6 +123,7 @@ async def test_the_ledger_takes_its_turn_over_both_its_ports(monkeypatch):
     compared = {Workload.SINGLE_64, Workload.PORT_64, Workload.BATCHED, Workload.PORT_READY}
     assert [True] * 3 == [compared <= workloads for workloads in rounds]
     assert frozenset(Workload) - rounds[0] == once
+    assert 3 == copy_reads.await_count
 
 
 @pytest.mark.asyncio
