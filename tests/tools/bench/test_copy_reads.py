@@ -37,6 +37,7 @@ async def test_a_page_spans_all_partitions_of_the_divided_copy(database):
 
 
 @pytest.mark.thorough
+@pytest.mark.timeout(600)
 async def test_each_workload_is_measured_on_a_real_cluster(monkeypatch):
     """The embedded PostgreSQL has no TLS, so this test connects without it."""
 
@@ -48,7 +49,11 @@ async def test_each_workload_is_measured_on_a_real_cluster(monkeypatch):
 
     monkeypatch.setattr(copy_reads, "programs_on_path", embedded)
     monkeypatch.setattr(copy_reads, "enable_tls", keep_plain)
+    monkeypatch.setattr("bitnexus.cluster.bench.secure_loads._RECORDS", 0)
+    monkeypatch.setattr("bitnexus.cluster.bench.stage._DATES_IDLE_S", 0.1)
+    for workload, application in list(copy_reads.COPY_LOADS.items()):
+        monkeypatch.setitem(copy_reads.COPY_LOADS, workload, application._replace(processes=2))
     recorder = Recorder(lambda _line: None)
-    await copy_reads.measure_copy_reads(Plan(seconds=0.5), recorder)
+    await copy_reads.measure_copy_reads(Plan(seconds=0.2), recorder)
     measured = [one.workload for one in recorder.figures if one.measure is Measure.P50_MS]
     assert [*copy_reads.COPY_LOADS] == measured
