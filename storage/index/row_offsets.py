@@ -203,5 +203,5 @@ def _verified_in_python(place: Place, table: bytes, piece: int, raw: bytes) -> b
     if keyed_sum(key, covered + raw) != table[sum_at : sum_at + SUM_BYTES]:
         return b""
     header = _ARRAY_16.pack(_ARRAY_16_MARK, next_first - first)
-    transactions: list[bytes] = _TRANSACTIONS.decode(header + raw)
-    return transactions[place.position - first]
+    transaction: bytes = _TRANSACTIONS.decode(header + raw)[place.position - first]
+    return transaction
