@@ -1,7 +1,10 @@
-"""A cluster of release 0.2.0 is upgraded, downgraded, upgraded and switched, under load."""
+"""Clusters of the releases 0.1.0 and 0.2.0 are upgraded and switched to format 4, under load."""
 
 import asyncio
 import json
+import re
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -124,4 +127,45 @@ async def test_upgrade_from_0_2_under_load(tmp_path, database):
         await check_old_joiner(releases)
         data_dir = cluster.data_dirs["node1"]
     await check_old_release_refuses(releases, data_dir)
+    await verify(NEW, data_dir, "--postgres", database)
+
+
+RUN_0_1 = """\
+import pathlib, runpy, sys
+sys.path.insert(0, str(pathlib.Path(__file__).parents[3]))
+runpy.run_module("node", run_name="__main__")
+"""
+
+
+@pytest.fixture
+def python_0_1(tmp_path_factory):
+    """Unpack 0.1.0, which has other module names, and download the libraries that only it needs."""
+    python = unpack_old_release(directory := tmp_path_factory.mktemp("release"), "0.1.0")
+    package = directory / "tools/src/bitnexus"
+    package.mkdir(parents=True)
+    (package / "__init__.py").touch()
+    (package / "node.py").write_text(RUN_0_1)
+    lock = (directory / "requirements.lock").read_text()
+    libraries = re.findall(r"(?m)^(?:falcon|psycopg-pool|stamina|uvicorn)==\S+", lock)
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", package.parent]
+    subprocess.run([*pip, *libraries], check=True)
+    return python
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.thorough
+async def test_upgrade_from_0_1_under_load(tmp_path, python_0_1, database):
+    releases, callers = Releases(tmp_path, database, old=python_0_1, version="0.1.0"), Callers()
+    async with releases.cluster as cluster:
+        async with LedgerClient(cluster.urls, timeout_s=DEADLINE_S) as ledger:
+            assert (await ledger.cluster()).version is None, "0.1.0 reports no version"
+        async with asyncio.TaskGroup() as group:
+            for number in range(3):
+                group.create_task(call(callers, cluster.urls, number))
+            await releases.restart(NEW)
+            assert (0, "the chain has format 4\n") == await releases.upgrade()
+            callers.is_over = True
+        assert callers.sent == callers.receipts.keys()
+        await check_receipts(releases, callers.receipts.values(), database)
+        data_dir = cluster.data_dirs["node1"]
     await verify(NEW, data_dir, "--postgres", database)
