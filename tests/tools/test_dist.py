@@ -86,5 +86,6 @@ def test_help_names_a_directory_with_every_page_that_the_source_cites(programs, 
     assert [] == [page for page in cited if not (manual.parent / page).is_file()]
 
 
-def test_the_workflow_passes_actionlint():
-    assert "" == run(require_program("actionlint"), ".github/workflows/ci.yml", directory=ROOT)
+@pytest.mark.parametrize("name", ["ci.yml", "nightly.yml"])
+def test_the_workflow_passes_actionlint(name):
+    assert "" == run(require_program("actionlint"), f".github/workflows/{name}", directory=ROOT)
