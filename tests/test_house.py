@@ -180,6 +180,8 @@ def test_every_imported_library_is_a_requirement() -> None:
                 continue
             if source.layer == "docs" and (ROOT / source.path).with_stem(top).exists():
                 continue  # an example imports another example
+            if source.layer == "docs" and (ROOT / source.path).with_name(top).is_dir():
+                continue  # an example's test imports the package next to it
             if source.layer == "docs" and f"/{top}/" in source.path and top not in known:
                 continue  # an example imports its own package
             if top in {"backports", "compression"}:  # zstd is in the standard library since 3.14

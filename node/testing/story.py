@@ -15,6 +15,7 @@ import msgspec
 from bitnexus.node.client.http_calls import LEDGER_PATH
 from bitnexus.node.client.retrying import OutOfTimeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
+from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.testing.choices import Fault
 
 if TYPE_CHECKING:
@@ -196,8 +197,9 @@ def _outcome(content: dict[str, Any]) -> str:
         return _listed([_outcome(item) for item in items])
     if content.get("reason"):
         return f"declined: {content['reason']}"
-    if "title" in content.get("problem", content):
-        return str(content.get("problem", content)["title"]).lower()
+    if "title" in (problem := content.get("problem", content)):
+        is_conflict = problem["type"] == TYPE_PREFIX + ProblemKind.CONFLICT
+        return "conflict" if is_conflict else str(problem["title"]).lower()
     if "balance" in content:
         return f"balance {content['balance']}, available {content['available']}"
     for field in ("transfers", "entries", "accounts", "transactions"):

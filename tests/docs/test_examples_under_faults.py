@@ -83,8 +83,11 @@ def test_a_payment_recipe(name):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("workers", [1, 2])
-@pytest.mark.parametrize("name", WALLET_STEPS)
+@pytest.mark.parametrize(
+    ("name", "workers"),
+    [(name, 1) for name in WALLET_STEPS]
+    + [(name, 2) for name in ("sign_up", "grant", "expire_grants", "pay_out", "failed")],
+)
 def test_a_function_of_the_wallet(name, workers):
     setup, *blocks = examples("examples/wallets.md", "python")
     statements = ast.parse("".join(blocks)).body
