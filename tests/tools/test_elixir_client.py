@@ -271,7 +271,9 @@ def relayed_webhook():
 
 
 def test_the_guide_works_in_an_application_named_bitnexus(repository, tmp_path):
-    with up(tmp_path / "data", "--nodes", "1", "--http-port", "0") as node:
+    (command,) = examples("elixir.md", "sh")
+    options = re.fullmatch(r"bitnexus up (.*) --data-dir .*\n", command.replace("8101", "0"))[1]
+    with up(tmp_path / "data", *options.split()) as node:
         started = node.next_line()
         dependency, files = guide_files(started["nodes"][0]["http"])
         install(tmp_path, "bitnexus", dependency, repository, files)

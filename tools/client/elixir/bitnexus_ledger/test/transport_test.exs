@@ -85,6 +85,25 @@ defmodule BitNexusLedger.TransportTest do
     refute_received _
   end
 
+  test "a call stays at a node whose idle connection has stray bytes" do
+    test = self()
+
+    stray = fn socket ->
+      :gen_tcp.send(socket, keep_alive(response(200, @page)))
+      send(test, {:server, self()})
+      receive do: (:idle -> :gen_tcp.send(socket, response(200, ~s({"next": "stray"}))))
+      send(test, :sent)
+    end
+
+    urls = [serve([stray, response(200, @page)]), serve([problem(403, "forbidden")])]
+    options = [urls: urls, attempt_timeout_ms: 30_000]
+    assert {:ok, page} = BitNexusLedger.read(["users"], [], options)
+    assert_receive {:server, server}
+    send(server, :idle)
+    assert_receive :sent
+    assert {:ok, ^page} = BitNexusLedger.read(["users"], [], options)
+  end
+
   test "if an application stops during a call, the caller gets an outcome and no log has the token" do
     for application <- [:bitnexus_ledger, :ssl] do
       test = self()

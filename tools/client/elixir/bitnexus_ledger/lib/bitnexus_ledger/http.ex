@@ -38,7 +38,13 @@ defmodule BitNexusLedger.HTTP do
     end
   end
 
+  # A gateway closes idle connections routinely, so the first such connection is not a failure.
   defp on_pooled_connection(endpoint, timeout_ms, deadline, exchange) do
+    with {:error, :not_recorded, :closed} <- borrow(endpoint, timeout_ms, deadline, exchange),
+         do: borrow(endpoint, timeout_ms, deadline, exchange)
+  end
+
+  defp borrow(endpoint, timeout_ms, deadline, exchange) do
     case Pool.checkout(endpoint, timeout_ms, deadline) do
       {:ok, lease, socket} ->
         # An idle connection has nothing to read, unless the server closed it or sent stray bytes.
