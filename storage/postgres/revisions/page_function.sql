@@ -112,6 +112,7 @@ BEGIN
         FROM pg_class, aclexplode(relacl)
         WHERE oid IN ('bitnexus.entries'::regclass, 'bitnexus.transfers'::regclass)
             AND privilege_type = 'SELECT' AND NOT relrowsecurity
+            AND grantor = relowner  -- another grantor could not revoke the owner's grant
         GROUP BY grantee HAVING count(DISTINCT oid) = 2
     LOOP
         EXECUTE format('GRANT SELECT ON bitnexus.entry_details TO %s', reader);

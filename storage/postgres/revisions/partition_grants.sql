@@ -11,6 +11,7 @@ BEGIN
         WITH readers AS (
             SELECT oid AS relation, grantee FROM pg_class, aclexplode(relacl)
             WHERE relnamespace = 'bitnexus'::regnamespace AND privilege_type = 'SELECT'
+                AND grantor = relowner  -- another grantor could not revoke the owner's grant
         )
         SELECT child.oid::regclass AS child,
             CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
@@ -21,9 +22,12 @@ BEGIN
         WHERE (to_regclass('bitnexus.blocks_0')::oid, grantee) IN (TABLE readers)
             AND (child.oid, grantee) NOT IN (TABLE readers)
             AND NOT parent.relrowsecurity  -- a partition would bypass the parent's policies
-            AND pg_has_role(child.relowner, 'USAGE')  -- a refused GRANT would stop the copy
     LOOP
-        EXECUTE format('GRANT SELECT ON %s TO %s', missing.child, missing.role);
+        BEGIN
+            EXECUTE format('GRANT SELECT ON %s TO %s', missing.child, missing.role);
+        EXCEPTION WHEN OTHERS THEN  -- a refused GRANT must not stop the copy
+            RAISE WARNING 'cannot grant SELECT on % to %: %', missing.child, missing.role, SQLERRM;
+        END;
     END LOOP;
     RETURN NULL;
 END

@@ -5,6 +5,7 @@ import subprocess
 from contextlib import nullcontext
 
 import pytest
+from psycopg.errors import InsufficientPrivilege
 
 from bitnexus.cluster.local.postgres import find_programs
 from bitnexus.storage.postgres.checkpoint import prepare
@@ -15,6 +16,12 @@ pytestmark = pytest.mark.postgres
 ALL_TABLES = "ALL TABLES IN SCHEMA bitnexus"
 NEXT_PARTITION = "SELECT bitnexus.make_partitions(max(end_index)) FROM bitnexus.partitions"
 REVOKE = "REVOKE SELECT ON bitnexus.decisions FROM viewer"
+REFUSE_GRANTS = """
+    CREATE FUNCTION public.refuse() RETURNS event_trigger LANGUAGE plpgsql
+        AS $$ BEGIN RAISE 'grants need approval'; END $$;
+    CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('GRANT')
+        EXECUTE FUNCTION public.refuse()
+"""
 READABLE = """
     SELECT relname::text FROM pg_class
     WHERE relnamespace = 'bitnexus'::regnamespace AND relkind = 'r' AND relispartition
@@ -98,3 +105,34 @@ def test_role_with_only_the_parent_tables_gets_no_partition(database):
     with as_reader(database, "bitnexus.blocks, bitnexus.decisions, bitnexus.entries"):
         execute(database, NEXT_PARTITION)
         assert [] == readable_partitions(database)
+
+
+def test_revoke_by_a_role_with_grant_option_removes_all_access_that_it_passed_on(database):
+    with like_0_10():
+        install(database)
+    with as_reader(database, "bitnexus.partitions") as viewer:
+        execute(database, "CREATE ROLE lead; GRANT USAGE ON SCHEMA bitnexus TO lead")
+        try:
+            execute(database, f"GRANT SELECT ON {ALL_TABLES} TO lead WITH GRANT OPTION")
+            execute(database, f"SET ROLE lead; GRANT SELECT ON {ALL_TABLES} TO viewer")
+            install(database)
+            execute(database, NEXT_PARTITION)
+            execute(database, f"SET ROLE lead; REVOKE ALL ON {ALL_TABLES} FROM viewer")
+            assert [] == readable_partitions(database)
+            with pytest.raises(InsufficientPrivilege):
+                execute(viewer, "TABLE bitnexus.entry_details")
+        finally:
+            execute(database, "DROP OWNED BY lead; DROP ROLE lead")
+
+
+def test_refused_grant_does_not_stop_the_copy_and_is_repeated_with_the_next_partition(database):
+    install(database)
+    with as_reader(database, ALL_TABLES):
+        execute(database, REFUSE_GRANTS)
+        try:
+            execute(database, NEXT_PARTITION)
+        finally:
+            execute(database, "DROP FUNCTION public.refuse CASCADE")
+        assert "entries_4096" not in readable_partitions(database)
+        execute(database, NEXT_PARTITION)
+        assert "entries_4096" in readable_partitions(database)
