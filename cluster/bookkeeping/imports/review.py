@@ -63,6 +63,7 @@ _CLEAR_MARKS: Final = frozenset({"cr", "crdt", "+"})
 """Unlike `Credit`, `Income` or `C`, these marks are not also card types, categories or codes."""
 _MAX_MEMO_MARKS: Final = 2
 """A memo or reference column with more values holds text, even if some of its cells are empty."""
+_TEXT_ROLES: Final = ("memo", "reference")
 _BLANKS: Final = frozenset({"", "-"})
 _CARD: Final = re.compile(r"card|karte|kaart|carte|carta|tarjeta|kort|карт|卡|カー")
 
@@ -327,13 +328,13 @@ class Review:
                 return
             self.warnings.append(text)
 
-    def _mark_columns(self) -> list[int]:
+    def _mark_columns(self, roles: Sequence[str] = _TEXT_ROLES) -> list[int]:
         """Return the columns that could mark the direction, unless a sign column is decided."""
         columns = self._columns
         is_decided = self._options.sign is not None or "sign" in columns.roles
         if is_decided or not columns.is_statement or "amount" not in columns.roles:
             return []
-        texts = [columns.roles[role] for role in ("memo", "reference") if role in columns.roles]
+        texts = [columns.roles[role] for role in roles if role in columns.roles]
         return [*columns.unassigned(), *texts]
 
     def _contradicts_marks(
@@ -397,13 +398,15 @@ class Review:
         """
         if self._money.marks_credits:
             return []
-        found = {at: marks for at in self._mark_columns() if (marks := self._partial_marks(at))}
+        columns = self._mark_columns((*_TEXT_ROLES, "status"))
+        found = {at: marks for at in columns if (marks := self._partial_marks(at))}
         texts = []
         for at in sorted(found, key=lambda one: len(found[one]))[:_SHOWN]:
             marks = found[at]
             blanks = {sign_word(cells[at]) for cells in self._rows} & _BLANKS - set(marks)
             unmarked = ",".join(sorted(one or EMPTY_CELL for one in blanks))
-            marked = ",".join(map(sign_word, marks)) if len(marks) <= _SHOWN else "A,B"
+            words = dict.fromkeys(map(sign_word, marks))
+            marked = ",".join(words) if len(words) <= _SHOWN else "A,B"
             option = f"--sign-column {self._word(at)} --debit-values"
             texts.append(
                 f"Column {self._columns.names[at]!r} has {_quoted(marks[:_SHOWN])} in only some "
@@ -426,6 +429,9 @@ class Review:
         if not all(groups) or not any(rows.isdisjoint(self._checked) for rows in groups):
             return []
         marks = list(dict.fromkeys(cells[row] for row in sorted(marked)))
+        is_status = at == self._columns.roles.get("status")
+        if is_status and not (SETTLED_WORDS | UNSETTLED_WORDS).isdisjoint(map(fold, marks)):
+            return []
         if any(self._numbers.get(at, ())) and arithmetic.repeats(self._numbers[at], self._values):
             return marks
         is_only_text = at not in self._columns.unassigned() and not self._columns.fallback_memos

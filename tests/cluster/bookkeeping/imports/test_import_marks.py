@@ -201,12 +201,32 @@ def test_column_with_an_unknown_mark_is_named(header, rows, expected, given, pre
         ("Amount,Type,Balance", ["8,,8", "1,*,9", "3,,12"], ""),
         ("Amount,Description", ["8,", "1,Taxi", "2,Hotel", "3,Books"], ""),
         ("Amount,Due", ["8,", "9,2026-03-15"], ""),
+        ("Amount,Status", ["8,", "9,Cleared"], ""),
+        ("Amount,Status", ["8,", "9,Pending"], "--unsettled skip"),
+        ("Amount,Status", ["8,", "9,Pending"], "--unsettled record"),
     ],
 )
 def test_column_that_marks_no_direction_gets_no_warning(header, rows, given, preview):
     result = preview(header, rows, f"--unsigned debit {given}")
     assert 0 == result.code
     assert "--sign-column" not in result.stderr
+
+
+@pytest.mark.parametrize("mark", ["Payment", "*", "-"])
+def test_status_column_with_an_unknown_mark_is_named(mark, preview):
+    header, rows = "Amount,Status", ["8,", f"9,{mark}"]
+    answer = "--sign-column Status --debit-values empty"
+    assert f"`{answer}`" in preview(header, rows).stderr
+    given = f"--unsigned debit --settled-values {mark}"
+    warned = preview(header, rows, given)
+    assert (0, True) == (warned.code, f"`{answer}`" in warned.stderr)
+    assert "-8 9" == amounts(preview(header, rows, answer))
+    assert "-8 9" == amounts(preview(header, rows, f"{given} {answer}"))
+
+
+def test_advice_lists_each_mark_once(preview):
+    asked = preview("Amount,Type", ["8,", "1,Payment", "9,PAYMENT"])
+    assert "`--sign-column Type --debit-values payment`" in asked.stderr
 
 
 def test_unknown_mark_is_reported_by_reconcile_but_not_by_undo(command, tmp_path):
