@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import deque
 from contextlib import suppress
 from dataclasses import replace
@@ -569,7 +570,9 @@ class TransferImport(TableImport):
         if not rows:
             return
         self._report.note_rows(sorted(rows), "possible duplicate in")
-        options = f"--skip-rows {','.join(str(one.line) for one in sorted(rows))}"
+        # A second `--skip-rows` replaces the first, so the advice repeats the given rows.
+        skipped = [self._table.options.skip_rows, *(str(one.line) for one in sorted(rows))]
+        options = f"--skip-rows {shlex.quote(','.join(filter(None, skipped)))}"
         if self._table.periods:  # The file's balances include the omitted rows.
             options += " --balance none"
         warn(

@@ -146,6 +146,17 @@ def test_statement_without_its_key_causes_only_a_warning(books, monkeypatch, oth
     assert 121 == books.balance("savings")
 
 
+def test_advice_about_a_statement_without_its_key_keeps_the_skipped_rows(books, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
+        books.statement("bank", [(1, -7, "fees"), (2, -50, "savings")])
+    rows = [(3, 9, "interest"), (4, 50, "bank"), (6, 1, "interest")]
+    warned = books.statement("savings", rows, "--skip-rows 2 --dry-run")
+    assert "`--skip-rows 2,3`" in warned.stderr
+    books.statement("savings", rows, "--skip-rows 2 --skip-rows 2,3")
+    assert 51 == books.balance("savings")
+
+
 def test_advice_about_a_statement_without_its_key_covers_running_balances(books, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(transfer_recording, "STATEMENT_KEY", "lacking in version 0.9.0")
