@@ -132,7 +132,7 @@ def submit_prepared(files: PreparedFiles, *, nodes: SigningOptions) -> None:
         warn_of_outdated(result, nodes, sent)
         print_results(result, nodes, getattr(prepared, "drafts", ()))
     elif isinstance(result, Transfer):
-        print_recorded(result, nodes, source)
+        print_recorded(result, nodes, source, sent)
     elif isinstance(result, Account):
         print_change(result, nodes, source)
     elif isinstance(result, PeriodLock):

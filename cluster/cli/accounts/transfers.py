@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import typer
@@ -180,7 +181,7 @@ def transfer(
 
     Example: `bitnexus transfer ada shop 19.99 EUR --id order-17`
     """
-    words = words or []
+    words, sent = words or [], datetime.now(UTC)
     arguments = booking.arguments() | terms.arguments()
     given = {name for name, value in arguments.items() if value is not None}
     is_lookup = not words and not postings and given == {"reference"}
@@ -189,12 +190,12 @@ def transfer(
     if len(words) == len(_SIMPLE_FORM) - (terms.up_to is not None) and not postings:
         source, target, *amount, currency = words
         route = [source, *(then_from or ())], target, amount[0] if amount else None, currency
-        print_recorded(nodes.write("transfer", *route, **arguments), nodes, booking.source)
+        print_recorded(nodes.write("transfer", *route, **arguments), nodes, booking.source, sent)
     elif then_from or (postings and words):
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif postings:
         result = nodes.write("transfer", postings=_postings(postings), **arguments)
-        print_recorded(result, nodes, booking.source)
+        print_recorded(result, nodes, booking.source, sent)
     elif nodes.key_files or nodes.prepare:
         raise CommandError(_USAGE, ExitCode.USAGE)
     elif len(words) == 1 and not given:
@@ -294,7 +295,8 @@ def _follow_up(
 ) -> None:
     terms |= booking.arguments() | {"postings": _postings(postings)}
     parse_id(original, "ID")  # only to validate, because the client names a text id in its errors
-    print_recorded(nodes.write(method, original, **terms), nodes, booking.source, original)
+    sent = datetime.now(UTC)
+    print_recorded(nodes.write(method, original, **terms), nodes, booking.source, sent, original)
 
 
 def _postings(texts: list[str] | None) -> list[tuple[str, str, str]] | None:
@@ -384,7 +386,11 @@ async def _print_all(transfers: AsyncIterator[Transfer], nodes: ClientOptions) -
 
 
 def print_recorded(
-    result: Transfer, nodes: ClientOptions, source: IdSource, original: str | None = None
+    result: Transfer,
+    nodes: ClientOptions,
+    source: IdSource,
+    sent: datetime,
+    original: str | None = None,
 ) -> None:
     """Print the result of a write. Without --json, a replay shows the transfer's current state."""
     current = result
@@ -394,10 +400,10 @@ def print_recorded(
         except CommandError as error:  # The transfer is recorded, so the command must not fail.
             warn(f"this is the result of an earlier request, and may be outdated: {error}")
     if result.replayed and not nodes.as_json:
-        print_line(
-            f"This request was recorded earlier, in block {result.index}, and was not applied "
-            "again. The balances below are from that time."
-        )
+        fact = f"was recorded earlier, in block {result.index}, and was not applied again"
+        if datetime.fromisoformat(result.timestamp) >= sent:  # this command's retry is a replay too
+            fact = f"was sent more than once, and was applied once, in block {result.index}"
+        print_line(f"This request {fact}. The balances below are from that time.")
         print_line("")
     print_transfer(result if nodes.as_json else current, nodes, source, original)
     if current.status != result.status:

@@ -5,6 +5,7 @@ import socket
 import pytest
 
 from bitnexus import DeclinedError, NotFoundError
+from bitnexus.node.client.retrying import HttpNodes
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 
@@ -170,6 +171,19 @@ def test_write_shows_the_typed_id_and_reports_a_repeat(served, command):
     refund = command(f"reverse {ada}:order --key refund").stdout
     assert refund.startswith("key       refund\n")
     assert f"({ada}:order)" in refund
+
+
+def test_first_write_with_a_lost_response_is_not_reported_as_earlier(served, command, monkeypatch):
+    _, ada, shop = served.open()
+    exchange = HttpNodes.exchange
+
+    async def lose_first_response(*args):
+        await exchange(*args)
+        return await exchange(*args)
+
+    monkeypatch.setattr(HttpNodes, "exchange", lose_first_response)
+    notice = command(f"transfer {ada} {shop} 10 EUR").stdout.partition("\n")[0]
+    assert notice.startswith("This request was sent more than once, and was applied once")
 
 
 @pytest.mark.parametrize("line", ["balance ada", "status", "member list"])
