@@ -403,7 +403,9 @@ async def test_a_scoped_token_never_sees_another_balance(books):
     )
 
 
-async def test_blocks_and_events_list_only_accepted_records_as_transactions(books):
+async def test_blocks_and_events_list_only_accepted_records_as_transactions(books, monkeypatch):
+    # A read is charged its duration, so a busy machine would otherwise divide the block.
+    monkeypatch.setattr(books.node._services.replica.books, "work_per_pump_us", 10**9)
     _, ada, shop = await books.open()
     note = {"kind": "note", "payload": 1}
     mixed = [
