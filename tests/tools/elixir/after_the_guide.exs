@@ -70,6 +70,21 @@ defmodule GuideTest do
            end) =~ "follower has stopped"
   end
 
+  test "the follower outlasts an outage without a restart" do
+    test = self()
+    outage = %BitNexusLedger.Error{type: :unavailable, message: "no majority"}
+
+    handle = fn _transfer ->
+      if Process.put(:failed, true), do: send(test, {:handled, self()}), else: raise(outage)
+    end
+
+    assert capture_log(fn ->
+             follower = start_supervised!({Shop.LedgerFollower, {"outage.json", handle}})
+             assert_receive {:handled, process}
+             assert process == follower
+           end) =~ "no majority"
+  end
+
   test "the plug accepts only the relay's signature" do
     %{"body" => body, "headers" => headers} = JSON.decode!(System.fetch_env!("WEBHOOK"))
 
@@ -129,6 +144,26 @@ defmodule GuideTest do
     end
 
     assert counts(["a20", "b20", "c20", "moved"]) == [1, 1, 1, 0]
+  end
+
+  test "the import uses the default for a missing kind, and resumes after 0.10.0 stored it as text" do
+    transactions = for kind <- [:undefined, :null, nil], do: %{user_id: "a30", kind: kind}
+    chain = for block <- blocks(30, [1, 2, 3]), do: %{block | transactions: transactions}
+
+    for {item, position} <- Enum.with_index(Enum.take(transactions, 2)) do
+      payload = Map.put(item, :old_block, %{index: 30, position: position, timestamp: 0})
+      record = [user_id: "a30", kind: "#{item.kind}", key: "old-30-#{position}", payload: payload]
+      {:ok, _} = BitNexusLedger.record_transaction(record)
+    end
+
+    for _ <- 1..2, do: Shop.OldChain.import!(chain)
+    {:ok, %{"transactions" => records}} = BitNexusLedger.transactions("a30", order: :asc)
+
+    assert Enum.map(records, & &1["kind"]) ==
+             ~w(undefined null) ++ List.duplicate("transaction", 4)
+
+    changed = [%{hd(chain) | transactions: Enum.map(transactions, &Map.put(&1, :note, 1))}]
+    assert %{type: :conflict} = catch_error(Shop.OldChain.import!(changed))
   end
 
   defp blocks(first, [a, b, c]) do
