@@ -16,6 +16,7 @@ from bitnexus.node.member.mempool import QueueLimits
 from bitnexus.node.protocol.input.operations import (
     conditional_record,
     follow_up_operation,
+    lock_operation,
     open_operation,
     postings_of,
     transfer_operation,
@@ -76,6 +77,27 @@ def test_a_truncated_deposit_cannot_be_spent(bank):
     bank.run_for(SECOND_US)
     assert bank.leader is old
     assert bank.decide(pay("ada", "shop", "1")) == ["insufficient_funds"]
+
+
+def test_a_truncated_period_lock_does_not_apply_to_the_next_leaders_blocks(bank):
+    old = bank.leader
+    old.format_switch.request(3)
+    bank.run_for(200_000)
+    bank.isolate(old.raft.member)
+    bank.submit(old, lock_operation("2020-12-31"))
+    bank.run_for(50_000)
+    old.expire(bank.last_submission)
+    bank.run_for(2 * SECOND_US)
+    assert old.raft.log.last_index > old.raft.log.commit_index
+    assert bank.decide(pay("bank", "ada", "1", date="2020-06-01")) == ["ok"]
+    # Both new blocks arrive before the first is applied, which would clear the tail.
+    log, leader = bank.leader.raft.log, bank.leader.raft
+    first = old.raft.log.commit_index + 1
+    blocks = log.blocks_from(first, max_blocks=2, max_bytes=1 << 20)
+    old.raft.take_fetched(leader.term, first, [block.encode() for block in blocks])
+    assert old.raft.rejections.unresolved is None
+    bank.settle()
+    assert bank.balances("ada") == {(100, 0)}
 
 
 def test_a_batch_that_overlaps_a_lost_batch_keeps_its_order(bank):
