@@ -87,6 +87,16 @@ class Administrator:
             and self._reaches_member(site.machine)
         )
 
+    def describe(self) -> str:
+        """Return the desired members and the committed members, with their addresses."""
+        present = self._watch.members.present
+        wanted = [f"{one.member.name} at {one.member.peer}" for one in self.sites if one.is_wanted]
+        roles = dict.fromkeys(present.learners, " as a learner")
+        members = [
+            f"{one.name} at {one.peer}{roles.get(one.public_key, '')}" for one in present.members
+        ]
+        return f"desired: {', '.join(wanted)}; committed: {', '.join(members)}"
+
     # The desired membership
 
     @property

@@ -14,6 +14,7 @@ from math import sqrt
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.stuck import describe_nodes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -84,7 +85,8 @@ class BareMajority:
                 world.nemesis.supervisor.release(self.lost.pop())
             return
         assert not is_late, (
-            f"no {'commit' if written else 'read'} in {MAJORITY_S} s without {self._names}"
+            f"no {'commit' if written else 'read'} in {MAJORITY_S} s without {self._names}: "
+            f"{describe_nodes(self._remaining)}"
         )
         self._end_faults()  # a restart can damage a block again
         world.clients.read_then_write(self._random.choice(self._remaining), written.append)

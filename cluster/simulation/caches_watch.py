@@ -1,7 +1,8 @@
-"""Counts the evictions from each node's caches, and compares the transfer cache with the chain.
+"""Counts the evictions from each node's caches, and compares some caches with the chain.
 
 Clients read balances and blocks, which tests those caches. A wrong state of a transfer would show
-only if a follow-up arrived between two evictions, so each eviction is checked directly.
+only if a follow-up arrived between two evictions, so each eviction is checked directly. The
+same applies to the books of unapplied blocks after a truncation.
 """
 
 from __future__ import annotations
@@ -9,6 +10,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING
 
+from bitnexus.cluster.chaos.payment_teller import EXTRA_ACCOUNTS
+from bitnexus.cluster.chaos.teller import ACCOUNTS
+from bitnexus.consensus.accounts.blocks import BlockChanges
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.storage.index.recent import id_of
 
@@ -44,6 +48,29 @@ class CachesWatch:
             oldest = bisect_left(range(log.applied_index), 1, key=books.transfers.covers)
             if self._count_eviction(machine, "transfer", oldest):
                 self._check_transfers(machine)
+
+    def truncated(self, machine: Watched, blocks: Mapping[bytes, Block]) -> None:
+        """Check that the tail has no state from lost blocks. `blocks` has the log's, by hash.
+
+        The tail's own methods would read the disk, which changes the node's caches and budget.
+        """
+        log, tail = machine.running.raft.log, machine.running.books._tail  # noqa: SLF001 - see above
+        unapplied, ids, lock = tail._blocks, tail._ids, tail._lock  # noqa: SLF001 - see above
+        last = unapplied[-1].block if unapplied else None
+        if last is None or last.hash not in blocks or last.index > log.last_index:
+            return
+        if log.hash_at(last.index) != last.hash:
+            return  # the tail follows the log when it is used
+        chain = [blocks[log.hash_at(index)] for index in range(1, last.index + 1)]
+        changes = list(map(BlockChanges.of, chain))
+        failure = f"after a truncation, {machine.name} has a wrong"
+        locks = [each.lock for each in changes if each.lock is not None]
+        assert lock is None or [lock] == locks[-1:], f"{failure} period lock: {lock}"
+        expected_ids = {one for each in changes[log.applied_index :] for one in each.ids}
+        assert ids == expected_ids, f"{failure} set of unapplied ids"
+        for name in (*ACCOUNTS, *EXTRA_ACCOUNTS):
+            newest = next(filter(None, (each.states.get(name) for each in reversed(changes))), None)
+            assert tail.cache[0].get(name) in {None, newest}, f"{failure} state of {name}"
 
     def _count_eviction(self, machine: Watched, cache: str, oldest: int) -> bool:
         """Return True if the oldest block that a cache covers has advanced."""

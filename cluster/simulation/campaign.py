@@ -35,7 +35,9 @@ KEY_STATES: Final = (
     "leaders elected again after a truncation",
     "commits by a bare majority",
     "reads confirmed by a majority",
+    "fetches served by deposed leaders",
     "members promoted",
+    "ids sent by several clients at once",
     "payment rules in effect before healing",
     "evictions from the account cache",
     "evictions from the block cache",
@@ -85,12 +87,11 @@ class Summary:
 def run_campaign(
     scenarios: Iterable[Scenario], *, workers: int | None, on_run: Callable[[int, Result], None]
 ) -> Summary:
-    """Run every scenario, passing the count and each result to `on_run`. Sort failures by seed."""
+    """Run every scenario, passing the count and each result to `on_run`, in order."""
     summary = Summary()
     for result, cpu_s in _results(list(scenarios), workers or os.cpu_count() or 1):
         summary.add(result, cpu_s)
         on_run(summary.runs, result)
-    summary.failed.sort(key=lambda result: result.scenario.seed)
     return summary
 
 
@@ -99,7 +100,7 @@ def _results(scenarios: list[Scenario], workers: int) -> Iterator[tuple[Result, 
         yield from map(_timed, scenarios)
         return
     with get_context("spawn").Pool(min(workers, len(scenarios))) as pool:
-        yield from pool.imap_unordered(_timed, scenarios)
+        yield from pool.imap(_timed, scenarios)
 
 
 def _timed(scenario: Scenario) -> tuple[Result, float]:
@@ -151,7 +152,7 @@ class _Search:
         return self.best.scenario
 
     def _kinds(self) -> list[SimulatedFault]:
-        return [kind for kind, rate in self._scenario.rates().items() if rate > 0.0]
+        return self._scenario.fault_kinds()
 
     def _shorten(self) -> None:
         """End the run just after the violation, or halve it if the violation followed healing."""

@@ -38,6 +38,7 @@ class SimulatedFault(StrEnum):
     REPLAY = "replay"
     FORGERY = "forged block"
     SHORT_APPEND = "shortened append"
+    OLD_MESSAGES = "old messages after a restart"
 
     CRASH_ONE = "crash of one"
     CRASH_AT_SAVE = "crash at a save"
@@ -66,6 +67,8 @@ class SimulatedFault(StrEnum):
     CRASH_AMID = "crash amid a change"
     BARE_MAJORITY = "bare majority"
     FORMER_LEADER = "return of a former leader"
+    DEPOSED_LEADER = "deposed leader"
+    OUTAGE = "long outage"
 
     CLOCK_DRIFT = "clock drift"
     LOST_ANSWER = "lost answer"
@@ -124,6 +127,9 @@ _PROGRESS: Final = {SimulatedFault.BARE_MAJORITY: 0.3, SimulatedFault.FORMER_LEA
 _IN_EVERY_SUBSET: Final = _PROGRESS | {
     SimulatedFault.FORGERY: 0.05,
     SimulatedFault.SHORT_APPEND: 0.2,
+    SimulatedFault.OLD_MESSAGES: 0.8,
+    SimulatedFault.DEPOSED_LEADER: 8.0,
+    SimulatedFault.OUTAGE: 0.25,
     SimulatedFault.LOST_ANSWER: 0.02,
 }
 _FAMILIES: Final = (
@@ -212,6 +218,8 @@ class Scenario:
     """True if clients time out early and retry only at the end, so truncated writes stay lost."""
     varies_caches: bool = False
     """True if each start of a node draws the sizes of its block cache and its transfer cache."""
+    varies_requests: bool = False
+    """True if clients also send one id concurrently, and pay with a `VariedTeller`."""
 
     @property
     def warm_up_s(self) -> float:
@@ -236,6 +244,10 @@ class Scenario:
             factor = self.stream(f"swarm {kind}").choice(_SWARM)
             mixture[kind] = 0.0 if kind in self.without else rate * factor
         return mixture
+
+    def fault_kinds(self) -> list[SimulatedFault]:
+        """Return the kinds of random fault that this run can inject."""
+        return [kind for kind, rate in self.rates().items() if rate > 0.0]
 
     def _subset(self) -> dict[SimulatedFault, float]:
         """Select whole families of faults, because any kind of crash hides stale memory."""

@@ -87,6 +87,7 @@ RECIPES: Final[Mapping[SimulatedFault, Recipe]] = {
     SimulatedFault.SLOW_NETWORK: Recipe(
         (FaultKind.SLOW_LINKS,), ("all",), (0.3, 8.0), {"jitter_ms": (2.0, 150.0)}
     ),
+    SimulatedFault.DEPOSED_LEADER: Recipe((FaultKind.ISOLATE,), ("leader",), (0.8, 1.6)),
     SimulatedFault.PAUSE: Recipe(_PAUSE, ONE, (0.1, 30.0), is_skewed=True),
     SimulatedFault.LOOP_STALL: Recipe(_PAUSE, ONE, (0.1, 5.0)),
     SimulatedFault.DISK_STALL: Recipe(_PAUSE, ("random",), (0.1, 4.0)),
@@ -113,11 +114,11 @@ class RunSize(NamedTuple):
 
 
 RUN_SIZES: Final = (
-    RunSize(68, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 10.0),
+    RunSize(46, "records", (3, 3, 3, 3, 4, 5), (1, 2, 3), 8.0),
     RunSize(3, "records", (5, 7), (6,), 10.0),
     RunSize(1, "records", (3, 5), (3,), 60.0),
-    RunSize(10, "accounts", (3,), (1,), 5.0),
-    RunSize(14, "payments", (3,), (1,), 5.0),
+    RunSize(4, "accounts", (3,), (1,), 3.0),
+    RunSize(42, "payments", (3,), (1,), 3.0),
     RunSize(4, "mixed", (3, 3, 5), (1, 2), 2.0),
 )
 """Most runs are small, because they reach far more elections and truncations per CPU second."""
@@ -138,6 +139,7 @@ def from_seed(seed: int) -> Scenario:
         switches_first=random.random() < SWITCHES_FIRST,
         abandons_writes=bool(random.getrandbits(1)),
         varies_caches=True,
+        varies_requests=True,
     )
 
 

@@ -3,8 +3,8 @@
 `simulate` injects faults for the scenario's duration, then heals everything and checks liveness:
 every node must serve a read and commit a write within five seconds, and all heads must converge. No
 request may stay pending, each former leader must be able to lead again, and every retry must have
-an outcome. A violated invariant or an exception in the production code ends the run as a
-violation.
+an outcome. Some runs add a long outage (`outages.py`). A violated invariant or an exception in the
+production code ends the run as a violation.
 """
 
 from __future__ import annotations
@@ -21,16 +21,21 @@ from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
 from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients, PaymentClients
 from bitnexus.cluster.simulation.clients import Clients
+from bitnexus.cluster.simulation.deposed_leader import depose_healthy_leader
 from bitnexus.cluster.simulation.events import WALL_US, EventQueue
 from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, REACHES_MEMBERS, SimulatedFault
 from bitnexus.cluster.simulation.forgery import forge_blocks, shorten_append
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.nemesis import Nemesis
 from bitnexus.cluster.simulation.network import Network
+from bitnexus.cluster.simulation.old_messages import OldMessages
+from bitnexus.cluster.simulation.outages import maybe_run_outage
 from bitnexus.cluster.simulation.record import Trace
 from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, request_transfer
+from bitnexus.cluster.simulation.stuck import describe_nodes
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.consensus.accounts.operations import PAYMENTS_FORMAT
+from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.membership.members import Genesis, Member, genesis_block
 from bitnexus.node.member.books import CACHED_ACCOUNTS, READ_US, WORK_PER_PUMP_US
@@ -70,6 +75,7 @@ EXPIRY_S: Final = 4
 """The time within which an idle cluster must switch its format, or expire the due holds."""
 SUPERVISED_S: Final = 0.3
 SETTLE_S: Final = 2
+NAMED_IDS: Final = 3
 SPARES: Final = 2
 """The number of spare machines in addition to the initial members."""
 SMALL_QUEUE: Final = QueueLimits(transactions=3, size_bytes=2_000)
@@ -145,6 +151,7 @@ class World:
         self._flush_us = LAGGING_FLUSH_US if has_accounts and not random.randrange(3) else FLUSH_US
         self._signatures_per_slice = scenario.stream("slices").choice((SIGNATURES_PER_SLICE, 4, 1))
         sites = self._make_machines()
+        self._old_messages = OldMessages(self)
         self._shortenings = scenario.stream("shortenings")
         self._forgeries = scenario.stream("forgeries")
         self.network.rewrites = {
@@ -173,6 +180,8 @@ class World:
         self.trace.coverage["payment rules in effect before healing"] += has_payments
         self._heal()
         self._check_history()
+        for machine in self._members():
+            self._await_responses(machine)
 
     def result(self, violation: str | None) -> Result:
         return Result(
@@ -234,6 +243,7 @@ class World:
 
         Random damage would rarely hit a block that is read for a decision.
         """
+        self._old_messages.booted(machine)
         books, random = machine.running.books, self._books_random
         books.applied.max_cached, books.work_per_pump_us = self._books_limits
         books.signatures.per_slice = self._signatures_per_slice
@@ -258,7 +268,9 @@ class World:
     def _deliver(self, _source: int, target: int, framed: bytes) -> None:
         machine = self.machines[target]
         if machine.member == framed[KEY_BYTES:HEAD_BYTES]:
-            machine.receive(framed[:KEY_BYTES], framed[HEAD_BYTES:])
+            source, raw = framed[:KEY_BYTES], framed[HEAD_BYTES:]
+            self._old_messages.deliver_before(machine, source, raw)
+            machine.receive(source, raw)
 
     def _shorten(self, _source: int, framed: bytes) -> bytes | None:
         shortened = shorten_append(framed[HEAD_BYTES:], self._shortenings)
@@ -284,11 +296,18 @@ class World:
         if self._has_administrator:
             self._settle_members()
         self._probe_members()
+        if depose_healthy_leader(self):
+            self._probe_members()
         self._settle_accounts()
-        self._settle_requests()
+        # A lost message is resent after a delay that can be as long as the faults have lasted.
+        self._settle_requests(PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND)
         for machine in [one for one in self._members() if one.number in self.watch.former_leaders]:
             self._lead_again(machine)
         self._retry_unresolved()
+        if maybe_run_outage(self, self._members()):
+            self._settle_requests(PROGRESS_S)
+            self._await(lambda: not self._damaged(), lambda: "blocks are still damaged")
+            self._probe_members()
 
     def _probe_members(self) -> None:
         """Check that every node serves reads and writes, and that all heads converge."""
@@ -297,15 +316,24 @@ class World:
         # Probe reads first, because a read must not depend on a new write.
         self.clients.probe(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        assert not self.clients.probes_open, f"no read at some node {PROGRESS_S} s after healing"
+        self._check_probes("read")
         self.clients.probe_writes(members)
         self.queue.run_until(end_us, stop=lambda: not self.clients.probes_open)
-        assert not self.clients.probes_open, f"no commit at some node {PROGRESS_S} s after healing"
+        self._check_probes("commit")
         settled_us = end_us + SETTLE_S * MICROS_PER_SECOND
         self.queue.run_until(settled_us, stop=lambda: len(self._heads()) == 1)
-        assert len(self._heads()) == 1, "the nodes' heads still differ after healing"
+        assert len(self._heads()) == 1, self._stuck("the nodes' heads still differ after healing")
         self.queue.run_until(settled_us, stop=lambda: not self._damaged())
-        assert not self._damaged(), f"blocks are still damaged after healing: {self._damaged()}"
+        assert not self._damaged(), self._stuck("blocks are still damaged after healing")
+
+    def _check_probes(self, what: str) -> None:
+        names = ", ".join(self.clients.probes_open)
+        assert not names, self._stuck(
+            f"no {what} at some node {PROGRESS_S} s after healing ({names})"
+        )
+
+    def _stuck(self, failure: str) -> str:
+        return f"{failure}: {describe_nodes(self.machines)}"
 
     def _settle_accounts(self) -> None:
         """Check that the format is switched, and that the due holds expire without any client."""
@@ -324,17 +352,17 @@ class World:
             if queue.now_us >= end_us + backlog * per_hold_us:
                 break
             queue.run_until(queue.now_us + FLUSH_US)
-        assert watch.chain_format == wanted, "the chain format is not switched after healing"
+        assert watch.chain_format == wanted, self._stuck(
+            "the chain format is not switched after healing"
+        )
         watch.replay.check_expiries(due_us)
 
-    def _settle_requests(self) -> None:
+    def _settle_requests(self, within_s: int) -> None:
         """Check that the nodes finish every request that they have accepted, without a retry."""
-        ids = {call.id for call in self.clients.history if isinstance(call, Write)}
-        # The delay of a resend doubles, so it can be as long as the faults have lasted.
-        within_s = PROGRESS_S + 2 * self.queue.now_us // MICROS_PER_SECOND
+        written = {call.id for call in self.clients.history if isinstance(call, Write)}
+        ids = sorted(one for one in written if isinstance(one, bytes))
         for machine in self._members():
-            is_idle = partial(_is_idle, machine, [one for one in ids if isinstance(one, bytes)])
-            self._await(is_idle, f"a request is still pending at {machine.name}", within_s)
+            self._await(partial(_is_idle, machine, ids), partial(_pending, machine, ids), within_s)
 
     def _lead_again(self, machine: Machine) -> None:
         """Check that a former leader takes over, commits, and expires a new hold."""
@@ -345,10 +373,12 @@ class World:
                 request_transfer(self, leader, machine.member)
             return leader is machine
 
-        self._await(try_transfer, f"no leadership transfer to {machine.name}")
+        self._await(try_transfer, lambda: f"no leadership transfer to {machine.name}")
         offers = tuple(self.clients.probe_request())
         self.clients.send_patiently(machine, offers)
-        self._await(lambda: offers not in self.clients.unresolved, f"no commit by {machine.name}")
+        self._await(
+            lambda: offers not in self.clients.unresolved, lambda: f"no commit by {machine.name}"
+        )
         self._settle_accounts()
 
     def _retry_unresolved(self) -> None:
@@ -359,12 +389,29 @@ class World:
             clients.send_patiently(clients.random.choice(members), offers)
             if self.limits != QueueLimits():  # a small queue would refuse concurrent retries
                 self.queue.run_until(self.queue.now_us + RETRY_GAP_US)
-        self._await(lambda: not clients.unresolved, "a retry has no outcome")
 
-    def _await(self, is_done: Callable[[], bool], failure: str, within_s: int = PROGRESS_S) -> None:
+        def failure() -> str:
+            ids = [transaction_id(offers[0][1]) for offers in clients.unresolved]
+            return f"a retry has no outcome ({_name_ids(ids)})"
+
+        self._await(lambda: not clients.unresolved, failure)
+
+    def _await_responses(self, machine: Machine) -> None:
+        """Check that a node responds to every request, even if its client has stopped waiting."""
+        unanswered = partial(self.clients.unanswered, machine)
+        self._await(
+            lambda: not unanswered(),
+            lambda: f"a request has no response from {machine.name} ({_name_ids(unanswered())})",
+        )
+
+    def _await(
+        self, is_done: Callable[[], bool], failure: Callable[[], str], within_s: int = PROGRESS_S
+    ) -> None:
         end_us = self.queue.now_us + within_s * MICROS_PER_SECOND
         while not is_done():
-            assert self.queue.now_us < end_us, f"{failure} after healing and waiting {within_s} s"
+            assert self.queue.now_us < end_us, self._stuck(
+                f"{failure()} after healing and waiting {within_s} s"
+            )
             self.queue.run_until(self.queue.now_us + POLL_US)
 
     def _settle_members(self) -> None:
@@ -372,8 +419,9 @@ class World:
         self.administrator.finish()
         end_us = self.queue.now_us + SETTLE_MEMBERS_S * MICROS_PER_SECOND
         self.queue.run_until(end_us, stop=lambda: self.administrator.is_settled)
-        assert self.administrator.is_settled, (
-            f"the membership has not converged {SETTLE_MEMBERS_S} s after healing"
+        assert self.administrator.is_settled, self._stuck(
+            f"the membership has not converged {SETTLE_MEMBERS_S} s after healing "
+            f"({self.administrator.describe()})"
         )
 
     def _members(self) -> list[Machine]:
@@ -412,6 +460,17 @@ class World:
 
 def _is_idle(machine: Machine, ids: list[bytes]) -> bool:
     return machine.running.load == Load(0, 0, 0) and not any(map(machine.running.is_pending, ids))
+
+
+def _pending(machine: Machine, ids: list[bytes]) -> str:
+    pending = _name_ids(list(filter(machine.running.is_pending, ids)))
+    return f"a request is still pending at {machine.name} ({pending})"
+
+
+def _name_ids(ids: list[bytes]) -> str:
+    """Format the first ids as the trace shows them."""
+    more = f" and {len(ids) - NAMED_IDS} more" if len(ids) > NAMED_IDS else ""
+    return f"ids: {', '.join(one.hex()[:8] for one in ids[:NAMED_IDS]) or 'none'}{more}"
 
 
 def _column(machine: Machine) -> str:

@@ -1,7 +1,7 @@
 """`bitnexus simulate`: run seeds, print a summary and report failures.
 
-Results go to stdout, progress to stderr. The first failing run is minimized, and its trace is
-written to a text file.
+Results go to stdout, progress to stderr. The first failing run is minimized at once, and its trace
+is written to a text file.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 SECONDS_PER_MINUTE = 60
+NO_FAULTS = "none"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +102,13 @@ class SimulateOptions:
         list[SimulatedFault] | None,
         typer.Option(metavar="KIND", help="Exclude this kind of fault. Repeatable."),
     ] = None
+    only: Annotated[
+        str | None,
+        typer.Option(
+            metavar="KIND,...",
+            help="Exclude every other kind of random fault, or all kinds with `none`.",
+        ),
+    ] = None
     workers: Annotated[
         int | None, typer.Option(min=1, help="Number of worker processes. (default: one per core)")
     ] = None
@@ -116,10 +124,11 @@ def simulate_command(*, options: SimulateOptions) -> None:
 
     Each seed chooses the settings that no option specifies, and most seeds choose a small run.
     The same seed produces the same run. If a run violates an invariant, the command minimizes the
-    first failing run, writes its trace, prints a replay command and exits with code 1. KIND is a
-    fault name as shown in the summary. A scenario sets the nodes, clients, duration and fault
-    schedule. --profile can add random faults to it. If a scheduled fault is skipped or has no
-    effect, the run is incomplete and the command exits with code 22.
+    first failing run at once, writes its trace and prints a replay command. It then runs the other
+    seeds, and exits with code 1. KIND is a fault name as shown in the summary. A scenario sets the
+    nodes, clients, duration and fault schedule. --profile can add random faults to it. If a
+    scheduled fault is skipped or has no effect, the run is incomplete and the command exits with
+    code 22.
     """
     raise typer.Exit(run_simulate(options))
 
@@ -127,14 +136,15 @@ def simulate_command(*, options: SimulateOptions) -> None:
 def run_simulate(options: SimulateOptions) -> ExitCode:
     """Run the simulations. Return FAILED after a violation, or INPUT if a run is incomplete."""
     seeds = [options.replay] if options.replay is not None else parse_seeds(options.seeds)
+    scenarios = [_run_of(options, seed) for seed in seeds]
+    first = _FirstFailure(options)
     with progress_bar("simulating", total=len(seeds)) as move:
-        scenarios = [_run_of(options, seed) for seed in seeds]
         summary = run_campaign(
-            scenarios, workers=options.workers, on_run=partial(_report_run, move)
+            scenarios, workers=options.workers, on_run=partial(_report_run, move, first)
         )
-    traced = _traced_run(options, summary)
-    trace = None if traced is None else _write_trace(options.trace_dir, traced)
-    shrunk = traced if traced is not None and options.replay is None else None
+    shrunk, trace = first.shrunk, first.trace
+    if options.replay is not None:
+        trace = _write_trace(options.trace_dir, simulate(scenarios[0], readable=True))
     if options.as_json:
         write_json(_document(summary, shrunk, trace))
     else:
@@ -146,11 +156,31 @@ def run_simulate(options: SimulateOptions) -> ExitCode:
     return ExitCode.INPUT if summary.incomplete else ExitCode.OK
 
 
-def _report_run(move: Callable[[int], None], done: int, result: Result) -> None:
+@dataclass(slots=True)
+class _FirstFailure:
+    """The minimized first failure of a campaign, and its trace file."""
+
+    options: SimulateOptions
+    shrunk: Result | None = None
+    trace: Path | None = None
+
+    def minimize(self, failed: Result) -> None:
+        """Minimize and report a failure, unless it is a replay or not the first failure."""
+        if self.shrunk is None and self.options.replay is None:
+            self.shrunk = simulate(shrink(failed).scenario, readable=True)
+            self.trace = _write_trace(self.options.trace_dir, self.shrunk)
+            for line in (*_describe_shrunk(self.shrunk), f"trace: {self.trace}"):
+                print_note(line)
+
+
+def _report_run(
+    move: Callable[[int], None], first: _FirstFailure, done: int, result: Result
+) -> None:
     """Advance the progress bar. Report a violation at once, because a campaign can be long."""
     move(done)
     if result.violation is not None:
         print_note(f"found a violation. Replay it with: {_command(result.scenario)}")
+        first.minimize(result)
 
 
 def _run_of(options: SimulateOptions, seed: int) -> Scenario:
@@ -166,16 +196,21 @@ def _run_of(options: SimulateOptions, seed: int) -> Scenario:
         "workload": options.workload,
     }
     given = {key: value for key, value in given.items() if value is not None}
-    return replace(begin, without=tuple(options.without or ()), **given)
+    return replace(begin, without=(*(options.without or ()), *_all_but(options.only)), **given)
 
 
-def _traced_run(options: SimulateOptions, summary: Summary) -> Result | None:
-    """Rerun the --replay seed, or the minimized first failure, with a readable trace."""
-    if options.replay is not None:
-        return simulate(_run_of(options, options.replay), readable=True)
-    if summary.failed:
-        return simulate(shrink(summary.failed[0]).scenario, readable=True)
-    return None
+def _all_but(only: str | None) -> list[SimulatedFault]:
+    """Return the kinds of fault that --only excludes. Raises CommandError."""
+    if only is None:
+        return []
+    names = [] if only == NO_FAULTS else [name.strip() for name in only.split(",")]
+    for name in names:
+        if name not in list(SimulatedFault):
+            kinds = ", ".join(SimulatedFault)
+            raise CommandError(
+                f"--only names the unknown fault {name!r}. The kinds are: {kinds}", ExitCode.USAGE
+            )
+    return [kind for kind in SimulatedFault if kind not in names]
 
 
 def parse_seeds(text: str) -> list[int]:
@@ -198,12 +233,11 @@ def _write_trace(directory: Path, result: Result) -> Path:
     what = Path(scenario.source).stem or scenario.profile
     name = f"simulation-{what}-{scenario.nodes}-{scenario.seed}.trace"
     path = directory / name
-    excluded = ", ".join(scenario.without) or "none"
     size = f"{counted(scenario.nodes, 'node')}, {counted(scenario.clients, 'client')}"
     size += f", {scenario.seconds} s"
     what = f"{scenario.source}, and {scenario.profile}" if scenario.source else scenario.profile
     head = [
-        f"seed {scenario.seed}, {size} of {what}, excluded faults: {excluded}",
+        f"seed {scenario.seed}, {size} of {what}, random faults: {_faults(scenario)}",
         f"trace hash {result.trace_hash}; {result.violation or 'no violation'}",
         "columns: ms, then for each node its role, term and last/saved/commit/applied index",
     ]
@@ -257,10 +291,22 @@ def _print_failures(failed: Iterable[Result], shrunk: Result | None, trace: Path
         print_line(f"seed {result.scenario.seed}: {result.violation}")
         print_line(f"  replay: {_command(result.scenario)}")
     if shrunk is not None:
-        print_line(f"minimized, seed {shrunk.scenario.seed}: {shrunk.violation}")
-        print_line(f"  replay: {_command(shrunk.scenario)}")
+        for line in _describe_shrunk(shrunk):
+            print_line(line)
     if trace is not None:
         print_line(f"trace: {trace}")
+
+
+def _describe_shrunk(shrunk: Result) -> list[str]:
+    return [
+        f"minimized, seed {shrunk.scenario.seed}: {shrunk.violation}",
+        f"  random faults that remain: {_faults(shrunk.scenario)}",
+        f"  replay: {_command(shrunk.scenario)}",
+    ]
+
+
+def _faults(scenario: Scenario, separator: str = ", ") -> str:
+    return separator.join(scenario.fault_kinds()) or NO_FAULTS
 
 
 def _command(scenario: Scenario) -> str:
@@ -270,8 +316,10 @@ def _command(scenario: Scenario) -> str:
     words += ["--nodes", str(scenario.nodes), "--profile", scenario.profile]
     words += ["--clients", str(scenario.clients), "--workload", scenario.workload]
     words += ["--minutes", repr(scenario.seconds / SECONDS_PER_MINUTE)]
-    for kind in scenario.without:
-        words += ["--without", kind]
+    if len(scenario.without) > 1:
+        words += ["--only", _faults(scenario, ",")]
+    elif scenario.without:
+        words += ["--without", *scenario.without]
     return shlex.join(words)
 
 
@@ -300,5 +348,6 @@ def _violation(result: Result) -> dict[str, object]:
         "violation": result.violation,
         "at_s": result.violation_us / MICROS_PER_SECOND,
         "trace_hash": result.trace_hash,
+        "faults": result.scenario.fault_kinds(),
         "replay": _command(result.scenario),
     }

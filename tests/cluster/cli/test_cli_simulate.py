@@ -55,6 +55,26 @@ def test_a_violation_is_reported_with_its_seed_and_trace(tmp_path, capsys):
     assert any("VIOLATION" in line for line in lines[-8:]), "its words may take a few lines"
 
 
+def test_the_first_failure_is_minimized_before_the_next_seed_runs(tmp_path):
+    campaign = "simulate --seeds 0:2 --nodes 3 --minutes 0.05 --profile chaos --workers 1"
+    campaign += f" --workload records --trace-dir {tmp_path}"
+    with next(each for each in DEFECTS if each.name == "a minority commits").planted():
+        done = CliRunner().invoke(app, shlex.split(campaign))
+    assert done.stderr.index("minimized, seed 0") < done.stderr.index("--replay 1")
+    assert 1 == done.stderr.count("minimized")
+    assert "random faults that remain: none" in done.stdout
+    assert "--only none" in done.stdout
+
+
+def test_only_selects_kinds_of_fault():
+    command = shlex.split("simulate --seeds 1 --profile chaos --minutes 0.05 --json --only")
+    done = CliRunner().invoke(app, [*command, "loss, reorder"])
+    assert {"loss", "reorder"} == json.loads(done.stdout)["faults"].keys()
+    wrong = CliRunner().invoke(app, [*command, "loss,lose"])
+    assert ExitCode.USAGE == wrong.exit_code
+    assert "unknown fault 'lose'" in wrong.stderr
+
+
 def shrunk_replay_command(defect, campaign):
     """Return the replay command of the shrunk run, after checking that it fails the same way."""
     _, *options = shlex.split(campaign)
@@ -64,6 +84,8 @@ def shrunk_replay_command(defect, campaign):
         command = [*shlex.split(shrunk["replay"])[1:], *options[-2:], "--json"]
         again = CliRunner().invoke(app, command)
     assert (ExitCode.FAILED, ExitCode.FAILED) == (first.exit_code, again.exit_code)
+    assert "--without" not in command
+    assert first.stderr.index("minimized") < first.stderr.index(shrunk["replay"] + "\ntrace: ")
     assert [shrunk] == json.loads(again.stdout)["violations"]
     return command
 
@@ -76,7 +98,7 @@ def test_the_shrunk_replay_command_reproduces_the_failure(tmp_path):
     campaign += " --profile chaos --nodes 5 --clients 6"
     campaign += f" --trace-dir {tmp_path}"
     command = shrunk_replay_command(defect, campaign)
-    assert command.count("--without") > 10
+    assert "--only" in command
     assert ExitCode.OK == CliRunner().invoke(app, command).exit_code
 
 

@@ -1,5 +1,6 @@
 """The runs that seeds choose: they pass, reach the key states, and detect a lack of progress."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -8,11 +9,16 @@ from bitnexus.cluster.simulation.campaign import KEY_STATES
 from bitnexus.cluster.simulation.faults import PROFILES
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import WORKLOADS, simulate
+from bitnexus.consensus.accounts import sources
+from bitnexus.consensus.accounts.tail import Tail
 from bitnexus.consensus.leadership import Leadership
 from bitnexus.consensus.messages import AppendReply
 from bitnexus.consensus.raft import Raft
+from bitnexus.consensus.reads import ForwardedReads
+from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.books import MemberBooks
 from bitnexus.node.member.deduplication import Deduplicator
+from bitnexus.node.member.replica import Replica
 from bitnexus.node.member.transfer_cache import TransferCache
 from tests.cluster.simulation.defects import Defect, replaced
 from tests.cluster.simulation.plants import reads_by_lease
@@ -49,16 +55,61 @@ def evicts_follow_ups_first(right):
     return add
 
 
+def stays_after_removal(right):
+    def step_down(self, leadership):
+        if self.removed_at is None:
+            right(self, leadership)
+
+    return step_down
+
+
+def repeats_read_tokens(right):
+    return lambda self, base: right(self, 0 * base)
+
+
+def keeps_lock(right):
+    def move_to(self, index):
+        lock = self._lock
+        has_moved = right(self, index)
+        self._lock = self._lock or lock
+        return has_moved
+
+    return move_to
+
+
+def stops_at_64_bits(right):
+    def steps(high, low, step):
+        count = right(high, low, step)
+        return count and min(count, 2**64 - 1)
+
+    return steps
+
+
+def overlooks_shared_ids(right):
+    def queue_whole(self, calls, places):
+        return right(self, calls, places[: len({one for call in calls for one in call.ids})])
+
+    return queue_whole
+
+
 DOES_NOTHING = replaced(lambda *_: None)
 PLANTS = {
-    "in 15 s without node": (0, Leadership, "next_commit_index", waits_for_all),
+    "in 15 s without node": (2, Leadership, "next_commit_index", waits_for_all),
     "no majority confirmed it": (0, Leadership, "_confirm_reads", reads_by_lease),
     "no leadership transfer": (0, Leadership, "_send_timeout_now", replaced(lambda *_, **__: [])),
     "a retry has no outcome": (0, Deduplicator, "settle_retry", DOES_NOTHING),
     "that its leader lacks": (10, Raft, "_send", acknowledges_own_tail),
-    "is still pending": (5, Deduplicator, "reset", keeps_ids),
-    "is due, but still open": (38, MemberBooks, "reset_expiries", DOES_NOTHING),
+    "is still pending": (0, Deduplicator, "reset", keeps_ids),
+    "is due, but still open": (4, MemberBooks, "reset_expiries", DOES_NOTHING),
     "lacks the last follow-up": (4, TransferCache, "add", evicts_follow_ups_first),
+    "still leads after": (17, Raft, "_transfer_leadership_at_once", stays_after_removal),
+    "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
+    "wrong period lock": (7, Tail, "move_to", keeps_lock),
+    "but the model gives": (4, sources, "_steps", stops_at_64_bits),
+    "has no response": (0, Replica, "_queue_whole", overlooks_shared_ids),
+    # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
+    "waiting 5 s: .* 3 pending writes": (10, Replica, "_on_heartbeat", replaced(Replica._step)),
+    "still damaged .* cannot read the blocks": (8, BlockRepair, "reachable", DOES_NOTHING),
 }
 """For each violation, the first seed to try and the plant that causes the violation."""
 
@@ -68,7 +119,7 @@ def test_default_seeds_detect_a_planted_defect(violation):
     first, *plant = PLANTS[violation]
     with Defect(violation, (plant,), violation).planted():
         results = (simulate(from_seed(seed)) for seed in range(first, first + 100))
-        assert any(violation in (result.violation or "") for result in results)
+        assert any(re.search(violation, result.violation or "") for result in results)
 
 
 def test_default_seeds_pass_and_reach_every_key_state():

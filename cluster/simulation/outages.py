@@ -1,0 +1,109 @@
+"""Long outages of an otherwise healthy cluster, after which every backoff must end at once.
+
+Random faults last a few seconds, so the delays of retries stay short. An outage lets them grow,
+while accepted writes and a damaged block wait. It costs little CPU time, because no client runs.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from bitnexus.cluster.simulation.disk import DiskFullness
+from bitnexus.cluster.simulation.faults import MICROS_PER_SECOND, SimulatedFault
+from bitnexus.cluster.simulation.strikes import POLL_US, find_leader, links_of
+from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.storage.errors import DamagedBlockError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from bitnexus.cluster.simulation.machine import Machine
+    from bitnexus.cluster.simulation.strikes import Stage, Undo
+
+OUTAGE_S: Final = (30, 50)
+WRITES: Final = 3
+"""The number of accepted writes at each of two nodes. They fill the smallest queue."""
+
+
+def maybe_run_outage(world: Stage, members: Sequence[Machine]) -> bool:
+    """Run one outage to its end if the seed selects it. Return True if so."""
+    kind, queue = SimulatedFault.OUTAGE, world.queue
+    random, leader = world.scenario.stream(f"nemesis {kind}"), find_leader(world)
+    followers = [machine for machine in members if machine is not leader]
+    if random.random() >= world.scenario.rates().get(kind, 0.0) or not (leader and followers):
+        return False
+    follower = random.choice(followers)
+    victim = random.choice((leader, follower))
+    outages = {"stopped peers": _stop_peers, "isolation": _isolate, "full disks": _fill_disks}
+    name = random.choice(list(outages))
+    outage: Callable[[Stage, Machine, Sequence[Machine]], Undo]
+    if world.limits.transactions < QueueLimits().transactions and random.randrange(3):
+        name, outage, victim = "overload", _overload, leader
+    else:
+        outage = outages[name]
+    world.trace.fault(queue.now_us, kind, f"{name} at {victim.name}")
+    undo = outage(world, victim, members)
+    _damage_oldest_write(world, victim)
+    for machine in (leader, follower):
+        for _ in range(WRITES):
+            world.clients.write_without_waiting(machine)
+        queue.run_until(queue.now_us + POLL_US)
+    queue.run_until(queue.now_us + int(random.uniform(*OUTAGE_S) * MICROS_PER_SECOND))
+    world.trace.line(queue.now_us, "HEAL")
+    undo()
+    return True
+
+
+def _stop_peers(world: Stage, victim: Machine, members: Sequence[Machine]) -> Undo:
+    supervisor = world.nemesis.supervisor
+    peers = [machine for machine in members if machine is not victim]
+    for peer in peers:
+        supervisor.hold(peer)
+        peer.crash(SimulatedFault.OUTAGE)
+
+    def undo() -> None:
+        for peer in peers:
+            supervisor.release(peer)
+
+    return undo
+
+
+def _isolate(world: Stage, victim: Machine, members: Sequence[Machine]) -> Undo:
+    """Cut a member off. A real connection does not survive that long, so both ends reconnect."""
+    links = links_of(world, victim)
+    world.network.cut(links)
+
+    def undo() -> None:
+        world.network.heal(links)
+        for peer in members:
+            if peer is not victim:
+                peer.hint_reachable(victim.member)
+                victim.hint_reachable(peer.member)
+
+    return undo
+
+
+def _fill_disks(_world: Stage, _victim: Machine, members: Sequence[Machine]) -> Undo:
+    for machine in members:
+        machine.disk.fill(DiskFullness.NONE_FOR_BLOCKS)
+
+    def undo() -> None:
+        for machine in members:
+            machine.disk.free(DiskFullness.NONE_FOR_BLOCKS)
+
+    return undo
+
+
+def _overload(_world: Stage, leader: Machine, _members: Sequence[Machine]) -> Undo:
+    """Keep the leader's queue full, as clients do that are faster than the leader."""
+    replica = leader.running
+    replica.is_sealing_paused = True
+    return lambda: leader.call(lambda _: setattr(replica, "is_sealing_paused", False))
+
+
+def _damage_oldest_write(world: Stage, machine: Machine) -> None:
+    """Damage a block that has probably left the memory, so that only a peer can supply it."""
+    index = world.watch.entries[0].row.place[0]
+    if index < machine.index.applied_index:
+        machine.chain.damaged.add(index)
+        machine.reads.damaged(DamagedBlockError(index, "a flipped bit"))

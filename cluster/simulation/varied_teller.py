@@ -1,0 +1,115 @@
+"""A teller whose mix of requests differs by seed, and that draws amounts at their limits.
+
+Bugs in arithmetic show at the limits of integer types and of an account's funds. Bugs in one
+feature show if a run uses that feature much more often than an even mix would.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from bitnexus.cluster.chaos.payment_teller import PaymentTeller
+from bitnexus.cluster.chaos.teller import CUSTOMERS, postings_between
+from bitnexus.consensus.accounts.amounts import UNITS_LIMIT, canonical_amount, format_units
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from fractions import Fraction
+    from random import Random
+
+    from bitnexus.cluster.chaos.teller import BankRequest
+    from bitnexus.cluster.checker.bank_model import Account
+
+EURO_DECIMALS: Final = 2
+LIMITS: Final = (1, 2**31, 2**32, 2**53, 2**63, 2**64, 10**19, 2**96, UNITS_LIMIT // 2, UNITS_LIMIT)
+"""The numbers of cents near which amounts are drawn."""
+LIMIT_SHARES: Final = (0.05, 0.2, 0.5)
+"""The choices for the share of a seed's amounts that are near one of `LIMITS`."""
+LARGE_DEPOSITS: Final = 0.1
+DATE_TRIES: Final = (1, 1, 8)
+"""The choices for how often a request may draw a booking date."""
+EMPHASIS: Final = (1, 1, 1, 8)
+"""The choices for the factor by which a seed prefers one kind of request."""
+
+
+class VariedTeller(PaymentTeller):
+    def __init__(self, random: Random, cluster_id: bytes) -> None:
+        super().__init__(random, cluster_id)
+        self.accounts: Mapping[str, Account] = {}
+        """The committed accounts, which clients keep current."""
+        self._limit_share = random.choice(LIMIT_SHARES)
+        self._date_tries = random.choice(DATE_TRIES)
+        weights = {
+            self._sourced: 4,
+            self._plain_payment: 4,
+            self._exact_payment: 2,
+            self._part: 10,
+            self._control: 3,
+            self._period: 3,
+        }
+        self._draws = list(weights)
+        self._weights = [weight * random.choice(EMPHASIS) for weight in weights.values()]
+
+    def draw_evenly(self) -> list[BankRequest]:
+        """Return one request, with the same chance for each kind of state that it can change."""
+        draws = self._plain_payment, self._part, self._control, self._period, self._record
+        return self.signed(self._random.choice(draws)())
+
+    def _draw(self) -> list[BankRequest]:
+        is_ready = self.has_payment_rules and set(CUSTOMERS) <= self.accounts.keys()
+        if is_ready and self._random.random() < LARGE_DEPOSITS:
+            return self._large_deposit()
+        return super()._draw()
+
+    def _large_deposit(self) -> list[BankRequest]:
+        """Return a deposit near a limit, and a payment of the same amount or of all funds."""
+        payer, payee = self._random.sample(CUSTOMERS, 2)
+        amount = self._near(self._random.choice(LIMITS))
+        sourced = {"sources": [payer], "to": payee, "currency": "EUR"}
+        payments: list[dict[str, Any]] = [
+            {"postings": postings_between(payer, payee, amount)},
+            sourced | {"amount": amount},
+            sourced | {"up_to": "all"},
+        ]
+        deposit = self._transfer(postings_between("bank", payer, amount))
+        return [deposit, self._pay([(payer, payee)], self._random.choice(payments))]
+
+    def _single(self) -> list[BankRequest]:
+        return self._random.choices(self._draws, self._weights)[0]()
+
+    def _exact_payment(self) -> list[BankRequest]:
+        """Return a payment that takes an account to its floor or ceiling, give or take a cent."""
+        gaps: list[tuple[tuple[str, str], Fraction]] = []
+        for name, account in self.accounts.items():
+            if account.currency == "EUR" and account.floor is not None:
+                gaps.append(((name, "bank"), account.available - account.floor))
+            if account.currency == "EUR" and account.ceiling is not None:
+                gaps.append((("bank", name), account.ceiling - account.balance))
+        if not gaps:
+            return self._plain_payment()
+        leg, gap = self._random.choice(gaps)
+        amount = self._near(int(gap * 10**EURO_DECIMALS))
+        return [self._pay([leg], {"postings": postings_between(*leg, amount)})]
+
+    def _part(self) -> list[BankRequest]:
+        """Return a follow-up whose amount can be as large as any payment."""
+        (request,) = super()._part()
+        if "amount" in request.fields and self._random.random() < self._limit_share:
+            request = request._replace(fields=request.fields | {"amount": self._amount()})
+        return [request]
+
+    def _amount(self) -> str:
+        if self._random.random() < self._limit_share:
+            return self._near(self._random.choice(LIMITS))
+        return super()._amount()
+
+    def _near(self, cents: int) -> str:
+        """Return a valid amount that differs from `cents` by at most one cent, if there is one."""
+        cents += self._random.choice((-1, 0, 1))
+        return canonical_amount(format_units(min(max(1, cents), UNITS_LIMIT - 1), EURO_DECIMALS))
+
+    def _date(self) -> dict[str, Any]:
+        for _ in range(self._date_tries):
+            if date := super()._date():
+                return date
+        return {}
