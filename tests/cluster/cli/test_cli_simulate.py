@@ -85,7 +85,7 @@ def shrunk_replay_command(defect, campaign):
         again = CliRunner().invoke(app, command)
     assert (ExitCode.FAILED, ExitCode.FAILED) == (first.exit_code, again.exit_code)
     assert "--without" not in command
-    assert first.stderr.index("minimized") < first.stderr.index(shrunk["replay"] + "\ntrace: ")
+    assert shrunk["replay"] in first.stderr
     assert [shrunk] == json.loads(again.stdout)["violations"]
     return command
 

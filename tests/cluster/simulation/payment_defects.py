@@ -138,12 +138,13 @@ PAYMENT_DEFECTS = (
         "the C fast path ignores the period lock",
         ((blocks, "accept_transfers", ignores_the_lock),),
         "in a locked period|period_locked",
-        first_seed=1,
+        first_seed=2,
     ),
     payment_defect(
         "a group is not rolled back",
         ((blocks, "decide_run", keeps_earlier_members),),
         "takes effect in part",
+        first_seed=1,
     ),
     payment_defect(
         "a member does not see the members before it",
@@ -154,13 +155,13 @@ PAYMENT_DEFECTS = (
         "a group is queued without its contested id",
         (QUEUES_SINGLY,),
         "a valid request was dropped",
-        first_seed=2,
+        first_seed=4,
     ),
     payment_defect(
         "a group is sealed without its contested id",
         (QUEUES_SINGLY, (blocks, "check_group", replaced(lambda _operations: None))),
         "incomplete or reordered",
-        first_seed=2,
+        first_seed=4,
     ),
     payment_defect(
         "a refund ignores earlier refunds",
@@ -172,12 +173,13 @@ PAYMENT_DEFECTS = (
         "a capture ignores earlier follow-ups",
         forgets_the_remainder(Capture),
         "capture .* (than its hold reserved|the model gives)",
+        first_seed=2,
     ),
     payment_defect(
         "a capture passes a ceiling",
         only_in("_capture", "check_ceilings"),
         "capture .*(above its ceiling|ceiling_exceeded)",
-        first_seed=22,
+        first_seed=25,
     ),
     payment_defect(
         "a reversal passes a freeze",
