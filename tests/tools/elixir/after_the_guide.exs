@@ -143,6 +143,11 @@ defmodule GuideTest do
                catch_error(Shop.OldChain.import!(List.update_at(corrected, position, change)))
     end
 
+    append = &%{&1 | transactions: &1.transactions ++ [%{user_id: "moved"}]}
+
+    assert %{type: :conflict} =
+             catch_error(Shop.OldChain.import!(List.update_at(corrected, 1, append)))
+
     assert counts(["a20", "b20", "c20", "moved"]) == [1, 1, 1, 0]
   end
 
