@@ -153,6 +153,20 @@ defmodule BitNexusLedger.TransportTest do
     end
   end
 
+  test "an intermediate certificate must be a CA" do
+    name = {:Extension, {2, 5, 29, 17}, false, [iPAddress: <<127, 0, 0, 1>>]}
+
+    for {ca?, expected} <- [{true, :ok}, {false, :error}] do
+      root = certificate()
+      constraints = {:Extension, {2, 5, 29, 19}, true, {:BasicConstraints, ca?, :asn1_NOVALUE}}
+      issuer = issue(root, "issuer", constraints)
+      peer = issue(issuer, "peer", name)
+      {url, _own_file} = serve_tls(peer, chain: [issuer.cert])
+      options = [urls: [url], ca_file: ca_file([root])]
+      assert {^expected, _} = BitNexusLedger.read(["users"], [], options)
+    end
+  end
+
   test "a burst completes over few connections, although a handshake outlasts an attempt" do
     handshakes = :counters.new(1, [])
     slowly = fn -> Process.sleep(500) && :counters.add(handshakes, 1, 1) end
@@ -198,6 +212,24 @@ defmodule BitNexusLedger.TransportTest do
     :public_key.pkix_test_root_cert(~c"node", options)
   end
 
+  # OTP's own generator adds a key usage, which hides a missing check of the basic constraints.
+  defp issue(issuer, name, extension) do
+    own = certificate()
+
+    [issuer_fields, fields] =
+      for one <- [issuer, own], do: elem(:public_key.pkix_decode_cert(one.cert, :otp), 1)
+
+    subject = {:rdnSequence, [[{:AttributeTypeAndValue, {2, 5, 4, 3}, {:utf8String, name}}]]}
+
+    fields =
+      fields
+      |> put_elem(4, elem(issuer_fields, 6))
+      |> put_elem(6, subject)
+      |> put_elem(10, [extension])
+
+    %{own | cert: :public_key.pkix_sign(fields, issuer.key)}
+  end
+
   defp ca_file(certificates) do
     file = Path.join(System.tmp_dir!(), "#{BitNexusLedger.Id.generate()}.pem")
 
@@ -218,7 +250,7 @@ defmodule BitNexusLedger.TransportTest do
     {:ok, port} = :inet.port(listener)
 
     tls = [
-      cert: certificate.cert,
+      cert: [certificate.cert | options[:chain] || []],
       key: {:ECPrivateKey, :public_key.der_encode(:ECPrivateKey, certificate.key)}
     ]
 

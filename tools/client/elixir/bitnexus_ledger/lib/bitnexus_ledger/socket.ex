@@ -84,7 +84,16 @@ defmodule BitNexusLedger.Socket do
 
   defp verify(_certificate, {:bad_cert, _} = reason, _state), do: {:fail, reason}
   defp verify(_certificate, {:extension, _}, state), do: {:unknown, state}
-  defp verify(_certificate, valid, state) when valid in [:valid, :valid_peer], do: {:valid, state}
+  defp verify(_certificate, :valid_peer, state), do: {:valid, state}
+
+  # OTP 26 accepts an issuer that is not a CA, so any server of a trusted CA could sign any name.
+  defp verify({:OTPCertificate, contents, _algorithm, _signature}, :valid, state) do
+    extensions = List.wrap(elem(contents, tuple_size(contents) - 1))
+
+    if Enum.any?(extensions, &match?({:Extension, _, _, {:BasicConstraints, true, _}}, &1)),
+      do: {:valid, state},
+      else: {:fail, {:bad_cert, :missing_basic_constraint}}
+  end
 
   defp find_trusted(_certificate, nil), do: nil
 
