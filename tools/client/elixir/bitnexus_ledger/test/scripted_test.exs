@@ -109,6 +109,8 @@ defmodule BitNexusLedger.ScriptedTest do
           {BitNexusLedger.reverse("..", []), ~s("..")},
           {BitNexusLedger.transactions(nil), "nil"},
           {BitNexusLedger.activity(under: nil), "under"},
+          {BitNexusLedger.account("ada", token: "secret"), "token is a setting"},
+          {BitNexusLedger.transfer(id: 1, token: "secret"), "token is a setting"},
           {:ledger_server.record_transaction("text"), "must be a map"},
           {:ledger_server.record_transaction(a: [b: {1, 2}]), "fields.a.b has no JSON form"},
           {:ledger_server.record_transaction(hash: <<255>>), "fields.hash is not UTF-8"},
@@ -142,6 +144,15 @@ defmodule BitNexusLedger.ScriptedTest do
       options = [urls: [serve([:close, problem(403, "forbidden")])]]
       assert {:unknown, %{fields: sent}} = BitNexusLedger.transfer(fields, options)
       assert %{"memo" => nil, "metadata" => nil, "postings" => [%{"account" => nil}]} = sent
+    end
+  end
+
+  test "json_null is null as a whole payload, and text inside a payload" do
+    for {payload, sent} <- [{:json_null, "null"}, {[:json_null], ~s(["json_null"])}] do
+      options = [urls: [serve([response(201, @receipt)])]]
+      {:ok, _} = BitNexusLedger.record_transaction([key: 1, payload: payload], options)
+      assert_received {:request, request}
+      assert request =~ ~s("payload":#{sent})
     end
   end
 

@@ -37,8 +37,9 @@ defmodule BitNexusLedger.Fields do
   def with_nulls(list) when is_list(list), do: Enum.map(list, &with_nulls/1)
   def with_nulls(value), do: value
 
-  defp field({name, value}) when name in ~w(payload metadata) and not is_missing(value),
-    do: {name, data(value)}
+  defp field({name, value})
+       when name in ~w(payload metadata) and not is_missing(value) and value != :json_null,
+       do: {name, data(value)}
 
   defp field({name, value}), do: {name, field(value)}
   defp field(%{} = object), do: Map.new(object, &field/1)

@@ -30,6 +30,7 @@ defmodule BitNexusLedger.Request do
   }
   @outside_ledger ~w(access cluster tokens)
   @without_timeout ~w(access blocks cluster events)
+  @misplaced_token "token is a setting. Pass it in a separate last argument"
 
   @spec write([BitNexusLedger.name()], BitNexusLedger.fields()) :: built()
   def write(segments, fields) do
@@ -157,6 +158,9 @@ defmodule BitNexusLedger.Request do
     query = Error.unwrap!(Fields.normalize(query))
     query = Map.reject(query, &(&1 in [{"after", nil}, {"previous_hash", nil}]))
 
+    # Proxies log URLs.
+    if is_map_key(query, "token"), do: reject(@misplaced_token)
+
     for {name, value} <- query,
         value in [nil, :json_null] or is_map(value) or is_list(value),
         do: reject("the parameter #{name} must be one value, not #{inspect(value)}")
@@ -222,6 +226,9 @@ defmodule BitNexusLedger.Request do
     do: if(identified?(body), do: body, else: Map.put(body, "id", Id.generate()))
 
   defp identified?(body), do: is_map_key(body, "id") or is_map_key(body, "key")
+
+  # The error of an unknown outcome has the fields.
+  defp check(%{"token" => _token}), do: reject(@misplaced_token)
 
   defp check(%{"amount" => amount}) when not is_binary(amount),
     do: reject(~s(amount must be a Decimal or a string such as "19.99", not #{inspect(amount)}))
