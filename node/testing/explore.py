@@ -10,13 +10,14 @@ import asyncio
 import heapq
 import inspect
 import signal
+import sys
 import threading
 import time
 from contextlib import closing, contextmanager
 from contextvars import copy_context
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from bitnexus.node.client.errors import UsageError
 from bitnexus.node.client.threads import ThreadCall
@@ -31,10 +32,11 @@ from bitnexus.node.testing.choices import (
 from bitnexus.node.testing.faults import Injector, Worker
 from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 from bitnexus.node.testing.scheduler import Job, Timing
-from bitnexus.node.testing.story import describe_error
+from bitnexus.node.testing.story import application_frames, describe_error
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+    from types import FrameType
 
     from bitnexus.node.testing.choices import Plan, Point
 
@@ -91,8 +93,13 @@ class Run:
         The job runs again after a crash, UnavailableError or UnknownOutcomeError, also within a
         BatchError or an ExceptionGroup. Any other exception propagates.
         """
+        if not callable(function):
+            raise UsageError(
+                "`run.job` takes a function and its arguments, as in `run.job(pay, order)`, "
+                f"not a value of type {type(function).__name__}"
+            )
         if self._is_async:
-            return self._job_async(partial(function, *args, **kwargs))
+            return self._track(self._job_async(partial(function, *args, **kwargs)))
         return self._work(*self._add([partial(function, *args, **kwargs)]))
 
     def concurrently(self, *functions: Callable[[], object]) -> Any:  # noqa: ANN401 - a list, or an awaitable
@@ -101,19 +108,32 @@ class Run:
         The functions take no arguments. In a blocking test, each job has its own thread.
         """
         if self._is_async:
-            return self._concurrently_async(functions)
+            return self._track(self._concurrently_async(functions))
         works = [partial(copy_context().run, self._work, job) for job in self._add(functions)]
         calls = [ThreadCall(work) for work in works]
         return _results(self._on_loop(_gather(call.result() for call in calls)))
 
     def _attach(self, ledger: MemoryLedger | AsyncMemoryLedger, injector: Injector) -> Self:
         self._injector = injector
+        self._coroutines: list[Coroutine[Any, Any, object]] = []
         self._is_async = isinstance(ledger, AsyncMemoryLedger)
         if isinstance(ledger, MemoryLedger):
             self._on_loop = ledger._reach()[0].call  # noqa: SLF001 - our own
             ledger = ledger._client  # noqa: SLF001 - our own
         ledger._cluster.injector = injector  # noqa: SLF001 - our own
         return self
+
+    def _track(self, coroutine: Coroutine[Any, Any, object]) -> Awaitable[object]:
+        self._coroutines.append(coroutine)
+        return coroutine
+
+    def _check_awaited(self) -> None:
+        state = inspect.getcoroutinestate
+        forgotten = [call for call in self._coroutines if state(call) == inspect.CORO_CREATED]
+        for call in forgotten:
+            call.close()
+        if forgotten:
+            raise UsageError("a job never ran: await each `run.job` and `run.concurrently`")
 
     def _add(self, functions: Sequence[Callable[[], object]]) -> list[Job]:
         scheduler, names = self._injector.scheduler, self._injector.story.job_names
@@ -235,7 +255,12 @@ class _Search:
         stop = partial(outcome.injector.stop, f"The run did not end within {timeout_s:g} s.")
         with outcome, _alarm(timeout_s, stop):
             if inspect.iscoroutinefunction(self._test):
-                self._runner.run(self._run_async(outcome.injector))
+                try:
+                    self._runner.run(self._run_async(outcome.injector))
+                finally:
+                    # A job can ignore its cancellation, so cancel it while the alarm is set.
+                    if outcome.injector.stop_reason:
+                        self._runner.close()
             else:
                 with MemoryLedger() as ledger:
                     run = Run()._attach(ledger, outcome.injector)  # noqa: SLF001 - our own
@@ -244,7 +269,11 @@ class _Search:
 
     async def _run_async(self, injector: Injector) -> None:
         async with AsyncMemoryLedger() as ledger:
-            await self._test(ledger, Run()._attach(ledger, injector))  # noqa: SLF001 - our own
+            run = Run()._attach(ledger, injector)  # noqa: SLF001 - our own
+            try:
+                await self._test(ledger, run)
+            finally:
+                run._check_awaited()  # noqa: SLF001 - our own
 
     def _check(self, outcome: _Outcome, number: int) -> None:
         """Raise AssertionError with the story of a run that has failed or has tested nothing."""
@@ -262,7 +291,7 @@ class _Search:
         if not plan and not injector.story.has_calls():
             raise AssertionError(
                 f"{self._name} tests nothing, because no job called its ledger. Pass your code to "
-                "`run.job`, await that call in an `async` test, and let the code use `ledger`."
+                "`run.job`, let the code use the test's `ledger`, and await each async call."
             )
 
     def _check_repeats(self, first: _Outcome) -> None:
@@ -286,14 +315,23 @@ class _Search:
 
 
 @contextmanager
-def _alarm(seconds: float, stop: Callable[[], object]) -> Iterator[None]:
+def _alarm(seconds: float, stop: Callable[[], NoReturn]) -> Iterator[None]:
     """Call `stop` in the main thread after `seconds`. A signal also interrupts a blocked job."""
     is_main = threading.current_thread() is threading.main_thread()
     if not seconds or not is_main or not hasattr(signal, "setitimer"):
         yield
         return
-    began_s = time.monotonic()
-    outer_handler = signal.signal(signal.SIGALRM, lambda *_: stop())
+    began_s, outer_trace, signals = time.monotonic(), sys.gettrace(), count()
+
+    def interrupt(_number: int, current: FrameType | None) -> None:
+        if next(signals):
+            # A loop with a bare `except` catches every signal, so also raise inside that clause.
+            for frame in application_frames(current):
+                frame.f_trace = lambda _frame, event, _: stop() if event == "line" else None
+                sys.settrace(lambda *_: None)
+        stop()
+
+    outer_handler = signal.signal(signal.SIGALRM, interrupt)
     # The signal repeats, because the application may catch the exception.
     outer_s, outer_interval_s = signal.setitimer(signal.ITIMER_REAL, seconds, _REPEAT_S)
     try:
@@ -301,6 +339,8 @@ def _alarm(seconds: float, stop: Callable[[], object]) -> Iterator[None]:
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, outer_handler)
+        if next(signals):
+            sys.settrace(outer_trace)
         if outer_s:  # pytest-timeout uses the same timer
             outer_s = max(_REPEAT_S, outer_s - (time.monotonic() - began_s))
             signal.setitimer(signal.ITIMER_REAL, outer_s, outer_interval_s)

@@ -17,6 +17,7 @@ from bitnexus.node.client.retrying import OutOfTimeError
 from bitnexus.node.protocol.input.identifiers import id_to_uuid
 from bitnexus.node.protocol.problem_kinds import TYPE_PREFIX, ProblemKind
 from bitnexus.node.testing.choices import Fault
+from bitnexus.node.testing.transport import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,8 +39,8 @@ _LATE_TEXTS: Final = {
     Fault.CRASH_BEFORE: "the worker crashes while the request is in flight",
 }
 _SHOWN_FIELDS: Final = (
-    *("original", "account", "user_id", "kind", "prefix", "match", "sources", "to", "amount"),
-    *("up_to", "hold_s", "reference", "key", "id"),
+    *("original", "account", "user_id", "kind", "prefix", "match", "from", "sources", "to"),
+    *("amount", "up_to", "hold_s", "frozen", "through", "reference", "key", "id"),
 )
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _MAX_STEPS: Final = 40
@@ -108,6 +109,8 @@ class Story:
         text = f"{step.name}({_request_arguments(step.request)})"
         if step.name == "submit_prepared" and step.request.method == "GET":
             text = f"submit_prepared checks the signatures for {_request_arguments(step.request)}"
+        if step.request.method != "GET" and not is_write(step.request):
+            text += " as a dry run"
         if step.response is not None:
             text += f" -> {_result(step.response)}"
         origin = [f"job {step.job}"] if len(self.job_names) > 1 else []
@@ -121,13 +124,18 @@ class Story:
         return text
 
 
-def calling_line(frame: FrameType | None) -> str:
-    """Return the file and line of the application's innermost frame, or "" if there is none."""
+def application_frames(frame: FrameType | None) -> Iterator[FrameType]:
+    """Yield the application's frames between `frame` and `explore`, innermost first."""
     while frame is not None and frame.f_globals.get("__name__") != _SEARCH_MODULE:
         if _is_application(frame):
-            return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+            yield frame
         frame = frame.f_back
-    return ""
+
+
+def calling_line(frame: FrameType | None) -> str:
+    """Return the file and line of the application's innermost frame, or "" if there is none."""
+    caller = next(application_frames(frame), None)
+    return f"{Path(caller.f_code.co_filename).name}:{caller.f_lineno}" if caller else ""
 
 
 def describe_error(error: BaseException | None, stop_reason: str) -> str:
@@ -170,6 +178,10 @@ def _request_arguments(request: Request) -> str:
 
 
 def _arguments(fields: dict[str, Any]) -> str:
+    if fields.keys() >= {"from", "to", "amount", "currency"}:
+        money = f"{fields['amount']} {fields['currency']} from {fields['from']} to {fields['to']}"
+        rest = {name: fields[name] for name in fields.keys() - {"from", "to", "amount"}}
+        return f"{money}, {_arguments(rest)}"
     named = [f"{name}={fields[name]!r}" for name in _SHOWN_FIELDS if fields.get(name)]
     match fields.get("postings", []):
         case [debit, credit] if debit["amount"] == f"-{credit['amount']}":
@@ -177,8 +189,6 @@ def _arguments(fields: dict[str, Any]) -> str:
             moved = [f"{money} from {debit['account']} to {credit['account']}"]
         case postings:
             moved = [f"{posting['account']} {posting['amount']}" for posting in postings]
-    if "from" in fields and "amount" in fields:
-        named.insert(0, f"from={fields['from']!r}")
     return ", ".join(moved + named)
 
 

@@ -6,13 +6,14 @@ import itertools
 import re
 import signal
 import sqlite3
+import sys
 import threading
 from contextlib import closing, suppress
 from functools import partial
 
 import pytest
 
-from bitnexus import DeclinedError, UnavailableError, UnknownOutcomeError, UsageError
+from bitnexus import DeclinedError, NewTransfer, UnavailableError, UnknownOutcomeError, UsageError
 from bitnexus.node.testing import explore as search
 from bitnexus.node.testing import faults as injection
 from bitnexus.node.testing import scheduler
@@ -142,6 +143,22 @@ def test_the_story_uses_the_application_s_terms():
     assert re.sub(r"(?<=run )\d+|(?<=py:)\d+", "N", str(failure)).startswith(expected)
     assert "AssertionError: assert 30 == Decimal('60.00')" in str(failure)
     assert "assert 30 == Decimal('60.00')" in str(failure.__cause__)
+
+
+def test_the_story_shows_lists_freezes_and_dry_runs():
+    def job(ledger):
+        ledger.transfers(
+            [NewTransfer(source="ada", target="shop", amount=1, currency="EUR", id="a")]
+        )
+        with ledger.batch(dry_run=True) as preview:
+            preview.transfer("ada", "shop", 2, "EUR", id="b")
+        ledger.update_account("ada", frozen="debits", id="c")
+        pay(ledger, "d")
+
+    story = str(failure_of(lambda ledger, run: (open_accounts(ledger), run.job(job, ledger))))
+    assert "transfers((1 EUR from ada to shop, id='a')) -> posted" in story
+    assert "id='b')) as a dry run -> posted" in story
+    assert "update_account('ada', frozen='debits', id='c')" in story
 
 
 def test_another_exception_of_a_job_fails_the_test():
@@ -287,6 +304,49 @@ def test_a_blocked_job_is_reported_and_an_outer_timer_continues(monkeypatch):
         signal.setitimer(signal.ITIMER_REAL, *before)
 
 
+def catches_everything(ledger):
+    while True:
+        try:  # noqa: SIM105 - the application's mistake
+            threading.Event().wait()
+        except:  # noqa: E722, S110 - the application's mistake
+            pass
+
+
+async def async_catches_everything(ledger):
+    while True:
+        try:
+            await ledger.accounts_page()
+            await asyncio.Event().wait()
+        except:  # noqa: E722, S110 - the application's mistake
+            pass
+
+
+@pytest.mark.parametrize("job", [catches_everything, async_catches_everything])
+def test_an_endless_loop_with_a_bare_except_is_reported(job, monkeypatch):
+    async def async_test(ledger, run):
+        await run.job(job, ledger)
+
+    def test(ledger, run):
+        run.job(job, ledger)
+
+    monkeypatch.setattr(search, "RUN_TIMEOUT_S", 1.0)
+    trace = sys.gettrace()
+    failure = failure_of(async_test if inspect.iscoroutinefunction(job) else test)
+    assert "The run did not end within 1 s" in str(failure)
+    assert trace is sys.gettrace()
+
+
+@pytest.mark.parametrize("method", ["job", "concurrently"])
+@pytest.mark.parametrize("passes", [True, False])
+def test_a_job_that_is_not_awaited_is_reported(method, passes):
+    async def test(ledger, run):
+        await run.job(ledger.accounts_page)
+        getattr(run, method)(ledger.accounts_page)
+        assert passes
+
+    assert "a job never ran: await each" in str(failure_of(test))
+
+
 def test_a_test_that_differs_between_runs_is_reported():
     runs, emails = itertools.count(), []
 
@@ -330,6 +390,7 @@ def test_an_invalid_argument_is_rejected(options):
         (lambda ledger, run: run.job(jobs.async_one_id, ledger, Order()), "must be an `async def`"),
         (lambda _, run: run.job(run.job, int), "use `run.concurrently`"),
         (lambda _, run: run.concurrently(None), "takes functions"),
+        (lambda _, run: run.job(None), "takes a function and its arguments"),
     ],
 )
 def test_a_misuse_of_run_is_explained(test, advice):
