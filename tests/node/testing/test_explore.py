@@ -306,9 +306,9 @@ def test_a_blocked_job_is_reported_and_an_outer_timer_continues(monkeypatch):
 
 def catches_everything(ledger):
     while True:
-        try:  # noqa: SIM105 - the application's mistake
+        try:  # noqa: SIM105 - a signal could interrupt `suppress` itself
             threading.Event().wait()
-        except:  # noqa: E722, S110 - the application's mistake
+        except (injection.RunStopped, asyncio.CancelledError):  # as a bare `except` does
             pass
 
 
@@ -317,7 +317,7 @@ async def async_catches_everything(ledger):
         try:
             await ledger.accounts_page()
             await asyncio.Event().wait()
-        except:  # noqa: E722, S110 - the application's mistake
+        except (injection.RunStopped, asyncio.CancelledError):  # as a bare `except` does
             pass
 
 
