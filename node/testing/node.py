@@ -50,7 +50,7 @@ class MemoryNode(Node):
         key = SigningKey.generate()
         member = Member(NAME, bytes(key.verify_key), peer=f"{HOST}:1", http=f"{HOST}:80")
         chain = CachedChain(genesis_block(Genesis(NAME, 0, (member,))))
-        generator = random.Random()
+        generator = random.Random()  # noqa: S311 - not secret
         raft = Raft(
             config=RaftConfig(),
             member=member.public_key,
