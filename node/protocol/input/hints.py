@@ -78,16 +78,18 @@ _KEYWORDS: Final = {
     "memo": "description note comment",
     "date": "booking_date effective_date",
     "hold_s": "hold pending expires_in",
-    "floor": "min_balance overdraft allow_negative allow_overdraft",
+    "floor": "min_balance",
     "ceiling": "max_balance",
     "at": "as_of date on",
     "since": "from_ from_date start start_date",
-    "until": "to to_date end end_date",
+    "until": "to to_date end end_date at as_of",
     "urls": "url base_url host node nodes",
     "token": "api_key api_token",
     "timeout_s": "timeout",
 }
 """The guesses for each parameter."""
+_OVERDRAFTS: Final = frozenset({"overdraft", "allow_negative", "allow_overdraft"})
+_FLOOR: Final = 'Use a negative `floor`, such as "-100.00", or `floor=None` for no limit'
 
 _IMPORTS: Final = {
     "(sync_?)?(bitnexus_?)?(ledger_?)?client|bitnexus(ledger)?|connect(ion)?|ledger": (
@@ -149,7 +151,10 @@ def check_keywords(function: Callable[..., object], keywords: Iterable[str]) -> 
         if keyword not in names:
             meant = [name for name in names if keyword in _KEYWORDS.get(name, "").split()]
             advice = f"Use `{meant[0]}`" if meant else f"It accepts {', '.join(names) or 'none'}"
-            message = f"{function.__name__}() got an unexpected keyword argument {keyword!r}"
+            if keyword in _OVERDRAFTS and "floor" in names:  # the same amount has the wrong sign
+                advice = _FLOOR
+            called = function.__qualname__ if function.__name__ == "__init__" else function.__name__
+            message = f"{called}() got an unexpected keyword argument {keyword!r}"
             raise TypeError(f"{message}. {advice}") from None
 
 

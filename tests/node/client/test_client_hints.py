@@ -96,7 +96,12 @@ def test_every_recommended_name_exists():
         ("ledger.account('a', date='2020-01-01')", "Use `at`"),
         ("ledger.atomic().reverse('a', idempotency_key='b')", "Use `id`"),
         ("ledger.get_transfer('a', note=1)", "It accepts transfer_id, consistency, min_index"),
-        ("bitnexus.Ledger(url='a')", "Use `urls`"),
+        ("ledger.open_account('a', overdraft='5')", '"-100.00", or `floor=None` for no limit'),
+        ("list(ledger.account_tree(at='2020-01-01'))", "Use `until`"),
+        (
+            "bitnexus.Ledger(url='a')",
+            "Ledger.__init__() got an unexpected keyword argument 'url'. Use `urls`",
+        ),
         ("bitnexus.LedgerClient(api_key='a')", "Use `token`"),
         ("ledger.account()", "required positional argument: 'account'"),
     ],
