@@ -41,6 +41,10 @@ def decline_message(
         elif error.reason in _ACCOUNT_FIELDS and name is not None:
             account = nodes.call(lambda ledger: ledger.account(name))
             sentences.append(f"{name!r} now has {_account_text(account, error.reason)}")
+        elif error.reason == "period_locked":
+            locks = nodes.call(lambda ledger: ledger.period_locks_page(limit=1)).locks
+            if locks and locks[0].through:
+                sentences.append(f"Booking dates are now locked through {locks[0].through}")
     if option is not None and "new id" not in text:
         sentences.append(f"A new attempt needs a new {option}")
     return ". ".join(sentences)

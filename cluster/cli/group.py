@@ -217,6 +217,8 @@ def _with_next_step(message: str, error: typer.TyperException) -> str:
         message, advice = f"No such option: {option}", option_advice(option, ctx)
     elif message.startswith(_WRONG_ARGUMENTS):
         advice = arguments_advice(ctx)
+    elif getattr(getattr(error, "param", None), "metavar", "") == "SECONDS" and "parse" in message:
+        advice = "Pass a number of seconds without a unit, such as 3600."
     else:
         return message
     sentences = [f"{message.removesuffix('.')}.", advice, f"See `{ctx.command_path} --help`"]

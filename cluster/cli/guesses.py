@@ -17,12 +17,13 @@ _COMMAND_SYNONYMS: Final = {
     "up": "start serve server dev demo launch",
     "account open": "open create",
     "account list": "accounts list ls",
-    "account update": "freeze unfreeze limit",
+    "account update": "limit",
+    "account update --frozen": "freeze unfreeze",
     "transfer": "pay payment send move deposit withdraw debit credit charge post",
     "transfer --hold": "hold reserve authorize",
     "capture": "settle",
     "void": "cancel release",
-    "reverse": "refund reversal chargeback revert undo rollback",
+    "reverse": "refund reversal chargeback revert undo rollback cancel",
     "statement": "history entries activity transfers payments",
     "trial-balance": "balances report",
     "journal": "transfers payments",
@@ -53,13 +54,15 @@ _SUBCOMMAND_SYNONYMS: Final = (
 _OPTION_SYNONYMS: Final = {
     "--from": "--since --start --begin --after",
     "--to": "--until --end --before",
-    "--at": "--date --as-of --on --day --time",
+    "--at": "--date --as-of --on --day --time --to --until --end",
+    "--date": "--at --on --booking-date",
+    "--hold": "--pending --reserve --authorize",
     "--node": "--url --host --server --endpoint --address",
     "--memo": "--description --note --message --comment",
     "--id": "--idempotency-key --request-id",
-    "--floor": "--overdraft --allow-negative --min-balance",
+    "--floor": "--min-balance",
     "--ceiling": "--max-balance",
-    "--frozen": "--freeze",
+    "--frozen": "--freeze --unfreeze",
     "--http-port": "--port",
     "--http-host": "--host",
     "--data-dir": "--dir --directory --path",
@@ -75,13 +78,20 @@ _OPTION_SYNONYMS: Final = {
 _STOP: Final = "To stop a local cluster, press Ctrl-C in the terminal of `bitnexus up`"
 _TOKEN: Final = "To send a token, set BITNEXUS_TOKEN"  # noqa: S105 - no secret
 _REPORTS: Final = "For CSV or .xlsx, use `bitnexus statement` or `bitnexus trial-balance`"
+_FLOOR: Final = "For an overdraft, open or update the account with --floor -100.00 or --floor none"
+_FUND: Final = "An account opens with a balance of zero. Fund it with `bitnexus transfer`"
 _ADVICE: Final = {
-    **dict.fromkeys(("down", "stop", "shutdown", "quit", "restart"), _STOP),
+    **dict.fromkeys(("down", "stop", "shutdown", "quit"), _STOP),
+    **dict.fromkeys(("--overdraft", "--allow-negative"), _FLOOR),
+    **dict.fromkeys(("open --balance", "open --initial-balance", "open --opening-balance"), _FUND),
     **dict.fromkeys(("login", "--token", "--api-key"), _TOKEN),
     **dict.fromkeys(("export --format", "export --csv"), _REPORTS),
     **dict.fromkeys(("log", "logs"), "`bitnexus up` writes each node's log to DATA_DIR/node*/log"),
     **dict.fromkeys(("explorer", "ui", "web"), "Open a node's URL in a browser for the explorer"),
     "transfer --dry-run": "For a dry run, use `bitnexus operations FILE --dry-run`",
+    "restart": f"{_STOP}. Run the same command again to resume it",
+    "help": "Add --help to a command, as in `bitnexus transfer --help`",
+    "proof show": "`bitnexus proof verify FILE` shows a file. `bitnexus proof get ID` gets a proof",
     "reset": "A ledger cannot be emptied. For a new ledger, run `bitnexus up --data-dir NEW_DIR`",
     "node stop": "To stop a node, press Ctrl-C or send SIGTERM to `bitnexus node run`",
 }
@@ -104,7 +114,7 @@ def command_advice(group: str, typed: Sequence[str], root: Any) -> str | None:  
     """
     word = typed[0].lower()
     own = _in_group(word, group, root) if group else []
-    if not own and (advice := _ADVICE.get(f"{group} {word}") or _ADVICE.get(word)):
+    if advice := _ADVICE.get(f"{group} {word}") or (not own and _ADVICE.get(word)):
         return f"{advice}."
     if lines := own or _at_top(typed, group, root):
         return f"Did you mean {_quoted(lines, ' or ')}?"

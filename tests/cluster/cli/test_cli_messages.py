@@ -109,6 +109,18 @@ def test_decline_names_what_it_compared(served, command):
         assert expected in command(line, ExitCode.DECLINED).stderr
 
 
+def test_frozen_account_locked_period_and_unknown_name_get_a_next_step(served, command):
+    _, ada, shop = served.open()
+    command(f"account update {ada} --frozen debits")
+    assert "Unfreeze" in command(f"transfer {ada} {shop} 1 EUR", ExitCode.DECLINED).stderr
+    assert "Check the name" in command(f"balance {ada}x", ExitCode.NOT_FOUND).error
+    command(f"account update {ada} --frozen none")
+    command("lock-period 2001-01-31")
+    late = command(f"transfer {ada} {shop} 1 EUR --date 2001-01-05", ExitCode.DECLINED).stderr
+    assert "Choose a later date" in late
+    assert "now locked through 2001-01-31" in late
+
+
 def test_decline_reveals_nothing_about_an_account_outside_the_scope(served, command):
     _, ada, shop = served.open()
     with served.ledger() as ledger:
