@@ -26,7 +26,12 @@ UPGRADE_TESTS: Final = (
 )
 IMPORT_CORPUS: Final = "tests/cluster/bookkeeping/imports/test_import_corpus.py"
 PACKAGE_CHECKS: Final = f"pip-wheel uv-git client readme portable pip-upgrade-{UPGRADED[-1]}"
-FAILED_SEEDS: Final = "tests/cluster/simulation/test_simulation.py::test_regression_seed_passes"
+_DEFAULT_SEEDS: Final = f"{check.SIMULATED}/test_default_seeds.py"
+FAILED_SEEDS: Final = (
+    f"{check.SIMULATED}/test_simulation.py::test_regression_seed_passes",
+    f"{_DEFAULT_SEEDS}::test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id",
+    f"{_DEFAULT_SEEDS}::test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block",
+)
 
 
 def _simulations(first: int, *, default: int, chaos: int, stalls: int) -> tuple[str, ...]:
@@ -45,7 +50,7 @@ def _thorough(*arguments: str) -> str:
 
 GATE: Final[Checks] = {
     "static": ("python -m tools.check static",),
-    "seeds": (*_simulations(0, default=200, chaos=60, stalls=20), _thorough(FAILED_SEEDS)),
+    "seeds": (*_simulations(0, default=200, chaos=60, stalls=20), _thorough(*FAILED_SEEDS)),
     "tests": ("python -m tools.check tests --all",),
     # The step `tests` upgrades from the latest release.
     "upgrades": (_thorough("-m", "thorough", *UPGRADE_TESTS),),
