@@ -80,6 +80,7 @@ AUTHOR_DEFECTS = (
         "format 4 declines a posting of zero",
         in_format(follow_ups, 5),
         "is (exceeds_hold|exceeds_transfer|currency_mismatch), but the model gives",
+        first_seed=3,
     ),
     author_defect(
         "format 3 ignores a posting of zero",

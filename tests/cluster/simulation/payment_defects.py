@@ -185,7 +185,7 @@ PAYMENT_DEFECTS = (
         "a reversal passes a freeze",
         only_in("_reverse", "check_not_frozen"),
         "reverse .*(although it is frozen|account_frozen)",
-        first_seed=18,
+        first_seed=21,
     ),
     payment_defect(
         "an increase passes a floor",
@@ -216,7 +216,7 @@ PAYMENT_DEFECTS = (
         ((Tail, "locked_through", replaced(lambda self: self._applied.locked_through())),),
         DIFFERS + "|in a locked period",
         profile="network",
-        first_seed=11,
+        first_seed=13,
     ),
     payment_defect("valid_until is ignored", ignores_option("valid_until_us"), "request_expired"),
     payment_defect("if_available is ignored", ignores_option("if_available"), "condition_failed"),

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from bitnexus.cluster.simulation.campaign import KEY_STATES
-from bitnexus.cluster.simulation.faults import PROFILES
+from bitnexus.cluster.simulation.faults import PROFILES, Scenario
 from bitnexus.cluster.simulation.plans import from_seed
 from bitnexus.cluster.simulation.world import WORKLOADS, simulate
 from bitnexus.consensus.accounts import sources
@@ -106,7 +106,7 @@ PLANTS = {
     "a stale read at .*: index": (3, ForwardedReads, "__init__", repeats_read_tokens),
     "wrong period lock": (7, Tail, "move_to", keeps_lock),
     "but the model gives": (4, sources, "_steps", stops_at_64_bits),
-    "has no response": (0, Replica, "_queue_whole", overlooks_shared_ids),
+    "has no response": (4, Replica, "_queue_whole", overlooks_shared_ids),
     # Two backoffs that outlast their cause: after a leader's refusals, and after a reconnection.
     "waiting 5 s: .* 3 pending writes": (10, Replica, "_on_heartbeat", replaced(Replica._step)),
     "still damaged .* cannot read the blocks": (8, BlockRepair, "reachable", DOES_NOTHING),
@@ -147,9 +147,13 @@ def test_the_format_switch_precedes_the_faults(seed):
     assert "payment rules in effect before healing" in result.coverage
 
 
+MIXED = Scenario(0, nodes=3, seconds=9.0, clients=2, workload="mixed", varies_caches=True)
+"""The settings of two regression seeds, which must not change with the draws of `from_seed`."""
+
+
 @pytest.mark.thorough
 def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
-    run = replace(from_seed(12), nodes=3, profile="chaos", clients=2, workload="mixed", seconds=9.0)
+    run = replace(MIXED, seed=12, profile="chaos", switches_first=True, abandons_writes=True)
     result = simulate(run)
     assert (None, True) == (result.violation, result.coverage["queue full"] > 0)
 
@@ -157,6 +161,8 @@ def test_a_full_queue_may_refuse_a_final_retry_that_shares_an_id():
 @pytest.mark.thorough
 def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block():
     """This seed has 487 due holds after healing, and needs more than 7 s to expire them."""
-    run = replace(from_seed(239_780_194), nodes=3, profile="stalls", clients=2, workload="mixed")
-    result = simulate(replace(run, seconds=9.0))
+    run = replace(
+        MIXED, seed=239_780_194, profile="stalls", switches_first=True, abandons_writes=True
+    )
+    result = simulate(run)
     assert (None, True) == (result.violation, result.blocks > 800)
