@@ -50,7 +50,7 @@ def _thorough(*arguments: str) -> str:
 
 GATE: Final[Checks] = {
     "static": ("python -m tools.check static",),
-    "seeds": (*_simulations(0, default=200, chaos=60, stalls=20), _thorough(*FAILED_SEEDS)),
+    "seeds": (*_simulations(0, default=300, chaos=50, stalls=20), _thorough(*FAILED_SEEDS)),
     "tests": ("python -m tools.check tests --all",),
     # The step `tests` upgrades from the latest release.
     "upgrades": (_thorough("-m", "thorough", *UPGRADE_TESTS),),
