@@ -31,6 +31,7 @@ from bitnexus.cluster.bench.processes import (
 from bitnexus.cluster.bench.stage import parse_metrics, single_body
 from bitnexus.cluster.bench.timings import Timings, percentile
 from bitnexus.cluster.bench.wrk import find_wrk, parse_output
+from tools.bench.copy_reads import COPY_LOADS
 
 if TYPE_CHECKING:
     from bitnexus.cluster.bench.wrk import Wrk
@@ -133,6 +134,7 @@ async def test_failed_workload_is_reported_and_the_run_continues(
 
 def test_every_workload_is_measured_in_exactly_one_place() -> None:
     places = [*run._ON_THREE_NODES, *run._ON_CLUSTERS_OF_THEIR_OWN, set(run._LIMITS), OWN_WORKLOADS]
+    places.append(set(COPY_LOADS))
 
     assert frozenset(Workload) == frozenset().union(*places)
     assert len(Workload) == sum(len(place) for place in places)

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
+from inspect import unwrap
 
 import pytest
 
@@ -36,7 +37,7 @@ AT_ONCE_S = 20.0
 def usual_silence(monkeypatch):
     monkeypatch.setattr(client_nodes, "SILENCE_S", SILENCE_S)
     for client in (Ledger, LedgerClient):
-        monkeypatch.setitem(client.__init__.__kwdefaults__, "attempt_timeout_s", ATTEMPT_S)
+        monkeypatch.setitem(unwrap(client.__init__).__kwdefaults__, "attempt_timeout_s", ATTEMPT_S)
 
 
 class Frozen:
