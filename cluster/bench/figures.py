@@ -109,6 +109,12 @@ class Workload(StrEnum):
     HTTP_ECHO = "HTTP echo on the same server stack"
 
 
+COPY_WORKLOADS: Final = frozenset(
+    {Workload.COPY_PAGES_8, Workload.PARTITIONED_PAGES_8, Workload.COPY_PAGES}
+)
+"""The workloads that need a PostgreSQL server with TLS, which only `tools.bench` starts."""
+
+
 class Measure(StrEnum):
     """The quantity that a figure measures, including its unit."""
 

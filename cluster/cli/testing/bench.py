@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bitnexus.cluster.bench.figures import (
+    COPY_WORKLOADS,
     BenchError,
     Growth,
     Workload,
@@ -98,6 +99,12 @@ def bench(
     """
     if context.invoked_subcommand is not None:
         return
+    if unsupported := COPY_WORKLOADS.intersection(only or ()):
+        raise CommandError(
+            f"the workload '{min(unsupported)}' needs a PostgreSQL server. Run it with "
+            "`python -m tools.bench` in a clone of the repository",
+            ExitCode.USAGE,
+        )
     plan = make_plan(seconds=seconds, rounds=rounds, only=only, quick=quick)
     _finish(_measure(plan), output=output, pictures=pictures, as_json=as_json)
 

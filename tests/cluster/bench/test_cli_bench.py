@@ -18,6 +18,7 @@ from bitnexus.cluster.bench.run import measure
 from bitnexus.node.process.errors import ExitCode
 from tests.node.cli_stage import run
 from tests.programs import require_program
+from tools.bench.copy_reads import COPY_LOADS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -162,6 +163,14 @@ def test_unknown_workload_is_refused() -> None:
 
     assert ExitCode.USAGE == refused.code
     assert "sequential submits" in refused.error
+
+
+@pytest.mark.parametrize("workload", COPY_LOADS)
+def test_a_workload_of_the_copy_names_the_program_that_runs_it(workload):
+    refused = run("bench", "--only", workload)
+
+    assert ExitCode.USAGE == refused.code
+    assert "python -m tools.bench" in refused.error
 
 
 def test_a_file_without_results_is_refused(tmp_path: Path) -> None:
