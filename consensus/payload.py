@@ -3,7 +3,7 @@
 A payload is a value that both JSON and PostgreSQL can represent: maps with string keys, lists,
 strings without NUL, 64-bit integers, finite floats, true, false and null, nested at most 32 levels
 deep. This module handles Python values and untrusted encoded bytes. The JSON of a request is
-decoded in `node.api.transaction_decoder`.
+decoded in `node.api.decoding.transaction_decoder`.
 """
 
 from __future__ import annotations

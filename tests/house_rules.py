@@ -34,10 +34,12 @@ IMPORT_ORDER: Final = {
     "node.keys": "identity file_modes access *",
     "node.proofs": "* witness",
     "node.recovery": "bootstrap repository startup_repair *",
-    "node.api": "* http zmq_port",
+    "node.api": "messages decoding access streams handlers * http zmq_port",
     "cluster": "errors output files drawing calls members local_node offline new recovery "
     "bookkeeping relay local kubernetes bench checker chaos simulation cli __main__",
     "cluster.bookkeeping": "* imports reports reconcile",
+    "cluster.chaos": "history journal kinds scenario world checks reports sites clients "
+    "fault_context faults workloads ending run testbed pytest_plugin",
     "cluster.cli": "* start|accounts|audits|operations|records|testing app main",
 }
 """The entries of some directories. Each entry may import only itself and the entries before it.

@@ -19,7 +19,7 @@ import bitnexus.testing
 from bitnexus.cluster.cli.app import app
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import MAX_CHAIN_FORMAT
-from bitnexus.node.api.metric_help import METRIC_HELP
+from bitnexus.node.api.handlers.metric_help import METRIC_HELP
 from bitnexus.node.api.openapi import make_document
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.client.search import SearchFilters

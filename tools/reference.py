@@ -11,7 +11,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from bitnexus.cluster.cli.app import COMMANDS
-from bitnexus.node.api.metric_help import GROUP_NOTES, METRIC_GROUPS
+from bitnexus.node.api.handlers.metric_help import GROUP_NOTES, METRIC_GROUPS
 from bitnexus.node.api.openapi import EXTENSIBLE_ENUM, make_document
 from bitnexus.node.api.routes import ROUTES
 from tools import python_reference, typescript_types

@@ -14,8 +14,8 @@ from uuid import UUID
 
 import psycopg
 
-from bitnexus.cluster.chaos.caller import Caller
-from bitnexus.cluster.chaos.evidence import StreamSegment, content_of, raw_of
+from bitnexus.cluster.chaos.clients.caller import Caller
+from bitnexus.cluster.chaos.clients.evidence import StreamSegment, content_of, raw_of
 from bitnexus.cluster.chaos.history import (
     ChainBlock,
     ChainHashes,
@@ -25,11 +25,11 @@ from bitnexus.cluster.chaos.history import (
     Postgres,
     digest,
 )
-from bitnexus.cluster.chaos.workloads import transfer_of
+from bitnexus.cluster.chaos.workloads.workloads import transfer_of
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.consensus.accounts.results import count_plain, decisions_in
 from bitnexus.consensus.block import RESERVED_KINDS
-from bitnexus.node.api.serializers import block_detail, block_item
+from bitnexus.node.api.messages.serializers import block_detail, block_item
 from bitnexus.node.client.ledger import LedgerClient, LedgerClientError
 from bitnexus.node.config import CHAIN_DIRECTORY
 from bitnexus.node.process.errors import ExitCode

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
     from psycopg import AsyncConnection
 
+    from bitnexus.cluster.chaos.clients.observer import Observer
     from bitnexus.cluster.chaos.journal import Journal
-    from bitnexus.cluster.chaos.observer import Observer
     from bitnexus.cluster.chaos.scenario import Injection
-    from bitnexus.cluster.chaos.site import Site
+    from bitnexus.cluster.chaos.sites.site import Site
 
 Names = tuple[str, ...]
 Pair = tuple[str, str]

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
     from importlib.machinery import ModuleSpec
 
-    from bitnexus.cluster.chaos.judge import Verdict
+    from bitnexus.cluster.chaos.checks.judge import Verdict
     from bitnexus.cluster.chaos.testbed import ClusterHistory, ClusterNemesis, LedgerCluster
     from bitnexus.node.testing.ledger import AsyncMemoryLedger, MemoryLedger
 
@@ -194,7 +194,7 @@ def _check(item: pytest.Item, cluster: LedgerCluster) -> None:
     if verdict.broken:
         output = io.StringIO()
         with contextlib.redirect_stdout(output):
-            from bitnexus.cluster.chaos.words import print_verdict
+            from bitnexus.cluster.chaos.reports.words import print_verdict
 
             print_verdict(verdict)
         pytest.fail(f"{verdict.sentence}\n{output.getvalue()}", pytrace=False)
@@ -207,7 +207,7 @@ def _report_failure(item: pytest.Item, cluster: LedgerCluster) -> None:
     from msgspec.structs import replace
 
     from bitnexus.cluster.chaos.history import FaultRecord, HistoryReader
-    from bitnexus.cluster.chaos.words import sentence
+    from bitnexus.cluster.chaos.reports.words import sentence
 
     verdict = cluster.judge()
     note = f"the test failed with {item.stash[FAILURE]}"
@@ -226,8 +226,8 @@ def _report_failure(item: pytest.Item, cluster: LedgerCluster) -> None:
 def _keep(item: pytest.Item, cluster: LedgerCluster, verdict: Verdict) -> Path:
     """Save the history and the report, by default next to the nodes. Return their directory."""
     from bitnexus.cluster.chaos.history import HistoryReader
-    from bitnexus.cluster.chaos.report import write_report
-    from bitnexus.cluster.chaos.timeline import gather
+    from bitnexus.cluster.chaos.reports.report import write_report
+    from bitnexus.cluster.chaos.reports.timeline import gather
 
     directory = cluster.options.out
     if (keep := item.config.getoption("--ledger-keep")) is not None:

@@ -87,7 +87,7 @@ def _read_closely(raw: bytes, option: str) -> object:
     """Parse a payload with the node's decoder, which gives precise errors but is slow to import."""
     import asyncio
 
-    from bitnexus.node.api.transaction_decoder import read_submission
+    from bitnexus.node.api.decoding.transaction_decoder import read_submission
     from bitnexus.node.protocol.problem_kinds import ProblemError
 
     try:

@@ -407,6 +407,6 @@ def _entry_row(entry: dict[str, Any], by: str) -> list[str]:
 
 
 def _time_text(timestamp_us: int | None) -> str | None:
-    from bitnexus.node.api.serializers import time_text
+    from bitnexus.node.api.messages.serializers import time_text
 
     return None if timestamp_us is None else time_text(timestamp_us)

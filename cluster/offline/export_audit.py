@@ -43,7 +43,7 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.leaves import leaves_of
 from bitnexus.consensus.merkle import EMPTY_ROOT, transactions_root
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.proofs.signed_head import HeadError
 from bitnexus.node.protocol.input.uuid7 import uuid_text
 from bitnexus.node.protocol.outcomes import HistoryRow

@@ -23,7 +23,7 @@ from bitnexus.consensus.accounts.results import (
     decode_decision,
 )
 from bitnexus.consensus.decisions import ACCEPTED, ITEMIZED, is_decision
-from bitnexus.node.api.serializers import (
+from bitnexus.node.api.messages.serializers import (
     block_summary,
     history_item,
     recorded_transaction,

@@ -10,8 +10,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING
 
-from bitnexus.cluster.chaos.payment_teller import EXTRA_ACCOUNTS
-from bitnexus.cluster.chaos.teller import ACCOUNTS
+from bitnexus.cluster.chaos.clients.payment_teller import EXTRA_ACCOUNTS
+from bitnexus.cluster.chaos.clients.teller import ACCOUNTS
 from bitnexus.consensus.accounts.blocks import BlockChanges
 from bitnexus.consensus.accounts.results import decisions_in
 from bitnexus.storage.index.recent import id_of

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from bitnexus.cluster.chaos.payment_teller import PaymentTeller
-from bitnexus.cluster.chaos.teller import CUSTOMERS, postings_between
+from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller
+from bitnexus.cluster.chaos.clients.teller import CUSTOMERS, postings_between
 from bitnexus.consensus.accounts.amounts import UNITS_LIMIT, canonical_amount, format_units
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from fractions import Fraction
     from random import Random
 
-    from bitnexus.cluster.chaos.teller import BankRequest
+    from bitnexus.cluster.chaos.clients.teller import BankRequest
     from bitnexus.cluster.checker.bank_model import Account
 
 EURO_DECIMALS: Final = 2

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from nacl.signing import SigningKey
 
+from bitnexus.cluster.chaos.clients.teller import ACCOUNTS
 from bitnexus.cluster.chaos.kinds import MEMBER_FAULTS
-from bitnexus.cluster.chaos.teller import ACCOUNTS
 from bitnexus.cluster.checker.check import Write, WriteOutcome, check_history
 from bitnexus.cluster.simulation.administrator import Administrator, MemberSlot
 from bitnexus.cluster.simulation.bank_clients import BankClients, MixedClients, PaymentClients

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 import msgspec
 
 from bitnexus.consensus.membership.rules import ChangeRefusal
-from bitnexus.node.api.query import ChoiceParam, IntParam, KeyedParam, TextParam
-from bitnexus.node.api.reply import JSON
+from bitnexus.node.api.messages.query import ChoiceParam, IntParam, KeyedParam, TextParam
+from bitnexus.node.api.messages.reply import JSON
 from bitnexus.node.api.route_notes import ROUTE_NOTES
 from bitnexus.node.api.routes import error_response
 from bitnexus.node.api.webhook_shapes import WEBHOOKS
@@ -29,7 +29,7 @@ from bitnexus.node.protocol.token_types import TOKEN_REFUSALS
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from bitnexus.node.api.query import Parameter
+    from bitnexus.node.api.messages.query import Parameter
     from bitnexus.node.api.routes import ResponseSpec, Route
 
 _REF_TEMPLATE: Final = "#/components/schemas/{name}"

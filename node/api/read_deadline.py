@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from bitnexus.node.api.problems import ProblemError, ProblemKind, back_off_s, make_problem
+from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, back_off_s, make_problem
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from bitnexus.node.api.event_filter import ChangedAccount
+from bitnexus.node.api.streams.event_filter import ChangedAccount
 from bitnexus.node.protocol.account_types import PeriodLock, Transfer
 from bitnexus.node.protocol.json_types import Position, Shape, Time, TransactionId
 

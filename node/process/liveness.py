@@ -12,8 +12,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.api.http.listener import ListenError, listen
-from bitnexus.node.api.problems import ProblemKind, problem_reply, retryable_problem
-from bitnexus.node.api.reply import json_reply
+from bitnexus.node.api.messages.problems import ProblemKind, problem_reply, retryable_problem
+from bitnexus.node.api.messages.reply import json_reply
 from bitnexus.node.protocol.shapes import Health
 from bitnexus.node.system.log import get_logger
 

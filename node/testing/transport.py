@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
-from bitnexus.node.api.context import ApiContext
-from bitnexus.node.api.events import EventFeed
-from bitnexus.node.api.explorer import Explorer
+from bitnexus.node.api.handlers.context import ApiContext
+from bitnexus.node.api.handlers.explorer import Explorer
 from bitnexus.node.api.http.authentication import Authentication
 from bitnexus.node.api.http.connection import HttpConnection
 from bitnexus.node.api.http.read_limiter import ReadLimiter
 from bitnexus.node.api.http.service import Service
-from bitnexus.node.api.reply import Reply
+from bitnexus.node.api.messages.reply import Reply
+from bitnexus.node.api.streams.events import EventFeed
 from bitnexus.node.client.http import HttpClient
 from bitnexus.node.client.retrying import Failure, HttpNodes, OutOfTimeError
 from bitnexus.node.testing.node import HOST, MemoryNode

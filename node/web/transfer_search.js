@@ -91,5 +91,5 @@ function Progress({ scan: { rows, next, isBusy, isDone, problem }, newest }) {
     ${isBusy ? "Searching… " : ""}${found} in the newest ${number(searched)} of ${count(newest, "block")}.</p>`;
 }
 
-/** Return the block index in the first eight bytes of a cursor. See node/api/history_query.py. */
+/** Return the block index in the first eight bytes of a cursor. See node/api/handlers/history_query.py. */
 const blockOf = (cursor) => [...atob(cursor.replaceAll("-", "+").replaceAll("_", "/")).slice(0, 8)].reduce((index, byte) => index * 256 + byte.charCodeAt(0), 0);

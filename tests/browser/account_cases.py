@@ -9,7 +9,7 @@ import msgspec
 from bitnexus import OutcomeError, ProofError, verify_decision, verify_statement
 from bitnexus.consensus.decisions import decode_stored
 from bitnexus.consensus.leaves import leaves_of
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
 from bitnexus.node.protocol.account_types import encode_exact
 from tests.browser.proof_cases import VECTORS, Chain, changed_cases

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs
 import pytest
 from playwright.sync_api import expect
 
-from bitnexus.node.api import account_reads
+from bitnexus.node.api.handlers import account_reads
 from bitnexus.node.books import read_budget
 from tests.browser.books_page import MARKUP, PHONE, books, download, visit
 from tests.node.books_stage import pay

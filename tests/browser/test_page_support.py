@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus import DeclinedError
-from bitnexus.node.api import account_reads
+from bitnexus.node.api.handlers import account_reads
 from tests.browser.books_page import MARKUP, PHONE, books, search, visit
 from tests.storage.bank import ANN
 

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bitnexus import Ledger
-from bitnexus.node.api.explorer import make_checker
+from bitnexus.node.api.handlers.explorer import make_checker
 from tests.browser.verifiers import CHAIN, checker, give, heading
 from tests.node.proofs.authors_bank import AUTHORS, tampered_proofs
 from tests.node.proofs.bank import lines

@@ -12,7 +12,7 @@ from itertools import product
 import pytest
 
 from bitnexus import ProofError, verify_decision, verify_proof, verify_statement
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.proofs.decisions import OUTCOMES
 from tests.browser.account_cases import GOLDEN
 from tests.browser.proof_cases import GOLDEN as RECORD

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from bitnexus.node.api.explorer import make_checker
+from bitnexus.node.api.handlers.explorer import make_checker
 from tests.browser.proof_cases import Chain, encode
 from tests.house_rules import ROOT
 from tests.programs import require_program

@@ -7,7 +7,7 @@ import pytest
 
 from bitnexus.cluster.cli.operations.status import format_advice
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal
-from bitnexus.node.api.serializers import cluster_shape
+from bitnexus.node.api.messages.serializers import cluster_shape
 from bitnexus.node.config import ConfigError
 from bitnexus.node.runtime.administration import Administration
 from bitnexus.node.runtime.node import Node

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from bitnexus.node.api.metric_help import METRIC_HELP
+from bitnexus.node.api.handlers.metric_help import METRIC_HELP
 from tests.house_rules import ROOT
 from tests.programs import require_program
 

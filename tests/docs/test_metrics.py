@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from bitnexus.consensus.alarms import Alarm, AlarmCode
+from bitnexus.node.api.handlers.metric_help import METRIC_GROUPS
 from bitnexus.node.api.http.credentials import Credentials
-from bitnexus.node.api.metric_help import METRIC_GROUPS
 from bitnexus.node.api.zmq_port.server import ClientPort
 from bitnexus.node.keys.identity import load_identity
 from bitnexus.node.proofs.cosignatures import VerifierKey

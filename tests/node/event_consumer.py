@@ -5,10 +5,10 @@ from contextlib import closing
 from types import SimpleNamespace
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.api.context import ApiRequest
-from bitnexus.node.api.events import EVENT_PARAMETERS, follow_blocks
-from bitnexus.node.api.problems import HANDLED_ERRORS, error_reply
-from bitnexus.node.api.query import parse_query
+from bitnexus.node.api.handlers.context import ApiRequest
+from bitnexus.node.api.messages.problems import HANDLED_ERRORS, error_reply
+from bitnexus.node.api.messages.query import parse_query
+from bitnexus.node.api.streams.events import EVENT_PARAMETERS, follow_blocks
 
 
 def seal(node, *, count=1, size=10):

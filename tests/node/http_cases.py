@@ -11,7 +11,7 @@ from nacl.signing import SigningKey
 
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
+from bitnexus.node.api.decoding.transaction_decoder import MAX_AT_ONCE_BYTES
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.node.fake_ledger import FakeNode
 

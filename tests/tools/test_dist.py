@@ -53,7 +53,7 @@ def test_each_wheel_has_the_libraries_for_its_processor(built, processor, elf_ma
     (wheel,) = built.glob(f"*-py3-none-manylinux_2_17_{processor}.whl")
     with ZipFile(wheel) as archive:
         libraries = [name for name in archive.namelist() if name.endswith(".so")]
-        assert {"bitnexus/consensus/_compiled.so", "bitnexus/cluster/chaos/_disk.so"} == {
+        assert {"bitnexus/consensus/_compiled.so", "bitnexus/cluster/chaos/sites/_disk.so"} == {
             *libraries
         }
         assert {elf_machine} == {archive.read(library)[18] for library in libraries}

@@ -17,15 +17,15 @@ from bitnexus.cluster.bench.figures import BenchError
 from bitnexus.cluster.bench.stage import wait_until
 from bitnexus.cluster.chaos import world
 from bitnexus.cluster.chaos.fault_context import both_ways
-from bitnexus.cluster.chaos.proxy import Condition
-from bitnexus.cluster.chaos.site import Site, SiteOptions
+from bitnexus.cluster.chaos.sites.proxy import Condition
+from bitnexus.cluster.chaos.sites.site import Site, SiteOptions
 from bitnexus.cluster.local.process import send_signal
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Coroutine, Mapping, Sequence
 
-    from bitnexus.cluster.chaos.proxy import Proxy
-    from bitnexus.cluster.chaos.site import SiteNode
+    from bitnexus.cluster.chaos.sites.proxy import Proxy
+    from bitnexus.cluster.chaos.sites.site import SiteNode
     from bitnexus.consensus.membership.members import Member
 
 NAMES: Final = ("node1", "node2", "node3")

@@ -17,8 +17,12 @@ from bitnexus.consensus.block import decode_transaction
 from bitnexus.consensus.decisions import ACCEPTED
 from bitnexus.consensus.payload import DECODE_ERRORS
 from bitnexus.consensus.transaction import is_reserved
-from bitnexus.node.api.problems import ProblemError
-from bitnexus.node.api.transaction_decoder import count_quotes, read_plain_singles, read_submission
+from bitnexus.node.api.decoding.transaction_decoder import (
+    count_quotes,
+    read_plain_singles,
+    read_submission,
+)
+from bitnexus.node.api.messages.problems import ProblemError
 from bitnexus.node.protocol.input.references import id_of_reference
 from bitnexus.node.protocol.shapes import NewTransaction
 
@@ -26,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from bitnexus.cluster.bookkeeping.imports.json_texts import Text
-    from bitnexus.node.api.transaction_decoder import SubmitBody
+    from bitnexus.node.api.decoding.transaction_decoder import SubmitBody
 
 BATCH_TRANSACTIONS: Final = 1_000
 BATCH_BYTES: Final = 4 << 20

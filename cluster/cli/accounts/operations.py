@@ -20,7 +20,7 @@ from bitnexus.cluster.cli.write_options import WriteOptions
 from bitnexus.cluster.files import reading
 from bitnexus.cluster.output import counted, print_line, print_note, print_table, warn, write_json
 from bitnexus.consensus.accounts.operations import Movement, decode_operation
-from bitnexus.node.api.operation_decoder import read_operations
+from bitnexus.node.api.decoding.operation_decoder import read_operations
 from bitnexus.node.client.errors import BatchError, LedgerClientError
 from bitnexus.node.process.errors import CommandError, ExitCode, command_error
 from bitnexus.node.protocol.account_types import Transfer
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from bitnexus.cluster.cli.node_options import ClientOptions
-    from bitnexus.node.api.operation_decoder import RequestedList
+    from bitnexus.node.api.decoding.operation_decoder import RequestedList
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.input.operation_lists import AsyncOperations, Draft
     from bitnexus.node.protocol.operation_results import AnyResult

@@ -37,7 +37,7 @@ from bitnexus.cluster.files import keep_file, naming, reading
 from bitnexus.cluster.offline.export_proof import proof_path
 from bitnexus.cluster.output import counted, one_line, print_fields, print_line, warn, write_json
 from bitnexus.consensus.payload import InvalidTransactionError
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.client.kept_head import KeptHeadError, check_kept_head, latest_head
 from bitnexus.node.process.errors import CommandError, ExitCode, exit_on
@@ -307,7 +307,7 @@ def checker(
 
     Nodes of this version serve an identical file. Compare the SHA-256 to check a downloaded copy.
     """
-    from bitnexus.node.api.explorer import make_checker
+    from bitnexus.node.api.handlers.explorer import make_checker
 
     page = make_checker()
     keep_file(file, page)

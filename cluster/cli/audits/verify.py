@@ -41,7 +41,7 @@ from bitnexus.cluster.offline.repository_source import audit_repository, content
 from bitnexus.cluster.offline.restore import open_backup
 from bitnexus.cluster.output import counted, print_line, print_table, progress_bar, write_json
 from bitnexus.consensus.membership.changes import ChangeKind
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import (
     CHAIN_DIRECTORY,
     GENESIS_FILE,

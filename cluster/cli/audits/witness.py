@@ -19,7 +19,7 @@ from bitnexus.cluster.files import naming, read_genesis, write_new
 from bitnexus.cluster.output import print_fields, print_line, print_result, write_json
 from bitnexus.consensus.membership.members import genesis_block
 from bitnexus.node.api.http import listener
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.config import LOCK_FILE, dump_toml, join_address, load_config, split_address
 from bitnexus.node.keys.identity import create_key, load_identity
 from bitnexus.node.process.errors import CommandError, ExitCode, exit_on

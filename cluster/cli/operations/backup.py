@@ -24,7 +24,7 @@ from bitnexus.cluster.offline.chain_builder import ChainRefusedError, roster_of
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
 from bitnexus.cluster.offline.freshness import wait_until_current
 from bitnexus.cluster.output import counted, print_result, progress_bar, warn
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.recovery.repository.check import CheckResult, RepositoryCheck
 from bitnexus.node.recovery.repository.repository import Repository, open_repository

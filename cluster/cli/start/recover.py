@@ -19,7 +19,7 @@ from bitnexus.cluster.recovery.procedure import (
     run_recovery,
 )
 from bitnexus.cluster.recovery.tokens import RecoveredTokens
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.process.errors import CommandError, ExitCode, cleaning_up
 from bitnexus.node.protocol.token_types import DIGEST_PREFIX
 

@@ -25,12 +25,13 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from bitnexus.cluster.chaos import disk, netns
+from bitnexus.cluster.chaos.checks.judge import Verdict, judge
+from bitnexus.cluster.chaos.faults import netns
 from bitnexus.cluster.chaos.history import HistoryError, HistoryReader, Outcome
-from bitnexus.cluster.chaos.joined import faults_at
-from bitnexus.cluster.chaos.judge import Verdict, judge
 from bitnexus.cluster.chaos.kinds import POSTGRES_FAULTS, PRELOAD_FAULTS, FaultKind
-from bitnexus.cluster.chaos.report import write_report
+from bitnexus.cluster.chaos.reports.report import write_report
+from bitnexus.cluster.chaos.reports.timeline import gather
+from bitnexus.cluster.chaos.reports.words import print_verdict
 from bitnexus.cluster.chaos.run import Network, Run, RunOptions
 from bitnexus.cluster.chaos.scenario import (
     ACCOUNT_KINDS,
@@ -48,8 +49,8 @@ from bitnexus.cluster.chaos.scenario import (
     names,
     plan,
 )
-from bitnexus.cluster.chaos.timeline import gather
-from bitnexus.cluster.chaos.words import print_verdict
+from bitnexus.cluster.chaos.sites import disk
+from bitnexus.cluster.chaos.sites.joined import faults_at
 from bitnexus.cluster.cli.group import OneLineGroup
 from bitnexus.cluster.cli.node_options import JsonOption, with_options
 from bitnexus.cluster.local.postgres import PostgresMissingError, find_programs

@@ -12,9 +12,14 @@ import re
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
-from bitnexus.node.api.authorization import UNKNOWN_CLIENT
-from bitnexus.node.api.headers import HOST
-from bitnexus.node.api.problems import ProblemKind, fault_error, make_problem, problem_reply
+from bitnexus.node.api.access.authorization import UNKNOWN_CLIENT
+from bitnexus.node.api.messages.headers import HOST
+from bitnexus.node.api.messages.problems import (
+    ProblemKind,
+    fault_error,
+    make_problem,
+    problem_reply,
+)
 from bitnexus.node.config import is_loopback
 from bitnexus.node.keys.access import ANYBODY
 from bitnexus.node.protocol.token_types import digest_of
@@ -23,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from bitnexus.node.api.http.parser import HeaderFields, RequestLine
-    from bitnexus.node.api.reply import Reply
+    from bitnexus.node.api.messages.reply import Reply
     from bitnexus.node.keys.access import ApiClient
     from bitnexus.node.protocol.rights import Right
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bitnexus.node.api.http.jobs import Job
-from bitnexus.node.api.problems import (
+from bitnexus.node.api.messages.problems import (
     HANDLED_ERRORS,
     ProblemKind,
     error_reply,
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from bitnexus.node.api.http.jobs import JobOwner, Requester
     from bitnexus.node.api.http.routing import RouteMatch
-    from bitnexus.node.api.reply import Reply
+    from bitnexus.node.api.messages.reply import Reply
     from bitnexus.node.runtime.node import Node
 
 UNTIMED_S: Final = 1.0

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from bitnexus.node.api.http.connection import UNREAD_TIMEOUT_S, HttpConnection
 from bitnexus.node.api.http.responses import CLOSE
-from bitnexus.node.api.problems import ProblemKind, make_problem, problem_reply
-from bitnexus.node.api.tracing import begin_trace
+from bitnexus.node.api.messages.problems import ProblemKind, make_problem, problem_reply
+from bitnexus.node.api.messages.tracing import begin_trace
 from bitnexus.node.system.aio.futures import cancelled
 from bitnexus.node.system.limits.buffer_limits import source_of
 from bitnexus.node.system.limits.connection_limits import ConnectionLimit

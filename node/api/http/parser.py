@@ -13,8 +13,8 @@ from typing import Final
 import httptools
 import msgspec
 
-from bitnexus.node.api.headers import body_too_large
-from bitnexus.node.api.problems import TYPE_PREFIX, ProblemError, ProblemKind, make_problem
+from bitnexus.node.api.messages.headers import body_too_large
+from bitnexus.node.api.messages.problems import TYPE_PREFIX, ProblemError, ProblemKind, make_problem
 from bitnexus.node.protocol.shapes import Problem
 
 MAX_HEAD_BYTES: Final = 64 * 1024

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.node.protocol.problem_kinds import LEADER_HEADER
 
 if TYPE_CHECKING:
-    from bitnexus.node.api.reply import Reply
+    from bitnexus.node.api.messages.reply import Reply
 
 CLOSE: Final = b"connection: close\r\n"
 KEEP_ALIVE: Final = b"connection: keep-alive\r\n"

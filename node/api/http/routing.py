@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bitnexus.node.api.http.parser import RequestLine
-from bitnexus.node.api.problems import (
+from bitnexus.node.api.messages.problems import (
     ProblemError,
     ProblemKind,
     error_reply,
@@ -23,8 +23,8 @@ from bitnexus.node.api.problems import (
     make_problem,
     problem_reply,
 )
-from bitnexus.node.api.query import Query, decode_percent, parse_query
-from bitnexus.node.api.reply import Reply
+from bitnexus.node.api.messages.query import Query, decode_percent, parse_query
+from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.api.routes import Route
 
 if TYPE_CHECKING:

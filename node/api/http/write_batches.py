@@ -13,19 +13,19 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from bitnexus.node.api.context import ApiRequest
+from bitnexus.node.api.decoding.transaction_decoder import MAX_AT_ONCE_BYTES
+from bitnexus.node.api.handlers.context import ApiRequest
+from bitnexus.node.api.handlers.single_payments import admit, read_reply, replies_at_hand
 from bitnexus.node.api.http.jobs import SingleJob, SubmitJob
-from bitnexus.node.api.problems import HANDLED_ERRORS, error_reply
-from bitnexus.node.api.replays import mark_replayed
-from bitnexus.node.api.single_payments import admit, read_reply, replies_at_hand
-from bitnexus.node.api.transaction_decoder import MAX_AT_ONCE_BYTES
+from bitnexus.node.api.messages.problems import HANDLED_ERRORS, error_reply
+from bitnexus.node.api.messages.replays import mark_replayed
 from bitnexus.node.protocol.outcomes import Wait
 from bitnexus.node.system.aio.failure_guard import Guard
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from bitnexus.node.api.fast_decoder import Requested
+    from bitnexus.node.api.decoding.fast_decoder import Requested
     from bitnexus.node.api.http.jobs import JobOwner, Requester
     from bitnexus.node.api.http.routing import RouteMatch
     from bitnexus.node.keys.access import ApiClient

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 from msgspec.structs import replace
 
 from bitnexus.consensus.payload import DECODE_ERRORS
-from bitnexus.node.api.problems import (
+from bitnexus.node.api.messages.problems import (
     ProblemError,
     ProblemKind,
     error_problem,

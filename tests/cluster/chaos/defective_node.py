@@ -158,7 +158,7 @@ def no_floors():
 
 def wrong_views():
     """Events lack captures, statements count their first day twice, and PostgreSQL lacks debits."""
-    from bitnexus.node.api import serializers  # noqa: PLC0415 - a node's own modules load under its own clock
+    from bitnexus.node.api.messages import serializers  # noqa: PLC0415 - a node's own modules load under its own clock
     from bitnexus.node.books import statements  # noqa: PLC0415 - a node's own modules load under its own clock
     from bitnexus.storage.postgres import decision_rows  # noqa: PLC0415 - a node's own modules load under its own clock
 

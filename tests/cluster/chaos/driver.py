@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from uuid import UUID
 
-from bitnexus.cluster.chaos.caller import Caller, Offer
+from bitnexus.cluster.chaos.clients.caller import Caller, Offer
+from bitnexus.cluster.chaos.faults.nemesis import Nemesis
 from bitnexus.cluster.chaos.history import Outcome
-from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.scenario import FaultSpec, injection
-from bitnexus.cluster.chaos.workloads import ClientGroup
+from bitnexus.cluster.chaos.workloads.workloads import ClientGroup
 
 DRIVER = 700_000
 """The driver's client number."""

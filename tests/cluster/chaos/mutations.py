@@ -9,6 +9,7 @@ from functools import partial
 
 import msgspec
 
+from bitnexus.cluster.chaos.checks.judge import judge
 from bitnexus.cluster.chaos.history import (
     ChainBlock,
     ChainTransaction,
@@ -20,7 +21,6 @@ from bitnexus.cluster.chaos.history import (
     Row,
     Write,
 )
-from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.checker.check import Rule
 from tests.cluster.chaos.ledger_model import Model
 

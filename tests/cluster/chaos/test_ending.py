@@ -11,7 +11,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.cluster.chaos import ending, observer
+from bitnexus.cluster.chaos import ending
+from bitnexus.cluster.chaos.checks.judge import judge
+from bitnexus.cluster.chaos.clients import observer
+from bitnexus.cluster.chaos.clients.observer import Observer
 from bitnexus.cluster.chaos.fault_context import FaultContext
 from bitnexus.cluster.chaos.history import (
     BlockRead,
@@ -26,11 +29,9 @@ from bitnexus.cluster.chaos.history import (
     Write,
 )
 from bitnexus.cluster.chaos.journal import Journal
-from bitnexus.cluster.chaos.judge import judge
-from bitnexus.cluster.chaos.observer import Observer
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
-from bitnexus.cluster.chaos.site import Site, SiteOptions
+from bitnexus.cluster.chaos.sites.site import Site, SiteOptions
 from bitnexus.cluster.errors import ClusterError
 from bitnexus.node.config import CHAIN_DIRECTORY
 from tests.storage.builders import Author

@@ -14,9 +14,10 @@ from functools import partial
 import msgspec
 import pytest
 
-from bitnexus.cluster.chaos import netns, testbed
+from bitnexus.cluster.chaos import testbed
+from bitnexus.cluster.chaos.faults import netns
+from bitnexus.cluster.chaos.faults.nemesis import Nemesis
 from bitnexus.cluster.chaos.kinds import POSTGRES_FAULTS, FaultKind
-from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.run import Network, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario, plan
 from tests.cluster.chaos import fault_probes as probes

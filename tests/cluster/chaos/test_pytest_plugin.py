@@ -15,11 +15,11 @@ from importlib import import_module
 import pytest
 
 from bitnexus import Ledger
+from bitnexus.cluster.chaos.checks.judge import judge
 from bitnexus.cluster.chaos.history import HistoryReader, Outcome, Write
-from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.kinds import FaultKind
-from bitnexus.cluster.chaos.recording import RecordingClient
 from bitnexus.cluster.chaos.testbed import LedgerCluster, SessionOptions
+from bitnexus.cluster.chaos.workloads.recording import RecordingClient
 from bitnexus.cluster.checker.bank_invariants import BankRule
 from bitnexus.cluster.checker.check import Rule
 from bitnexus.consensus.block import InvalidTransactionError

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 import pytest
 
 from bitnexus.cluster.chaos.fault_context import FaultContext
+from bitnexus.cluster.chaos.faults.nemesis import Nemesis
 from bitnexus.cluster.chaos.history import Header, HistoryWriter, Limits, Outcome, Write
 from bitnexus.cluster.chaos.journal import Journal
-from bitnexus.cluster.chaos.nemesis import Nemesis
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Scenario
 

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
+from bitnexus.cluster.chaos.faults.nemesis import KINDS
 from bitnexus.cluster.chaos.kinds import FAULT_DEFAULTS, GROUPS, POSTGRES_FAULTS, FaultKind
-from bitnexus.cluster.chaos.nemesis import KINDS
 from bitnexus.cluster.chaos.scenario import (
     BURST,
     DEFAULT_WORKLOADS,

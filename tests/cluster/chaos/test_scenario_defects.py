@@ -9,8 +9,8 @@ from functools import partial
 import msgspec
 import pytest
 
+from bitnexus.cluster.chaos.checks.judge import judge
 from bitnexus.cluster.chaos.history import HistoryReader
-from bitnexus.cluster.chaos.judge import judge
 from bitnexus.cluster.chaos.run import Run, RunOptions
 from bitnexus.cluster.chaos.scenario import Workload, find_scenario, library
 from bitnexus.cluster.checker.bank_invariants import BankRule

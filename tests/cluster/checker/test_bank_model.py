@@ -9,8 +9,8 @@ from uuid import UUID
 
 import pytest
 
-from bitnexus.cluster.chaos.payment_teller import PaymentTeller, linked
-from bitnexus.cluster.chaos.teller import ACCOUNTS, KEYS, BankRequest
+from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller, linked
+from bitnexus.cluster.chaos.clients.teller import ACCOUNTS, KEYS, BankRequest
 from bitnexus.cluster.checker.bank import Balance, BalanceRead, Replay
 from bitnexus.cluster.checker.bank_decoding import decode_recorded
 from bitnexus.cluster.checker.bank_invariants import BankRule

@@ -2,7 +2,8 @@
 
 import pytest
 
-from bitnexus.node.api import date_notice, query
+from bitnexus.node.api.handlers import date_notice
+from bitnexus.node.api.messages import query
 from bitnexus.node.process.errors import ExitCode
 from tests.cluster.cli.tables import cells
 

@@ -31,7 +31,7 @@ from bitnexus.consensus.block import (
 from bitnexus.consensus.membership.members import genesis_of
 from bitnexus.consensus.merkle import CompactRange
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.api.serializers import block_detail
+from bitnexus.node.api.messages.serializers import block_detail
 from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import (

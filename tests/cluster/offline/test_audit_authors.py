@@ -5,7 +5,7 @@ import pytest
 
 from bitnexus.cluster.offline.audit import ChainAuditor, check_served_block
 from bitnexus.consensus.payload import ENCODER
-from bitnexus.node.api.serializers import verifiable_block
+from bitnexus.node.api.messages.serializers import verifiable_block
 from bitnexus.node.protocol.shapes import BlockDetail
 from tests.node.proofs.authors_bank import AUTHORS, MALFORMED, authors_bank, with_parts
 from tests.node.proofs.bank import pay

@@ -13,7 +13,7 @@ from bitnexus.cluster.offline.audit import (
 from bitnexus.consensus.block import check_transaction
 from bitnexus.consensus.membership.changes import ChangeKind
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.api.serializers import block_detail
+from bitnexus.node.api.messages.serializers import block_detail
 from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.memory import MemoryChain
 from tests.storage.membership_chain import MembershipChain

@@ -6,7 +6,7 @@ import pytest
 
 from bitnexus.cluster.offline import freshness
 from bitnexus.cluster.offline.force_recovery import NO_RECOVERY_KEY
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.system.files.folder_lock import DirectoryLock
 from tests.node.archive_stage import back_up, make_folder
 from tests.node.cli_stage import run, serving

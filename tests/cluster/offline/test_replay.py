@@ -18,7 +18,7 @@ from bitnexus.cluster.offline.restore import open_backup, restore_chain, restore
 from bitnexus.consensus.accounts.amounts import format_units
 from bitnexus.consensus.block import transaction_id
 from bitnexus.consensus.membership.members import dump_genesis, genesis_of
-from bitnexus.node.api.serializers import verifiable_block
+from bitnexus.node.api.messages.serializers import verifiable_block
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.protocol.shapes import BlockDetail
 from bitnexus.storage.chain.salvage import known_membership

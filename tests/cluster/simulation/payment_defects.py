@@ -5,8 +5,8 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from bitnexus.cluster.chaos.payment_teller import PaymentTeller
-from bitnexus.cluster.chaos.teller import ACCOUNTS
+from bitnexus.cluster.chaos.clients.payment_teller import PaymentTeller
+from bitnexus.cluster.chaos.clients.teller import ACCOUNTS
 from bitnexus.consensus.accounts import blocks, checks, follow_ups, groups, rules, sources
 from bitnexus.consensus.accounts.operations import NO_OPTIONS, Capture, Reverse
 from bitnexus.consensus.accounts.results import decode_account, encode_result

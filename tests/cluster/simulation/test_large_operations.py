@@ -2,7 +2,7 @@
 
 import pytest
 
-from bitnexus.cluster.chaos.teller import BankRequest, Teller
+from bitnexus.cluster.chaos.clients.teller import BankRequest, Teller
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.machine import Machine
 from bitnexus.cluster.simulation.world import World

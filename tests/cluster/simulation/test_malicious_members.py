@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from msgspec.structs import replace as replace_fields
 
-from bitnexus.cluster.chaos.teller import KEYS, BankRequest, Teller
+from bitnexus.cluster.chaos.clients.teller import KEYS, BankRequest, Teller
 from bitnexus.cluster.simulation.faults import Scenario
 from bitnexus.cluster.simulation.watch import Watch
 from bitnexus.cluster.simulation.world import World, simulate

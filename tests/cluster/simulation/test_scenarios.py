@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from bitnexus.cluster.chaos.accounts import EXPIRY_US
+from bitnexus.cluster.chaos.checks.accounts import EXPIRY_US
 from bitnexus.cluster.chaos.kinds import FaultKind
 from bitnexus.cluster.chaos.scenario import (
     RECORD_WORKLOADS,

@@ -7,7 +7,7 @@ import json
 from typing import NamedTuple
 from urllib.parse import quote
 
-from bitnexus.node.api.explorer import load_explorer
+from bitnexus.node.api.handlers.explorer import load_explorer
 from bitnexus.node.api.routes import ROUTES
 
 ROUTE_OF = {route.operation_id: route for route in ROUTES}

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from bitnexus import UsageError
-from bitnexus.node.api import account_reads as handlers
+from bitnexus.node.api.handlers import account_reads as handlers
 from bitnexus.node.books import account_reads, read_budget
 from bitnexus.testing import AsyncMemoryLedger
 from tests.node.books_stage import served_books

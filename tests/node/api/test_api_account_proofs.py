@@ -18,7 +18,7 @@ from bitnexus import (
     verify_proof,
     verify_statement,
 )
-from bitnexus.node.api import date_notice
+from bitnexus.node.api.handlers import date_notice
 from bitnexus.node.proofs.make import ProofBuilder
 from bitnexus.node.protocol.input.times import time_text
 from tests.node.api_fixture import problem_of

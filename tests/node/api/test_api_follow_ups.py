@@ -8,7 +8,7 @@ from uuid import uuid4
 import msgspec
 import pytest
 
-from bitnexus.node.api.serializers import verifiable_block
+from bitnexus.node.api.messages.serializers import verifiable_block
 from bitnexus.node.books import decision_reads, read_budget
 from bitnexus.node.protocol.input.account_requests import NewTransfer
 from bitnexus.node.protocol.shapes import BlockDetail

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import LedgerClient
-from bitnexus.node.api import account_reads
+from bitnexus.node.api.handlers import account_reads
 from tests.node.books_stage import served_books
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from bitnexus import DeclinedError, GroupPlace, NotFoundError
 from bitnexus.cluster.offline.audit import ChainAuditor, check_served_block
-from bitnexus.node.api.serializers import verifiable_block
+from bitnexus.node.api.messages.serializers import verifiable_block
 from bitnexus.node.books import read_budget
 from bitnexus.node.protocol.account_types import Transfer
 from bitnexus.node.protocol.input.identifiers import id_to_uuid

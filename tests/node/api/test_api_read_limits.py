@@ -92,7 +92,7 @@ async def test_a_read_that_is_still_working_ends_at_its_timeout(books, monkeypat
 async def test_a_slow_trial_balance_returns_short_pages(books, monkeypatch):
     query = {"prefix": "ada-49", "by": "date", "at": "2999-01-01"}
     whole = (await books.read("trial-balance", **query))["accounts"]
-    monkeypatch.setattr("bitnexus.node.api.account_reads.PAGE_SHARE", 0)
+    monkeypatch.setattr("bitnexus.node.api.handlers.account_reads.PAGE_SHARE", 0)
     assert whole[:1] == (await books.read("trial-balance", **query))["accounts"]
     assert whole == await books.pages("trial-balance", "accounts", **query)
 

@@ -12,12 +12,12 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from bitnexus.consensus.block import Header, encode_transaction
 from bitnexus.node import VERSION
-from bitnexus.node.api.context import ApiRequest
-from bitnexus.node.api.history_query import CursorError, decode_cursor, encode_cursor
-from bitnexus.node.api.query import parse_query
-from bitnexus.node.api.reads import HISTORY_PARAMETERS, read_block, read_history
-from bitnexus.node.api.reply import encode_json
-from bitnexus.node.api.serializers import receipt_bodies, receipts_body, time_text
+from bitnexus.node.api.handlers.context import ApiRequest
+from bitnexus.node.api.handlers.history_query import CursorError, decode_cursor, encode_cursor
+from bitnexus.node.api.handlers.reads import HISTORY_PARAMETERS, read_block, read_history
+from bitnexus.node.api.messages.query import parse_query
+from bitnexus.node.api.messages.reply import encode_json
+from bitnexus.node.api.messages.serializers import receipt_bodies, receipts_body, time_text
 from bitnexus.node.books import queries as reading
 from bitnexus.node.books.read_budget import RETURNED_BYTES
 from bitnexus.node.protocol.outcomes import (

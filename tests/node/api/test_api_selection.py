@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from bitnexus.consensus.block import encode_transaction
-from bitnexus.node.api.reads import _user_ranges
+from bitnexus.node.api.handlers.reads import _user_ranges
 from bitnexus.node.keys.access import Users, access_entry
 from bitnexus.node.protocol.outcomes import UsersNotReadyError
 from bitnexus.node.protocol.rights import Right
@@ -91,7 +91,7 @@ async def test_an_invalid_parameter_is_named(stage, path, parameters, fault):
 @pytest.mark.asyncio
 async def test_a_rare_kind_is_searched_across_pages(stage, monkeypatch):
     """A slow search returns a short page, and its cursor resumes the search."""
-    monkeypatch.setattr("bitnexus.node.api.reads.MAX_PIECES", 2)
+    monkeypatch.setattr("bitnexus.node.api.handlers.reads.MAX_PIECES", 2)
     stage.node.searched = 3
     seal(stage, "old", kind="refund")
     seal(stage, *range(20))
@@ -144,7 +144,7 @@ async def test_totals_are_exact_and_report_excluded_rows(stage):
 @pytest.mark.asyncio
 async def test_totals_of_a_long_history_are_whole_or_in_parts(stage, monkeypatch):
     """A request without `limit` never receives partial totals."""
-    monkeypatch.setattr("bitnexus.node.api.reads.MAX_ADDED", 200)
+    monkeypatch.setattr("bitnexus.node.api.handlers.reads.MAX_ADDED", 200)
     raws = [
         encode_transaction(
             transaction_id=uuid.uuid4().bytes, user_id="ada", kind="k", payload={"amount": 1}
@@ -159,15 +159,15 @@ async def test_totals_of_a_long_history_are_whole_or_in_parts(stage, monkeypatch
     assert "more than 200 transactions" in problem["detail"]
     parts = await stage.pages(f"{TOTALS}/ada", limit="150")
     assert ["150", "51"] == [part["totals"][0]["amount"] for part in parts]
-    monkeypatch.setattr("bitnexus.node.api.reads.MAX_ADDED_BYTES", 1)
+    monkeypatch.setattr("bitnexus.node.api.handlers.reads.MAX_ADDED_BYTES", 1)
     parts = await stage.pages(f"{TOTALS}/ada", limit="150")
     assert ["100", "100", "1"] == [part["totals"][0]["amount"] for part in parts]
 
 
 @pytest.mark.asyncio
 async def test_too_many_sums_are_reported_as_the_limit(stage, monkeypatch):
-    monkeypatch.setattr("bitnexus.node.api.reads.MAX_SUMS", 2)
-    monkeypatch.setattr("bitnexus.node.api.reads.PIECE_ROWS", 1)
+    monkeypatch.setattr("bitnexus.node.api.handlers.reads.MAX_SUMS", 2)
+    monkeypatch.setattr("bitnexus.node.api.handlers.reads.PIECE_ROWS", 1)
     seal(stage, *[{"amount": 1, "currency": code} for code in ("CHF", "EUR", "JPY", "USD")])
     problem = problem_of(await stage.get(f"{TOTALS}/ada"), 400, "invalid-request")
     assert "more than 2 combinations of kind and currency" in problem["detail"]
@@ -177,7 +177,7 @@ async def test_too_many_sums_are_reported_as_the_limit(stage, monkeypatch):
 async def test_long_search_for_a_kind_is_reported_as_the_limit(stage, monkeypatch):
     seal(stage, *[{"amount": 1}] * 4)
     select = stage.node.select
-    monkeypatch.setattr("bitnexus.node.api.reads.MAX_ADDED", 200)
+    monkeypatch.setattr("bitnexus.node.api.handlers.reads.MAX_ADDED", 200)
     monkeypatch.setattr(stage.node, "select", lambda wanted, **_: select(wanted, limit=1))
     problem = problem_of(await stage.get(f"{TOTALS}/ada", kind="payment"), 400, "invalid-request")
     assert "scan limit after 2 matching transactions" in problem["detail"]

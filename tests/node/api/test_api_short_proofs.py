@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from bitnexus import Policy, PolicyError, verify_statement
-from bitnexus.node.api import account_proofs
+from bitnexus.node.api.handlers import account_proofs
 from bitnexus.node.books import booking_dates
 from bitnexus.node.process.errors import ExitCode
 from bitnexus.node.proofs import make

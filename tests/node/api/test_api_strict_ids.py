@@ -6,8 +6,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.api import transaction_decoder
-from bitnexus.node.api.problems import ProblemKind, fault_error
+from bitnexus.node.api.decoding import transaction_decoder
+from bitnexus.node.api.messages.problems import ProblemKind, fault_error
 from bitnexus.node.client.ledger import AccessError, LedgerClient
 from bitnexus.node.keys.access import add_client
 from bitnexus.node.protocol.input.references import id_of_reference

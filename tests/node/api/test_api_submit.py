@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.node.api.http.service import EARLY_REJECT_BYTES
-from bitnexus.node.api.problems import full_problem
+from bitnexus.node.api.messages.problems import full_problem
 from bitnexus.node.protocol.outcomes import NodeFailedError, Refusal, RefusalReason
 from tests.node.api_fixture import TRANSACTIONS, problem_of
 

@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 
 from bitnexus import AccessError, ChangeRefusedError, NotFoundError, RejectedError, UsageError
-from bitnexus.node.api import tokens as handlers
+from bitnexus.node.api.handlers import tokens as handlers
 from bitnexus.node.client.http import RequestError
 from bitnexus.node.keys.access import block_tokens
 from bitnexus.node.keys.chain_tokens import MAX_LIVE_TOKENS, Issue, TokenRecord

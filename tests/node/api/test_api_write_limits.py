@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 import pytest_asyncio
 
-from bitnexus.node.api import operation_decoder
-from bitnexus.node.api.decode_limiter import READING
+from bitnexus.node.api.decoding import operation_decoder
+from bitnexus.node.api.decoding.decode_limiter import READING
 from bitnexus.node.api.http import jobs
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler
 from tests.node.access_stage import bearer
@@ -53,7 +53,7 @@ async def test_large_transfers_that_arrive_together_take_turns(books, monkeypatc
         await all_arrived.wait()
 
     monkeypatch.setattr(
-        "bitnexus.node.api.account_writes.refuse_slowly_while_full", wait_for_the_others
+        "bitnexus.node.api.handlers.account_writes.refuse_slowly_while_full", wait_for_the_others
     )
     body = PAYMENT | {"metadata": "x" * 60_000}
     with books.meter.iterations() as sizes:

@@ -15,7 +15,7 @@ from bitnexus.consensus.accounts.groups import link
 from bitnexus.consensus.accounts.operations import Draw
 from bitnexus.consensus.membership.changes import ChangeError, ChangeRefusal, Membership
 from bitnexus.consensus.membership.members import Member
-from bitnexus.node.api.explorer import load_explorer
+from bitnexus.node.api.handlers.explorer import load_explorer
 from bitnexus.node.api.routes import BATCH_ROUTE, ROUTES, SUBMIT_ROUTE
 from bitnexus.node.protocol.input import operations
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason, UnknownChangeError

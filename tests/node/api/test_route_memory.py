@@ -17,7 +17,7 @@ import pytest_asyncio
 from bitnexus.node.api.http.connection import HttpConnection
 from bitnexus.node.api.http.credentials import Credentials
 from bitnexus.node.api.http.jobs import Job
-from bitnexus.node.api.request import ApiRequest
+from bitnexus.node.api.messages.request import ApiRequest
 from bitnexus.node.api.routes import ROUTES
 from bitnexus.node.config import NodeConfig
 from bitnexus.node.keys.access import add_client

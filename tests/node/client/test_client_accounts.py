@@ -29,7 +29,7 @@ from bitnexus import (
     UnknownOutcomeError,
     UsageError,
 )
-from bitnexus.node.api.problems import make_problem
+from bitnexus.node.api.messages.problems import make_problem
 from bitnexus.node.protocol.problem_kinds import ProblemKind
 from bitnexus.node.runtime.account_methods import AccountMethods
 from tests.house_rules import ROOT

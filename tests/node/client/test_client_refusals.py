@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from bitnexus.node.api.problems import ProblemKind, make_problem
+from bitnexus.node.api.messages.problems import ProblemKind, make_problem
 from bitnexus.node.client.coalescing import MAX_REQUESTS
 from bitnexus.node.client.ledger import (
     BatchError,

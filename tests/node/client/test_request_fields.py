@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from bitnexus import Ledger, NewTransfer, Prepared
-from bitnexus.node.api.operation_decoder import read_operation
+from bitnexus.node.api.decoding.operation_decoder import read_operation
 from bitnexus.node.protocol.input.account_requests import encode_transfer
 
 PAYMENT = {"from": "ada", "to": "shop", "amount": "5", "currency": "EUR", "key": "order-17"}

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from bitnexus.node.api.event_position import StreamPosition
-from bitnexus.node.api.events import EventEncoding, EventFeed
+from bitnexus.node.api.streams.event_position import StreamPosition
+from bitnexus.node.api.streams.events import EventEncoding, EventFeed
 from bitnexus.node.runtime.status import AppliedBlocks
 from bitnexus.storage.chain.memory import MemoryChain
 from bitnexus.storage.errors import BlockNotFoundError, DamagedBlockError

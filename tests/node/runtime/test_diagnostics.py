@@ -7,7 +7,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from bitnexus.node import VERSION
-from bitnexus.node.api.health import read_metrics
+from bitnexus.node.api.handlers.health import read_metrics
 from bitnexus.node.protocol.outcomes import BehindError, NoLeaderError, RefusedError
 from bitnexus.node.runtime.monitors import members_watch
 from bitnexus.node.runtime.monitors.disk_space import AHEAD_BYTES

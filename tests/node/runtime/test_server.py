@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import InvalidTransactionError, encode_transaction
-from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, BodyDecodeLimiter
+from bitnexus.node.api.decoding.decode_limiter import FIRST_GUESS_BYTES, BodyDecodeLimiter
 from bitnexus.node.config import ConfigError
 from bitnexus.node.keys.identity import create_identity
 from bitnexus.node.member.loop_timer import IDLE_US

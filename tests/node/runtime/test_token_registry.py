@@ -10,7 +10,7 @@ import pytest
 from bitnexus import InvalidTransactionError, RejectedError, UnknownChangeFateError
 from bitnexus.consensus.accounts.results import decode_decision
 from bitnexus.consensus.block import transaction_id
-from bitnexus.node.api.valid_tokens import ValidTokens
+from bitnexus.node.api.access.valid_tokens import ValidTokens
 from bitnexus.node.books.queries import QueryService
 from bitnexus.node.keys.chain_tokens import ChainTokens, Issue, encode_change
 from bitnexus.node.protocol.input.operations import conditional_record

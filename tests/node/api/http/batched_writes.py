@@ -9,8 +9,8 @@ from unittest.mock import Mock
 from bitnexus.node.api.http import write_batches
 from bitnexus.node.api.http.parser import parse_line
 from bitnexus.node.api.http.routing import Router
+from bitnexus.node.api.messages.tracing import begin_trace
 from bitnexus.node.api.routes import ROUTES
-from bitnexus.node.api.tracing import begin_trace
 from bitnexus.node.keys.access import ApiClient
 from bitnexus.node.protocol.rights import ALL_RIGHTS
 from bitnexus.node.system.limits.fair_scheduling import FairScheduler

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from bitnexus.node.api.decode_limiter import FIRST_GUESS_BYTES, READING, BodyDecodeLimiter
+from bitnexus.node.api.decoding.decode_limiter import FIRST_GUESS_BYTES, READING, BodyDecodeLimiter
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS, MAX_BODY_BYTES
 from bitnexus.node.system.limits.fair_scheduling import (
     MAX_STEPS,

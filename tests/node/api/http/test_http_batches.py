@@ -8,8 +8,8 @@ from itertools import pairwise
 
 import pytest
 
+from bitnexus.node.api.handlers.submit import single_replies
 from bitnexus.node.api.http import jobs
-from bitnexus.node.api.submit import single_replies
 from bitnexus.node.protocol.outcomes import NoLeaderError, Refusal, RefusalReason, Wait
 from tests.node.api_fixture import TRANSACTIONS
 from tests.node.http_line import HOST, ID, STATUS, Line, iterate_until, reset, submit

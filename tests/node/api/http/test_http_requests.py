@@ -13,7 +13,7 @@ from bitnexus.node.api.http.parser import (
     parse_line,
 )
 from bitnexus.node.api.http.routing import Router
-from bitnexus.node.api.problems import ProblemError
+from bitnexus.node.api.messages.problems import ProblemError
 from bitnexus.node.api.routes import ROUTES
 
 LEDGER = b"/api/v1/ledger"

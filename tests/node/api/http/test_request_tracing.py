@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from bitnexus.node.api import tracing
+from bitnexus.node.api.messages import tracing
 from tests.node.http_line import (
     HISTORY,
     HOST,

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from bitnexus.consensus.block import MAX_TRANSACTION_BYTES, encode_transaction
-from bitnexus.node.api.problems import TYPE_PREFIX
+from bitnexus.node.api.messages.problems import TYPE_PREFIX
 from bitnexus.node.api.zmq_port.validation import BatchValidator
 from bitnexus.node.protocol.batch_limits import MAX_BATCH_TRANSACTIONS
 from bitnexus.node.protocol.input.uuid7 import new_transaction_id

@@ -11,8 +11,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from bitnexus.consensus.block import decode_transaction
-from bitnexus.node.api.problems import ProblemError
-from bitnexus.node.api.transaction_decoder import read_submission
+from bitnexus.node.api.decoding.transaction_decoder import read_submission
+from bitnexus.node.api.messages.problems import ProblemError
 from bitnexus.node.protocol.input.exact_numbers import are_exact, is_exact
 from bitnexus.node.protocol.input.uuid7 import new_transaction_ids
 

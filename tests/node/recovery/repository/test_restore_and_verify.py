@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from bitnexus.node.api.serializers import time_text
+from bitnexus.node.api.messages.serializers import time_text
 from bitnexus.node.recovery.repository.repository import open_repository, segment_name
 from tests.node.archive_stage import bytes_of, chain_of
 from tests.node.cli_stage import run

@@ -1,0 +1,1 @@
+"""Checks a recorded history against the rules, and returns a verdict."""

@@ -1,0 +1,1 @@
+"""Draws requests, sends each of them once, and records the responses."""

@@ -1,0 +1,1 @@
+"""The implementation of each kind of fault, and the nemesis, which schedules the faults."""

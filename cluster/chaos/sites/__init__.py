@@ -1,0 +1,1 @@
+"""The cluster under test: its processes, and the proxies and disks that faults control."""

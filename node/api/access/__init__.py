@@ -1,0 +1,1 @@
+"""Determines which tokens are valid, and enforces their rights and scopes."""

@@ -1,0 +1,318 @@
+"""Authorizes operations. Every account write passes through `Authorizer`.
+
+A scoped token may open, change and debit only the accounts in its scope, and may credit any
+account. A rejection is the same whether or not the other account, transfer or id exists.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.fast_path import count_simple
+from bitnexus.consensus.accounts.operations import (
+    PAYMENTS_FORMAT,
+    Capture,
+    FollowUp,
+    Increase,
+    LockPeriod,
+    Movement,
+    Open,
+    Reverse,
+    TransferTerms,
+    Update,
+    decode_operation,
+    required_format,
+)
+from bitnexus.consensus.accounts.parties import owners_of, parties_of
+from bitnexus.consensus.accounts.results import Decision, decode_decision
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.api.access.authorization import derived_id_error, is_in_scope
+from bitnexus.node.api.messages.problems import (
+    ProblemError,
+    ProblemKind,
+    error_problem,
+    fault_error,
+)
+from bitnexus.node.protocol.input.references import is_uuid8
+from bitnexus.node.protocol.outcomes import ChainFormatError
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.runtime.write_budget import WriteBudget
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from bitnexus.consensus.accounts.operations import Operation, Terms
+    from bitnexus.consensus.accounts.parties import Parties
+    from bitnexus.node.api.decoding.fast_decoder import Requested
+    from bitnexus.node.keys.access import ApiClient, Users
+    from bitnexus.node.protocol.shapes import Problem
+    from bitnexus.node.runtime.node import Node
+
+_REJECTION_BYTES: Final = 2048
+"""The share of a step of `WriteBudget` that a rejection takes."""
+_WIDE_ACCOUNTS: Final = 16
+"""An original with more postings and results is checked in a step of its own."""
+SMALL_ORIGINAL_BYTES: Final = 2 << 10
+"""The largest original that is read for a single follow-up without a step of its own."""
+_PAY: Final = frozenset({Right.PAY})
+_MANAGE: Final = frozenset({Right.MANAGE})
+_TRANSFER: Final = frozenset({Right.TRANSFER})
+_ADMINISTER: Final = frozenset({Right.ADMINISTER})
+
+
+class _Need(NamedTuple):
+    """The rights for one part of an operation. A client needs all rights of one of `choices`."""
+
+    field: str
+    action: str
+    choices: list[frozenset[Right]]
+
+
+class Authorizer:
+    """Checks the rights, scope, booking dates, chain format and budget of one request."""
+
+    def __init__(
+        self, node: Node, client: ApiClient, field: str | None = None, timeout_s: float = 0
+    ) -> None:
+        """`field` is the name of the body's list, or None for a single operation."""
+        self.earlier: dict[bytes, Operation] = {}
+        """Allowed operations that are certain to be the originals with their ids."""
+        self.may_switch = Right.ADMINISTER in client.rights
+        self.has_format = True
+        """False if an allowed operation may need a switch of the chain format."""
+        self._node, self._client, self._timeout_s = node, client, timeout_s
+        self._format = node.chain_format
+        self._is_list = field is not None
+        self._budget = WriteBudget(node, field or "", timeout_s)
+        self._has_paid = False
+
+    def representatives(self, members: Sequence[Requested]) -> Sequence[Requested]:
+        """Return the operations to check, if `members` are all operations of the request.
+
+        Simple transfers need the same rights and format, and a full batch is within the budget. The
+        first transfer therefore represents the others, unless the token limits accounts or dates.
+        """
+        are_alike = (
+            len(members) > 1
+            and self._client.users is None
+            and self._client.booking_days is None
+            and count_simple([one.raw for one in members if one.kind == "transfer"]) == len(members)
+        )
+        return members[:1] if are_alike else members
+
+    def check(self, member: Requested) -> bool:
+        """Return True if an operation is allowed, or False if only `rejections` can decide that.
+
+        Raises ProblemError if it is forbidden.
+        """
+        client, operation = self._client, decode_operation(member.raw)
+        terms, parties = operation.terms, parties_of(operation)
+        is_transfer = type(terms) is TransferTerms
+        if not (is_transfer and self._has_paid):  # all transfers need the same rights
+            _require_rights(client, operation, member.path)
+            self._has_paid |= is_transfer
+        if client.users is not None:
+            _require_scope(client.name, client.users, member, terms, parties)
+        if self._is_list:
+            self._budget.charge(operation, parties, len(member.raw))
+        return (
+            (is_transfer or (not self._is_list and self._owns_at_hand(terms)))
+            and (self._format >= PAYMENTS_FORMAT or self._format >= required_format(operation))
+            and (client.users is None or not _is_unproven(member, operation))
+            and (client.booking_days is None or self._date_fault(terms) is None)
+        )
+
+    async def rejections(
+        self, members: Sequence[Requested], *, is_group: bool = False, stops: bool = False
+    ) -> list[Problem | None]:
+        """Return why each operation is rejected, or None. With `stops`, end at a rejection.
+
+        Raises ProblemError if the request exceeds its budget.
+        """
+        problems: list[Problem | None] = []
+        # A member of a group can stand for its id, because other content fails the whole group.
+        budget, earlier = self._budget, {} if is_group else self.earlier
+        for member in members:
+            if budget.step_left_bytes < 0:
+                await budget.pause()
+            try:
+                if not self.check(member) or is_group:
+                    operation = await self._check_against_chain(member, earlier)
+                    earlier |= {operation.id: operation} if is_group else {}
+                problems.append(None)
+            except InvalidTransactionError as error:
+                raise fault_error(ProblemKind.TOO_LARGE, f"$.{error.field}", error.detail) from None
+            except (ProblemError, ChainFormatError) as error:
+                budget.step_left_bytes -= _REJECTION_BYTES + len(member.raw)
+                problems.append(error_problem(error))
+                if stops:
+                    break
+        return problems
+
+    async def first_rejection(
+        self, members: Sequence[Requested], *, is_group: bool
+    ) -> Problem | None:
+        """Return why operations cannot be submitted together, or None."""
+        return (await self.rejections(members, is_group=is_group, stops=True))[-1]
+
+    async def _check_against_chain(
+        self, member: Requested, earlier: dict[bytes, Operation]
+    ) -> Operation:
+        """Complete `check`. A decision never changes, so only a rejection needs a read barrier."""
+        operation = decode_operation(member.raw)
+        while (error := await self._fault(member, operation, earlier)) is not None:
+            if not await self._budget.catch_up():
+                raise error
+        if self.may_switch:
+            self.has_format = False
+        elif (needed := required_format(operation)) > self._format:
+            await self._node.require_format(needed, may_switch=False, timeout_s=self._timeout_s)
+        if self._is_list:  # only now, because the size of another scope's original is private
+            await self._budget.charge_reads(operation, parties_of(operation))
+        return operation
+
+    async def _fault(
+        self, member: Requested, operation: Operation, earlier: dict[bytes, Operation]
+    ) -> ProblemError | None:
+        client, node, terms = self._client, self._node, operation.terms
+        if (scope := client.users) is not None:
+            if isinstance(terms, FollowUp) and not await self._owns(scope, terms, earlier):
+                side = "debited" if isinstance(terms, Increase) else "credited"
+                detail = (
+                    "the original transfer does not exist, or one of its"
+                    f" {side} accounts is outside the scope of {client.name}"
+                )
+                path = "path.id" if member.path == "$" else f"{member.path}.original"
+                return fault_error(ProblemKind.FORBIDDEN, path, detail)
+            if _is_unproven(member, operation):
+                await self._budget.pause()
+                if not await is_in_scope(node, await node.lookup(operation.id), scope):
+                    return derived_id_error(client, member.path)
+        if (fault := self._date_fault(terms)) is not None:
+            stored = await self._budget.read(operation.id)  # a late retry keeps its outcome
+            if (
+                not stored
+                or replace(stored.decision.operation, signatures=operation.signatures) != operation
+            ):
+                return fault_error(ProblemKind.FORBIDDEN, f"{member.path}.date", fault)
+        return None
+
+    async def _owns(self, scope: Users, terms: FollowUp, earlier: dict[bytes, Operation]) -> bool:
+        """Return True if `scope` covers all accounts on whose behalf a follow-up acts."""
+        if (member := earlier.get(terms.original)) is not None:
+            if isinstance(member.terms, Capture) and isinstance(terms, Reverse):
+                return True  # the capture needed the scope of all accounts that it can credit
+            original = Decision(member, None, [])
+        elif (stored := await self._budget.read(terms.original)) is not None:
+            original = stored.decision
+        else:
+            return False
+        if len(original.results) + parties_of(original.operation).count > _WIDE_ACCOUNTS:
+            await self._budget.pause()
+        if original.reason is not None and not await self._node.books.transfers.is_visible(
+            original, scope
+        ):
+            return False
+        return _covers(scope, terms, original)
+
+    def _owns_at_hand(self, terms: Terms) -> bool:
+        """Return True for a follow-up that `_owns` would allow, if that needs no waiting."""
+        if not isinstance(terms, FollowUp):
+            return False
+        if (scope := self._client.users) is None:
+            return True
+        if (raw := self._node.hold_at_hand(terms.original)) is None:
+            (status,) = self._node.receipts_at_hand([terms.original])
+            raw = None if status is None else status.decision
+        if raw is None or len(raw) > SMALL_ORIGINAL_BYTES:
+            return False
+        original = decode_decision(raw)
+        return original.reason is None and _covers(scope, terms, original)
+
+    def _date_fault(self, terms: Terms) -> str | None:
+        """Return why the client may not use a booking date, or None."""
+        days = self._client.booking_days
+        if days is None or not isinstance(terms, Movement) or terms.date is None:
+            return None
+        today = datetime.fromtimestamp(self._node.next_timestamp_us // 1_000_000, UTC).date()
+        if abs((date.fromisoformat(terms.date) - today).days) <= days:
+            return None
+        return (
+            f"{terms.date} is too far from today ({today} in UTC), because the token of "
+            f"{self._client.name} has booking_days = {days}. Omit `date`, or use another token"
+        )
+
+
+def _needed_rights(operation: Operation) -> Iterator[_Need]:
+    """Yield what each part of an operation needs. A client must meet all of these needs."""
+    terms = operation.terms
+    if isinstance(terms, LockPeriod):
+        yield _Need("", "locking a period", [_MANAGE | _ADMINISTER])
+        return
+    if not isinstance(terms, Open | Update):
+        yield _Need("", "moving money", [_PAY, _TRANSFER])
+        return
+    sets_floor = isinstance(terms, Open) or terms.sets_floor
+    if sets_floor and (terms.floor is None or terms.floor.startswith("-")):
+        action = "a negative or null floor creates money, so it"
+        yield _Need(".floor", action, [_MANAGE, _TRANSFER | _ADMINISTER])
+    if isinstance(terms, Open):
+        yield _Need("", "opening an account", [_PAY, _MANAGE, _TRANSFER])
+        return
+    yield _Need("", "changing an account", [_MANAGE, _TRANSFER])
+    if terms.options.frozen is not UNSET:
+        yield _Need(".frozen", "freezing or unfreezing", [_MANAGE])
+    if terms.options.ceiling is not UNSET:
+        yield _Need(".ceiling", "changing a ceiling", [_MANAGE])
+    if terms.options.sets_metadata:
+        yield _Need(".metadata", "changing metadata", [_MANAGE])
+    if terms.signers is not None:
+        yield _Need(".keys", "changing keys", [_MANAGE | _ADMINISTER, _TRANSFER])
+
+
+def _require_rights(client: ApiClient, operation: Operation, path: str) -> None:
+    for field, action, choices in _needed_rights(operation):
+        if not any(choice <= client.may for choice in choices):
+            names = (" with ".join(f"`{one}`" for one in Right if one in each) for each in choices)
+            detail = f"{action} needs the right {', or '.join(names)}, which {client.name} lacks"
+            raise fault_error(ProblemKind.FORBIDDEN, path + field, detail)
+
+
+def _covers(scope: Users, terms: FollowUp, original: Decision) -> bool:
+    owners = owners_of(terms, original)
+    return bool(owners) and all(account in scope for account in owners)
+
+
+def _is_unproven(member: Requested, operation: Operation) -> bool:
+    """Return True for a derived id without its key or text, which anyone can compute."""
+    return member.has_id and not (member.text_id or member.key) and is_uuid8(operation.id)
+
+
+def _require_scope(
+    name: str, scope: Users, member: Requested, terms: Terms, parties: Parties
+) -> None:
+    """Check the text id, and the accounts that an operation changes, debits or observes."""
+    if type(terms) is LockPeriod:
+        detail = f"a period lock applies to all accounts, but {name} has a scope"
+        raise fault_error(ProblemKind.FORBIDDEN, member.path, detail)
+    # The original determines the right to the postings of a follow-up.
+    debited = parties.debited if member.original is None else ()
+    for account in (*debited, *parties.observed, *parties.managed):
+        if account not in scope:
+            detail = f"{name} has no access to account {account!r}"
+            raise fault_error(ProblemKind.FORBIDDEN, member.path, detail)
+    # A scoped token must not spend a text id that another scope will need.
+    if (text := member.text_id) is None or text in scope:
+        return
+    if not any(owner in scope for owner in accumulate(text.split(":"), "{}:{}".format)):
+        example = scope.patterns[0].removesuffix("*").removesuffix(":")
+        detail = (
+            f"must be a name in the scope of {name}, or start with such a name and a colon, "
+            f"such as {f'{example}:order-17'!r}"
+        )
+        raise fault_error(ProblemKind.FORBIDDEN, f"{member.path}.id", detail)

@@ -1,0 +1,1 @@
+"""Decodes request bodies into canonical transactions and operations."""

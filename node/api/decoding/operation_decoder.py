@@ -1,0 +1,324 @@
+"""Decodes the body of an account request into canonical operations, or rejects all of it.
+
+Each body goes to `fast_decoder` first. The general decoder in this module handles the rest, and
+reports every error. The JSON rules are those of `transaction_decoder`. A list is decoded in slices,
+so that it does not block the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from functools import partial
+from itertools import accumulate, takewhile
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import asdict, astuple, replace
+
+from bitnexus.consensus.accounts.operations import MAX_BATCH_OPERATIONS, MAX_GROUP_OPERATIONS
+from bitnexus.consensus.payload import DECODE_ERRORS, InvalidTransactionError
+from bitnexus.node.api.decoding.fast_decoder import (
+    MAX_FAST_BYTES,
+    Requested,
+    decode_fast,
+    has_duplicate_key,
+)
+from bitnexus.node.api.decoding.transaction_decoder import (
+    MAX_TEXT_BYTES,
+    check_ordered_batch,
+    count_quotes,
+    explain,
+    locate,
+)
+from bitnexus.node.protocol.input.account_requests import (
+    FOLLOW_UP_SHAPES,
+    AccountChange,
+    NewTransfer,
+    Write,
+)
+from bitnexus.node.protocol.input.exact_numbers import are_exact
+from bitnexus.node.protocol.input.identifiers import IdSource
+from bitnexus.node.protocol.input.operation_lists import (
+    MAX_GROUPS,
+    MEMBER_SHAPES,
+    Draft,
+    check_size,
+    draft_of,
+    finish,
+)
+from bitnexus.node.protocol.input.operations import operation_id_bytes
+from bitnexus.node.protocol.input.signing import attach_signatures
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+_Body = TypeVar("_Body", bound=Write)
+
+_SLICE_BYTES: Final = 6 << 10
+"""The JSON to decode per event-loop iteration: about 100 small transfers, or 2 ms."""
+_LARGE_GROUP_BYTES: Final = 32 << 10
+"""A group with more JSON is linked on a thread, because the largest group takes about 100 ms."""
+_AMOUNT_FIELDS: Final = (".amount", ".floor", ".ceiling", ".up_to", ".at_least", ".min", ".max")
+_AMOUNT_ADVICE: Final = (
+    'must be a decimal string such as "19.99". A JSON number is rejected, because many parsers'
+    " round it"
+)
+_UNSIGNED: Final = "must be omitted. A dry run assumes them, and a signed request can be recorded"
+_SINGLE_SHAPES: Final[dict[Any, type[Write]]] = {
+    **MEMBER_SHAPES,
+    **FOLLOW_UP_SHAPES,
+    "update": AccountChange,
+}
+"""The bodies of single requests, whose path names the account or the original."""
+
+
+def _array(limit: int, item: type = msgspec.Raw) -> type:
+    """Define the start of a JSON array. Unlike a list, it allocates only one item past `limit`."""
+    fields = [(f"item{number}", item, None) for number in range(limit + 1)]
+    return msgspec.defstruct("_Items", fields, array_like=True)
+
+
+def _object(*fields: Any) -> msgspec.json.Decoder[Any]:  # noqa: ANN401 - see `defstruct`
+    return msgspec.json.Decoder(msgspec.defstruct("_Body", fields, forbid_unknown_fields=True))
+
+
+_Items: Final = _array(MAX_BATCH_OPERATIONS)
+_BATCH_DECODER: Final = _object(("transfers", _Items))
+_LIST_DECODER: Final = _object(
+    ("operations", _Items),
+    ("atomic", bool, UNSET),
+    ("dry_run", bool, UNSET),
+    ("groups", _array(MAX_GROUPS, _array(MAX_GROUP_OPERATIONS)), UNSET),
+)
+_MEMBER_DECODER: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+
+
+class RequestedList(NamedTuple):
+    """The body of a request with several operations."""
+
+    members: list[Requested]
+    is_atomic: bool = False
+    is_dry_run: bool = False
+    groups: Sequence[list[Requested]] = ()
+
+    @property
+    def drafts(self) -> list[Draft]:
+        """The members before they get their final ids and bytes."""
+        return [
+            Draft(one.content, IdSource(one.key, one.text_id), one.has_id, one.signatures or ())
+            for one in self.members
+        ]
+
+
+def read_operation(body: bytes, kind: str, key: str | None = None, **in_path: Any) -> Requested:  # noqa: ANN401 - an account or an id
+    """Decode a single request. `in_path` is its `account` or `original`. Raises ProblemError.
+
+    `key` is the Idempotency-Key, which applies if the body has neither `id` nor `key` and is
+    unsigned.
+    """
+    if key is not None or (one := decode_fast([body], kind, in_path.get("original"))[0]) is None:
+        new = _decode(body, _SINGLE_SHAPES[kind], "$")
+        if key is not None and new.id is None and new.key is None and not new.signatures:
+            new = replace(new, key=key)
+        one = _build(kind, MEMBER_SHAPES[kind](**asdict(new), **in_path), "$")
+    one.raw = _signed(one)
+    return one
+
+
+async def read_batch(body: bytes) -> RequestedList:
+    """Decode `{"transfers": [...]}`. Raises ProblemError for the first error."""
+    texts = _items(_envelope(body, _BATCH_DECODER, 3).transfers)
+    reader = _ListReader("transfers", len(texts), kind="transfer")
+    members = await reader.read(texts, "$.transfers")
+    if reader.quotes + 2 != count_quotes(body):
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$.transfers", "is a duplicate key")
+    return RequestedList(members)
+
+
+async def read_operations(body: bytes, *, allows_groups: bool = False) -> RequestedList:
+    """Decode `{"operations": [...]}`, and link groups. Raises ProblemError for the first error."""
+    document = _envelope(body, _LIST_DECODER, 4)
+    is_atomic, is_dry_run = document.atomic is True, document.dry_run is True
+    texts = _items(document.operations)
+    listed = [] if document.groups is UNSET else list(map(_items, _items(document.groups)))
+    if listed and (is_atomic or is_dry_run or not allows_groups):
+        detail = "is allowed only in an HTTP request without `atomic` and `dry_run`"
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$.groups", detail)
+    if len(listed) > MAX_GROUPS:
+        raise fault_error(ProblemKind.TOO_LARGE, "$.groups", f"has more than {MAX_GROUPS} groups")
+    reader = _ListReader("operations", sum(map(len, [texts, *listed])), is_dry_run=is_dry_run)
+    read = reader.read_group if is_atomic else reader.read
+    members = await read(texts, "$.operations") if texts or not listed else []
+    groups = [await reader.read_group(one, f"$.groups[{at}]") for at, one in enumerate(listed)]
+    keys = sum(value is not UNSET for value in astuple(document))
+    if reader.quotes + 2 * keys != count_quotes(body):
+        raise fault_error(ProblemKind.INVALID_CONTENT, "$", "has a duplicate key")
+    return RequestedList(members, is_atomic, is_dry_run, groups)
+
+
+def slices(sizes: Sequence[int], limit: int) -> Iterator[slice]:
+    """Split items into runs whose sizes add up to at most `limit`, or that have only one item."""
+    totals, start = [0, *accumulate(sizes)], 0
+    while start < len(sizes):
+        end = max(start + 1, bisect_right(totals, totals[start] + limit) - 1)
+        yield slice(start, end)
+        start = end
+
+
+class _ListReader:
+    """Decodes the lists of one body, which share the limits of an ordered batch."""
+
+    def __init__(
+        self, field: str, count: int, *, kind: str | None = None, is_dry_run: bool = False
+    ) -> None:
+        """Without a `kind`, each item names its kind."""
+        check_ordered_batch(field, count, 0)
+        self.quotes = 0
+        self._field, self._kind, self._is_dry_run = field, kind, is_dry_run
+        self._size_bytes = 0
+        self._step = 0.0
+        """The share of an event-loop iteration that has been used."""
+
+    async def read(self, texts: list[bytes], path: str, *, signs: bool = True) -> list[Requested]:
+        if not texts:
+            raise fault_error(ProblemKind.INVALID_CONTENT, path, "must not be empty")
+        members: list[Requested] = []
+        kind, sizes = self._kind, list(map(len, texts))
+        for part in slices(sizes, MAX_FAST_BYTES):
+            await self._begin(sum(sizes[part]) / MAX_FAST_BYTES)
+            for at, fast in enumerate(decode_fast(texts[part], kind), part.start):
+                place = f"{path}[{at}]"
+                if fast is None:
+                    await self._begin(sizes[at] / _SLICE_BYTES)
+                one = fast or _read_member(bytes(texts[at]), kind, place)
+                one.path = place if kind else f"{place}.{one.kind}"
+                if one.signatures and self._is_dry_run:
+                    raise fault_error(
+                        ProblemKind.INVALID_CONTENT, f"{one.path}.signatures", _UNSIGNED
+                    )
+                one.raw = _signed(one) if one.signatures and signs else one.content
+                members.append(one)
+            self.quotes += count_quotes(b"".join(texts[part]))
+            self._add_size(sum([len(one.raw) for one in members[part]]))
+        return members
+
+    async def read_group(self, texts: list[bytes], path: str) -> list[Requested]:
+        size_bytes = sum(map(len, texts))
+        try:
+            check_size([b""] * len(texts), is_atomic=True)
+            members = await self.read(texts, path, signs=False)
+            await self._begin(size_bytes / _SLICE_BYTES)
+            link = partial(finish, RequestedList(members).drafts, is_atomic=True)
+            drafts = await asyncio.to_thread(link) if size_bytes > _LARGE_GROUP_BYTES else link()
+        except InvalidTransactionError as error:
+            is_large = error.field in {"operations", "group"}
+            kind = ProblemKind.TOO_LARGE if is_large else ProblemKind.INVALID_CONTENT
+            detail = f"an id {error.detail}" if error.field == "id" else error.detail
+            raise fault_error(kind, path + error.field.partition("operations")[2], detail) from None
+        for one, draft in zip(members, drafts, strict=True):
+            self._add_size(len(draft.raw) - len(one.raw))
+            one.raw = draft.raw
+        return members
+
+    async def _begin(self, share: float) -> None:
+        """Yield to the event loop, unless some more work fits into this iteration."""
+        if self._step and self._step + share > 1:
+            self._step = 0
+            await asyncio.sleep(0)
+        self._step += share
+
+    def _add_size(self, size_bytes: int) -> None:
+        self._size_bytes += size_bytes
+        check_ordered_batch(self._field, 0, self._size_bytes)
+
+
+def _envelope(body: bytes, decoder: msgspec.json.Decoder[Any], depth: int) -> Any:  # noqa: ANN401 - the decoder's type
+    try:
+        return decoder.decode(body)
+    except DECODE_ERRORS as error:
+        raise explain(
+            body[:MAX_TEXT_BYTES], error, "$", depth, cast("type", decoder.type)
+        ) from None
+
+
+def _items(array: msgspec.Struct) -> list[Any]:
+    return list(takewhile(bool, astuple(array)))
+
+
+def _read_member(text: bytes, kind: str | None, path: str) -> Requested:
+    if kind is None:
+        _check_text_size(text, path)
+        try:
+            bodies = _MEMBER_DECODER.decode(text)
+        except DECODE_ERRORS as error:
+            raise explain(text, error, path, 2, dict) from None
+        kind = next(iter(bodies), "")
+        if kind not in MEMBER_SHAPES or count_quotes(text) != 2 + count_quotes(bytes(bodies[kind])):
+            detail = f"must have exactly one of the fields {', '.join(MEMBER_SHAPES)}"
+            raise fault_error(ProblemKind.INVALID_CONTENT, path, detail)
+        text, path = bytes(bodies[kind]), f"{path}.{kind}"
+    return _build(kind, _decode(text, MEMBER_SHAPES[kind], path), path)
+
+
+def _build(kind: str, new: Write, path: str) -> Requested:
+    try:
+        draft = draft_of(kind, new)
+    except InvalidTransactionError as error:
+        is_pair = isinstance(new, NewTransfer) and new.postings is None
+        raise _invalid(error, path, is_pair=is_pair) from None
+    original = operation_id_bytes(new.original) if hasattr(new, "original") else None
+    return Requested(draft.raw, kind, draft.has_id, *draft.source, new.signatures, original)
+
+
+def _signed(one: Requested) -> bytes:
+    if not one.signatures:
+        return one.content
+    try:
+        return attach_signatures(one.content, one.signatures, has_id=one.has_id)
+    except InvalidTransactionError as error:
+        raise _invalid(error, one.path) from None
+
+
+def _invalid(error: InvalidTransactionError, path: str, *, is_pair: bool = False) -> ProblemError:
+    """Convert the error of a builder. `is_pair` marks a transfer without `postings`."""
+    if error.field == "operation":
+        return fault_error(ProblemKind.TOO_LARGE, path, error.detail)
+    field = error.field
+    if is_pair and field.startswith("postings["):
+        field = field.rpartition(".")[2]
+    return fault_error(ProblemKind.INVALID_CONTENT, f"{path}.{field}", error.detail)
+
+
+def _check_text_size(text: bytes, path: str) -> None:
+    if len(text) > MAX_TEXT_BYTES:
+        detail = f"has {len(text)} bytes of JSON; the limit is {MAX_TEXT_BYTES}"
+        raise fault_error(ProblemKind.TOO_LARGE, path, detail)
+
+
+def _decode(text: bytes, shape: type[_Body], path: str) -> _Body:
+    _check_text_size(text, path)
+    try:
+        new = msgspec.json.decode(text, type=shape)
+        has_duplicate = has_duplicate_key(text, new)
+    except DECODE_ERRORS as error:
+        raise _with_advice(explain(text, error, path, 1, shape)) from None
+    fault = "has a duplicate key" if has_duplicate else None
+    if getattr(new, "metadata", None) is not None and not are_exact(text):
+        fault = "has a number that would lose precision: send it as a quoted string"
+    if fault is not None:
+        raise locate(text, path, 1) or fault_error(ProblemKind.INVALID_CONTENT, path, fault)
+    return new
+
+
+def _with_advice(error: ProblemError) -> ProblemError:
+    """Replace the error for a JSON number in place of an amount, or for a list in `from`."""
+    fault = error.problem.errors[0]
+    if fault.path.endswith(_AMOUNT_FIELDS) and fault.detail.endswith(("got int", "got float")):
+        return fault_error(ProblemKind.INVALID_CONTENT, fault.path, _AMOUNT_ADVICE)
+    if fault.path.endswith(".from") and fault.detail.endswith("got array"):
+        advice = "must be one account. List several accounts in `sources` instead"
+        return fault_error(ProblemKind.INVALID_CONTENT, fault.path, advice)
+    return error

@@ -1,0 +1,229 @@
+"""Handlers that prove decisions, balances and statements.
+
+A proof discloses the results of one account, which must be in the token's scope. All pages of a
+statement are made for one chain size, so the node keeps no state between pages.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from bitnexus.consensus.accounts.operations import Capture, FollowUp, Movement
+from bitnexus.consensus.accounts.results import decode_decision
+from bitnexus.node.api.access.authorization import reject_scoped
+from bitnexus.node.api.handlers.account_reads import (
+    match_cursor,
+    no_account_error,
+    own_account,
+    own_readings,
+)
+from bitnexus.node.api.handlers.date_notice import date_notice
+from bitnexus.node.api.handlers.history_query import (
+    FROM,
+    TO,
+    encode_cursor,
+    parse_time_range,
+    read_cursor,
+    read_moment,
+)
+from bitnexus.node.api.handlers.reads import (
+    AFTER,
+    PROOF_PARAMETERS,
+    barrier,
+    find_provable,
+    proof_reply,
+    read_size,
+    slot,
+)
+from bitnexus.node.api.handlers.witnessed import choose_head
+from bitnexus.node.api.messages.problems import ProblemError, ProblemKind, fault_error, make_problem
+from bitnexus.node.api.messages.query import ChoiceParam, IntParam, TextParam
+from bitnexus.node.books.period_reads import dated_period, read_period
+from bitnexus.node.proofs.decisions import net_amounts_of
+from bitnexus.node.proofs.disclosure import owner_of
+from bitnexus.node.proofs.make import StatementQuery, WithheldDateError
+from bitnexus.node.proofs.period_note import Cursor
+from bitnexus.node.proofs.shapes import CURSOR_PATTERN, MAX_PAGE_ENTRIES, period_of
+from bitnexus.storage.index.recent import Place
+
+if TYPE_CHECKING:
+    from bitnexus.consensus.accounts.results import Decision
+    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
+    from bitnexus.node.api.messages.query import Query
+    from bitnexus.node.api.messages.reply import Reply
+    from bitnexus.node.keys.access import Users
+    from bitnexus.node.proofs.shapes import StatementPage
+    from bitnexus.node.runtime.node import Node
+
+_SHORT_CURSOR: Final = re.compile(CURSOR_PATTERN)
+DECISION_PARAMETERS: Final = (
+    TextParam(
+        "account",
+        "The account whose result to disclose. Defaults to the payer: the first debited account in"
+        " the token's scope, if there is one. A reversal has the payer of its original",
+    ),
+    ChoiceParam(
+        "author",
+        ("false", "true"),
+        "`true` also discloses the name of the token that sent the request, if the chain has it."
+        " Needs a token without a scope",
+    ),
+    *PROOF_PARAMETERS,
+)
+STATEMENT_PARAMETERS: Final = (
+    FROM,
+    TO,
+    ChoiceParam(
+        "by",
+        ("time", "date"),
+        "`time` selects by recording time. `date` selects by booking date and takes only days. Its"
+        " proof discloses the account's whole history, unless it is `short`",
+    ),
+    ChoiceParam(
+        "short",
+        ("false", "true"),
+        "With `by=date`, `true` returns only the period's entries. Members attest the balances, and"
+        " that no entry is missing",
+    ),
+    ChoiceParam(
+        "balance_only", ("false", "true"), "`true` proves only the balance at `to`, or else now"
+    ),
+    IntParam("limit", 1, MAX_PAGE_ENTRIES, MAX_PAGE_ENTRIES, "The maximum number of entries"),
+    AFTER,
+    *PROOF_PARAMETERS,
+)
+
+
+async def read_decision_proof(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with the proof of a decision, which may be a decline."""
+    allowed, scope = own_readings(request), request.client.users
+    if with_author := request.query.choice("author") == "true":
+        reject_scoped(request.client, "it cannot read authors. Request the proof without `author`")
+    receipt, is_decision, head = await find_provable(api, request)
+    if not is_decision:
+        detail = "the transaction is a record without a condition. Its proof is at /proofs/{id}"
+        raise ProblemError(make_problem(ProblemKind.NOT_FOUND, detail))
+    async with slot(api.pages, request, request.query.integer("timeout_ms")):
+        account = await _disclosed_account(api.node, receipt.id, allowed, scope)
+        proof = await api.node.proving.decision(
+            receipt, head.size, account, scope=scope, with_author=with_author
+        )
+    return await proof_reply(api, request, proof, head)
+
+
+async def _disclosed_account(
+    node: Node, operation_id: bytes, allowed: list[str], scope: Users | None
+) -> str | None:
+    decision = decode_decision((await node.lookup(operation_id)).decision or b"")
+    owners = [name for name in map(owner_of, decision.results) if name is not None]
+    if not allowed:
+        is_transfer = isinstance(decision.operation.terms, Movement)
+        names = await _payers(node, decision) if is_transfer else owners
+        return next((name for name in names if scope is None or name in scope), None)
+    named = [*owners, *(posting.account for posting in decision.postings)]
+    named += await node.books.transfers.parties(decision)
+    if (account := next((name for name in allowed if name in named), None)) is None:
+        detail = f"{allowed[0]!r:.300} is not an account of this operation"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.account", detail)
+    return account
+
+
+async def _payers(node: Node, decision: Decision) -> list[str]:
+    """Return the accounts that a transfer, a hold or a capture debits after netting, in order.
+
+    Any other follow-up has the payers of its original, because a refund debits the payee.
+    """
+    terms = decision.operation.terms
+    if isinstance(terms, FollowUp) and not (isinstance(terms, Capture) and decision.reason is None):
+        if not (original := (await node.lookup(terms.original)).decision):
+            return []
+        decision = decode_decision(original)
+    draw = decision.operation.terms.options.draw
+    debited = [one.account for one in net_amounts_of(decision.postings) if one.amount < 0]
+    return [*debited, *(draw.sources if draw else ())]
+
+
+async def read_statement_proof(api: ApiContext, request: ApiRequest) -> Reply:
+    """Respond with a page of a statement proof, or with a balance proof."""
+    began_s, name, query = time.monotonic(), own_account(request), request.query
+    from_us, to_us = period_of(*parse_time_range(query))
+    balance_only = query.choice("balance_only") == "true"
+    if balance_only and from_us is not None:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.from", "a balance has only `to`")
+    after, is_short = query.text("after"), query.choice("short") == "true"
+    if after is not None and query.optional_integer("size") is None:
+        detail = "is required with `after`. Pass the `size` of the first page"
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.size", detail)
+    days = _days(query) if query.choice("by") == "date" else None
+    if is_short and days is None:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.short", "needs `by=date`")
+    await barrier(api.node, request)
+    size = await read_size(api, request, "size", began_s=began_s)
+    head = await choose_head(api, request, size, least_size=size, began_s=began_s)
+    wanted = StatementQuery(name, head.size, request.client.users, from_us, to_us, balance_only)
+    async with slot(api.scans if is_short else api.pages, request, query.integer("timeout_ms")):
+        if days is not None:
+            dates = await dated_period(api.node.books, *days, head.size)
+            wanted = wanted._replace(from_us=None, to_us=None, dates=dates)
+        page = await (_short_page if is_short else _consecutive_page)(api.node, request, wanted)
+    if page is None:
+        raise no_account_error(name, head.size - 1)
+    reply = await proof_reply(api, request, page, head)
+    period = read_moment(query, "from"), read_moment(query, "to")
+    if after is None and (notice := await date_notice(api, request, [name], period, head.size - 1)):
+        # A verifier rejects unknown fields, so the notice cannot be in the body.
+        return replace(reply, headers=(*reply.headers, (b"bitnexus-notice", notice.encode())))
+    return reply
+
+
+def _days(query: Query) -> tuple[str | None, str | None]:
+    first, last = (read_moment(query, name, needs_day=True) for name in ("from", "to"))
+    return first and first.day, last and last.day
+
+
+async def _short_page(
+    node: Node, request: ApiRequest, wanted: StatementQuery
+) -> StatementPage | None:
+    found = match_cursor(request, _SHORT_CURSOR)
+    after = None if found is None else Cursor.parse(found[0])
+    period = await read_period(node.books, wanted, after, request.query.integer("limit"))
+    return None if period is None else await node.proving.short_statement(wanted, period)
+
+
+async def _consecutive_page(
+    node: Node, request: ApiRequest, wanted: StatementQuery
+) -> StatementPage | None:
+    """Return a page of consecutive versions, or None if the account does not exist."""
+    query = request.query
+    after, limit = read_cursor(query.text("after"), wanted.account), query.integer("limit")
+    if wanted.balance_only and wanted.dates is None:
+        limit = min(limit, 2)  # the last entry and the next
+    places = await _places(node, wanted, after, limit + 1)
+    if not places and after is not None:
+        raise fault_error(ProblemKind.INVALID_REQUEST, "query.after", "is beyond `size`")
+    if not places:
+        return None
+    try:
+        page, last = await node.proving.statement(
+            wanted, places[:limit], has_more=len(places) > limit
+        )
+    except WithheldDateError as error:
+        raise fault_error(ProblemKind.FORBIDDEN, "query.by", str(error)) from None
+    return replace(page, next=last and encode_cursor(last, wanted.account))
+
+
+async def _places(
+    node: Node, wanted: StatementQuery, after: Place | None, count: int
+) -> list[Place]:
+    """Return at least `count` places, if that many exist, from the opening entry or the cursor."""
+    places: list[Place] = []
+    if after is None:
+        after = Place(min(await node.first_block_at(wanted.start_us), wanted.size), 0)
+        places = node.books.places(wanted.account, after=after, limit=1, newest_first=True)
+        after = places[0] if places else Place(0, 0)
+    places += node.books.places(wanted.account, after=after, limit=count, newest_first=False)
+    return [place for place in places if place.index < wanted.size]

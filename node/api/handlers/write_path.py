@@ -1,0 +1,240 @@
+"""Authorizes, submits and renders the decoded operations of one request.
+
+The HTTP server schedules every step of a write fairly, so `asyncio.sleep(0)` ends a step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.consensus.transaction import transaction_id
+from bitnexus.node.api.access.account_rights import Authorizer
+from bitnexus.node.api.decoding.operation_decoder import slices
+from bitnexus.node.api.handlers.submit import submit_operations
+from bitnexus.node.api.messages.fast_responses import posted_bodies
+from bitnexus.node.api.messages.problems import HANDLED_ERRORS, error_problem, refusal_problem
+from bitnexus.node.books.account_views import Recorded
+from bitnexus.node.books.conflicts import ConflictExplainer
+from bitnexus.node.member.build_outcome import group_refusal
+from bitnexus.node.protocol.account_types import encode_exact
+from bitnexus.node.protocol.outcomes import Decided, LedgerError, Refusal, RefusalReason, Wait
+from bitnexus.node.protocol.problem_kinds import ProblemError, ProblemKind, fault_error
+from bitnexus.node.protocol.shapes import Problem
+from bitnexus.node.runtime.dry_run import DryRun
+from bitnexus.node.runtime.list_results import dry_result, recorded_result
+from bitnexus.storage.errors import DamagedBlockError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from bitnexus.node.api.decoding.fast_decoder import Requested
+    from bitnexus.node.api.handlers.context import ApiContext, ApiRequest
+    from bitnexus.node.books.account_views import Scope
+    from bitnexus.node.runtime.node import Node
+
+    Results = list[bytes | Problem]
+    _Members = Sequence[Requested]
+    _Outcomes = Sequence[Decided | Refusal | Problem]
+    _View = Callable[[Node, Recorded, Scope], Awaitable[object]]
+
+_Result = TypeVar("_Result")
+_STEP_BYTES: Final = 16 << 10
+"""The groups to submit, or the results to build in Python, per event-loop iteration."""
+_FAST_STEP_BYTES: Final = 64 << 10
+"""The requests and holds whose results the C library builds per event-loop iteration."""
+
+
+class WriteCall:
+    """One request that writes. Its methods raise `HANDLED_ERRORS` if it fails as a whole."""
+
+    def __init__(self, api: ApiContext, request: ApiRequest, field: str | None = None) -> None:
+        """`field` is the name of the body's list, or None for a single operation."""
+        self._api = api
+        self._request = request
+        self._is_list = field is not None
+        self._scope = request.client.users
+        self._timeout_s = request.query.integer("timeout_ms") / 1000
+        self._authorizer = Authorizer(api.node, request.client, field, self._timeout_s)
+
+    @cached_property
+    def conflicts(self) -> ConflictExplainer:
+        """Explains this request's conflicts."""
+        return ConflictExplainer(self._api.node.books, self._request.client)
+
+    async def record(self, members: _Members, *, is_group: bool = False) -> list[Decided | Refusal]:
+        """Submit operations, unless any of them is forbidden."""
+        checked = self._authorizer.representatives(members)
+        if problem := await self._authorizer.first_rejection(checked, is_group=is_group):
+            raise ProblemError(problem)
+        outcomes = await self._submit(members)
+        if is_group and (refusal := group_refusal(outcomes)) is not None:
+            raise ProblemError(await self._problem(refusal, members))
+        return outcomes
+
+    async def record_each(self, members: _Members, groups: Sequence[_Members]) -> Results:
+        """Record a batch and some groups. Each operation and each group can fail alone.
+
+        After an outcome that needs a retry, the later parts of a batch are not submitted.
+        """
+        results: Results = []
+        parts = [members] if self._scope is None else _parts(members)
+        for part in parts:
+            try:
+                new = await self._record_part(part, groups if part is parts[-1] else ())
+            except HANDLED_ERRORS as error:
+                if not results:
+                    raise
+                new, stops = [], [error_problem(error)]
+            else:
+                stops = [one for one in new if isinstance(one, Problem) and one.retry_after_s]
+            results += new
+            if stops:
+                return results + stops[:1] * (sum(map(len, [members, *groups])) - len(results))
+        return results
+
+    async def dry_run(self, members: _Members, *, is_group: bool) -> Results:
+        """Decide a group or a batch without recording it."""
+        node, authorizer = self._api.node, self._authorizer
+        # Choose the block first, so that the rights are never checked against an older block.
+        run = await DryRun.begin(
+            node,
+            partial(asyncio.sleep, 0),
+            may_switch=authorizer.may_switch,
+            timeout_s=self._timeout_s,
+        )
+        results: Results = []
+        for part in [members] if is_group else [[one] for one in members]:
+            if (problem := await authorizer.first_rejection(part, is_group=is_group)) is not None:
+                if is_group:
+                    raise ProblemError(problem)
+                results.append(problem)
+                continue
+            try:
+                outcomes = await run.decide([one.raw for one in part])
+            except InvalidTransactionError as error:
+                raise fault_error(ProblemKind.TOO_LARGE, f"$.{error.field}", error.detail) from None
+            if is_group and (refusal := group_refusal(outcomes)) is not None:
+                raise ProblemError(await self._problem(refusal, part))
+            for one in outcomes:
+                if isinstance(one, Refusal):
+                    results.append(await self._problem(one, part))
+                    continue
+                results.append(encode_exact(dry_result(node, one, self._scope)))
+                if one.operation.id in run.new:
+                    authorizer.earlier[one.operation.id] = one.operation
+        return results
+
+    async def render(
+        self, members: _Members, outcomes: _Outcomes, view: _View = recorded_result
+    ) -> Results:
+        """Return the JSON of each outcome. `view` builds a result that the C library does not."""
+        node, scope, step_bytes = self._api.node, self._scope, 0
+        holds = [(one.original and node.hold_at_hand(one.original)) or b"" for one in members]
+        sizes = [len(one.raw) + len(hold) for one, hold in zip(members, holds, strict=True)]
+        results: Results = []
+        for part in slices(sizes, _FAST_STEP_BYTES):
+            if results:
+                await asyncio.sleep(0)
+            bodies = posted_bodies(outcomes[part], scope, holds[part])
+            for one, body in zip(outcomes[part], bodies, strict=True):
+                if body is not None:
+                    results.append(body)
+                elif isinstance(one, Refusal):
+                    results.append(await self._problem(one, [members[len(results)]]))
+                elif isinstance(one, Problem):
+                    results.append(one)
+                else:
+                    if step_bytes > _STEP_BYTES:
+                        step_bytes = 0
+                        await asyncio.sleep(0)
+                    text = encode_exact(await read_after(one, view(node, Recorded.of(one), scope)))
+                    step_bytes += len(text) + sizes[len(results)]
+                    results.append(text)
+        return results
+
+    async def _problem(self, refusal: Refusal, members: _Members) -> Problem:
+        return refusal_problem(await self.conflicts.explain(refusal, members))
+
+    async def _record_part(self, members: _Members, groups: Sequence[_Members]) -> Results:
+        problems = await self._authorizer.rejections(members)
+        runs: list[_Members] = [
+            [one for one, problem in zip(members, problems, strict=True) if problem is None]
+        ]
+        for group in groups:
+            problem = await self._authorizer.first_rejection(group, is_group=True)
+            problems += [problem] * len(group)
+            runs += [group] if problem is None else []
+        outcomes = await (self._submit_all(runs) if groups else self._submit(runs[0]))
+        results = iter(await self.render([one for run in runs for one in run], outcomes))
+        return [problem or next(results) for problem in problems]
+
+    async def _submit_all(self, runs: Sequence[_Members]) -> _Outcomes:
+        """Submit a batch and the groups after it concurrently, so that they can share a block."""
+
+        async def submit(run: _Members) -> _Outcomes:
+            try:
+                return await self._submit(run)
+            except HANDLED_ERRORS as error:
+                return [error_problem(error)] * len(run)
+
+        self._request.begin_submit()  # the timeout must not refuse a request whose tasks can run
+        tasks: list[asyncio.Task[_Outcomes]] = []
+        async with asyncio.TaskGroup() as running:
+            for part in slices([sum([len(one.raw) for one in run]) for run in runs], _STEP_BYTES):
+                if tasks:
+                    await asyncio.sleep(0)
+                tasks += [running.create_task(submit(run)) for run in runs[part]]
+        outcomes = list(tasks[0].result())
+        # Conflicts are explained here, because the tasks share neither steps nor a `ReadBudget`.
+        for group, task in zip(runs[1:], tasks[1:], strict=True):
+            if (refusal := group_refusal(task.result())) is None:
+                outcomes += task.result()
+            else:
+                outcomes += [await self._problem(refusal, group)] * len(group)
+        return outcomes
+
+    async def _submit(self, members: _Members) -> list[Decided | Refusal]:
+        if not members:
+            return []
+        outcomes = await submit_operations(
+            self._api,
+            self._request,
+            [one.raw for one in members],
+            lambda place: members[place].path,
+            Wait.COMMITTED,
+            is_ordered=self._is_list,
+            has_format=self._authorizer.has_format,
+            writes=members,
+        )
+        return cast("list[Decided | Refusal]", outcomes)
+
+
+async def read_after(outcome: Decided, read: Awaitable[_Result]) -> _Result:
+    """Await a read for the response to a committed write.
+
+    A failed read is normally reported as `unavailable`, which means that nothing was recorded.
+    """
+    try:
+        return await read
+    except (LedgerError, DamagedBlockError) as error:
+        detail = f"the write is committed, but a read for its response failed: {error}"
+        refusal = Refusal(outcome.id, RefusalReason.UNKNOWN, f"{detail}; retry with the same id")
+        raise ProblemError(refusal_problem(refusal)) from error
+
+
+def _parts(members: _Members) -> list[_Members]:
+    """Split a scoped token's batch before each follow-up whose original is in the same part.
+
+    Another client could record the original's id first. The right to a follow-up is therefore
+    checked only against a committed original.
+    """
+    parts, start, ids = [], 0, set[bytes]()
+    for position, member in enumerate(members):
+        if member.original in ids:
+            parts.append(members[start:position])
+            start, ids = position, set()
+        ids.add(transaction_id(member.raw))
+    return [*parts, members[start:]]

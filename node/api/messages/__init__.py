@@ -1,0 +1,1 @@
+"""Requests, responses and problem details, with their headers and query parameters."""

@@ -1,0 +1,1 @@
+"""The event streams, with their filters and start positions."""

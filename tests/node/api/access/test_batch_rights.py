@@ -1,0 +1,51 @@
+"""The first of many transfers is authorized for the others only if their verdicts must be equal."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from bitnexus.consensus.accounts.fast_path import count_simple
+from bitnexus.consensus.accounts.operations import MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS
+from bitnexus.node.api.decoding.operation_decoder import read_operation
+from bitnexus.node.api.handlers.single_payments import admit
+from bitnexus.node.keys.access import ApiClient, Users
+from bitnexus.node.protocol.rights import Right
+from bitnexus.node.runtime.write_budget import ACCOUNT_BYTES, MAX_BYTES
+
+NODE = SimpleNamespace(chain_format=2, next_timestamp_us=0)
+PAYMENT = {"from": "a", "to": "b", "amount": "1", "currency": "EUR"}
+PAYER = ApiClient("payer", frozenset({Right.PAY}))
+
+
+def admitted(client, last):
+    bodies = [json.dumps(one).encode() for one in (PAYMENT, PAYMENT, PAYMENT | last)]
+    return [one is not None for one in admit(NODE, client, "transfer", bodies, [{}] * 3)]
+
+
+@pytest.mark.parametrize(
+    ("client", "last"),
+    [
+        (ApiClient("scoped", frozenset(), Users(frozenset("a"), ()), PAYER.rights), {"from": "c"}),
+        (PAYER._replace(booking_days=1), {"date": "2024-02-29"}),
+        (PAYER, {"valid_until": "2030-01-01T00:00:00Z"}),
+    ],
+    ids=["scope", "date", "chain format"],
+)
+def test_a_later_transfer_is_checked(client, last):
+    assert [True, True, True] == admitted(client, {})
+    assert [True, True, False] == admitted(client, last)
+
+
+def test_a_client_without_the_right_is_not_admitted():
+    assert [False] * 3 == admitted(ApiClient("manager", frozenset({Right.MANAGE})), {})
+
+
+def test_a_transfer_that_could_exhaust_the_budget_of_a_batch_is_not_simple():
+    payees = (MAX_BYTES - MAX_BATCH_BYTES) // MAX_BATCH_OPERATIONS // ACCOUNT_BYTES
+    postings = [
+        {"account": f"a{number}", "amount": str(amount), "currency": "EUR"}
+        for number, amount in enumerate([-payees] + [1] * payees)
+    ]
+    wide = read_operation(json.dumps({"postings": postings}).encode(), "transfer")
+    assert 0 == count_simple([wide.raw])
