@@ -37,7 +37,7 @@ IMPORT_ORDER: Final = {
     "node.api": "messages decoding access streams handlers * http zmq_port",
     "cluster": "errors output files drawing calls members local_node offline new recovery "
     "bookkeeping relay local kubernetes bench checker chaos simulation cli __main__",
-    "cluster.bookkeeping": "* imports reports reconcile",
+    "cluster.bookkeeping": "* imports reports reconcile recording",
     "cluster.chaos": "history journal kinds scenario world checks reports sites clients "
     "fault_context faults workloads ending run testbed pytest_plugin",
     "cluster.cli": "* start|accounts|audits|operations|records|testing app main",

@@ -104,7 +104,7 @@ export function blockProblem(block, cluster) {
 export const PinNote = ({ block, newest }) => block && html`
   <p class="note screen-only"><span>This report ignores everything that was recorded after block ${number(block)}. <a href=${newest}>Show the newest figures</a></span></p>`;
 
-/** Describe a booking date that is years away, or return null. The limits are those of cluster/cli/accounts/far_dates.py. */
+/** Describe a booking date that is years away, or return null. The limits are those of cluster/bookkeeping/far_dates.py. */
 export function farDateText(date) {
   const days = (Date.parse(date) - Date.parse(dateIn(Date.now(), "UTC"))) / DAY_MS;
   if (!isDate(date) || (days < YEAR_DAYS && -days < 2 * YEAR_DAYS)) return null;

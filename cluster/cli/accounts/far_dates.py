@@ -1,32 +1,16 @@
-"""Questions a booking date that is probably a typing error. The explorer has the same limits."""
+"""Questions a booking date that is probably a typing error."""
 
 from __future__ import annotations
 
-import datetime as dt
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from bitnexus.cluster.bookkeeping.far_dates import far_date_text
 from bitnexus.cluster.output import confirm, print_note
 from bitnexus.node.process.errors import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-
-FUTURE_DAYS: Final = 365
-PAST_DAYS: Final = 730
-
-
-def far_date_text(day: str | None, *, allows_past: bool = False) -> str | None:
-    """Describe a booking date that is years away. An invalid date is left to the validation."""
-    try:
-        days = (dt.date.fromisoformat(day or "") - dt.datetime.now(dt.UTC).date()).days
-    except ValueError:
-        return None
-    if days < FUTURE_DAYS and (allows_past or -days < PAST_DAYS):
-        return None
-    years = abs(days) // 365
-    distance = f"{years:,} year{'s' * (years > 1)} in the {'future' if days > 0 else 'past'}"
-    return f"the booking date {day} is {distance}"
 
 
 def question_dates(days: Iterable[str | None]) -> None:

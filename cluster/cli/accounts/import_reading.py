@@ -14,8 +14,8 @@ from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptio
 from bitnexus.cluster.bookkeeping.imports.questions import one_round
 from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
 from bitnexus.cluster.bookkeeping.imports.transfers import Row, staged_record
+from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, reading
 from bitnexus.cluster.cli.import_input import Pipe, open_input
-from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport, reading
 from bitnexus.node.process.errors import ExitCode
 
 if TYPE_CHECKING:

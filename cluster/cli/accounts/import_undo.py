@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from bitnexus.cluster.bookkeeping.imports.lookups import for_each, read_rights
 from bitnexus.cluster.bookkeeping.imports.transfers import MARK_KEY
 from bitnexus.cluster.bookkeeping.imports.undo import Imported, Target, schedule
-from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport
+from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport
 from bitnexus.cluster.output import confirm, counted, progress_bar, warn, write_json
 from bitnexus.node.client.errors import NotFoundError
 from bitnexus.node.process.errors import CommandError, ExitCode

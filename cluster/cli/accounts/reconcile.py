@@ -29,11 +29,11 @@ from bitnexus.cluster.bookkeeping.reconcile.items import (
 )
 from bitnexus.cluster.bookkeeping.reconcile.previous import carry, read_report, with_carried
 from bitnexus.cluster.bookkeeping.reconcile.report import LOOKBACK_DAYS, Report, reconcile
+from bitnexus.cluster.bookkeeping.recording.report import ImportReport, reading
 from bitnexus.cluster.cli.accounts.import_reading import read_statement
 from bitnexus.cluster.cli.accounts.reconcile_output import ReportWriter
 from bitnexus.cluster.cli.accounts.statement import SUFFIXES, OutputOption, check_days
 from bitnexus.cluster.cli.import_options import ReadRequest
-from bitnexus.cluster.cli.import_report import ImportReport, reading
 from bitnexus.cluster.cli.node_options import ClientOptions, with_options
 from bitnexus.cluster.output import counted, print_note, warn
 from bitnexus.node.process.errors import CommandError, ExitCode

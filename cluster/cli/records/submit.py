@@ -1,6 +1,6 @@
 """`bitnexus submit --file`: records the transactions of a file in batches.
 
-The whole file is validated and compared with the ledger before anything is recorded. `import_table`
+The whole file is validated and compared with the ledger before anything is recorded. `TableImport`
 does that for tables, and this module does it for JSON. A batch fails over to the next node and
 keeps its ids, which are the same in every run. The first JSON transaction without an id is sent
 before all others, and the last is sent after all others, so the ledger shows whether the import
@@ -42,22 +42,21 @@ from bitnexus.cluster.bookkeeping.imports.recorded import (
 )
 from bitnexus.cluster.bookkeeping.imports.repeats import RepeatedIds
 from bitnexus.cluster.bookkeeping.imports.series import Numbering, Series
+from bitnexus.cluster.bookkeeping.recording.report import (
+    SHOWN_FAULTS,
+    ImportReport,
+    Summary,
+    reading,
+    unchecked,
+)
 from bitnexus.cluster.calls import open_client
+from bitnexus.cluster.cli.import_checks import PROBE_TIMEOUT_S, try_ledger
 from bitnexus.cluster.cli.import_input import (
     STANDARD_INPUT,
     LineError,
     Pipe,
     open_input,
     piped_batches,
-)
-from bitnexus.cluster.cli.import_report import (
-    PROBE_TIMEOUT_S,
-    SHOWN_FAULTS,
-    ImportReport,
-    Summary,
-    reading,
-    try_ledger,
-    unchecked,
 )
 from bitnexus.cluster.cli.node_options import ClientOptions, node_urls
 from bitnexus.cluster.files import open_scratch_file
@@ -83,8 +82,8 @@ if TYPE_CHECKING:
     from pathlib import Path
     from types import FrameType
 
+    from bitnexus.cluster.bookkeeping.recording.table_import import TableImport
     from bitnexus.cluster.cli.import_options import ImportRequest
-    from bitnexus.cluster.cli.import_table import TableImport
 
     Step = tuple[list[Entry], bool]
     """A batch, and whether it must be sent alone, after all earlier batches have receipts."""
@@ -167,7 +166,7 @@ def submit_file(
         advice = f"to resume: {_command(request)}"
         try:
             if not callable(opened):
-                from bitnexus.cluster.cli.import_table import TableImport
+                from bitnexus.cluster.bookkeeping.recording.table_import import TableImport
 
                 advice += " --rest" * (not opened.is_dated and not request.rest)
                 with reading(file), questions():
@@ -190,7 +189,8 @@ def _submit_table(
     table: TableImport, nodes: ClientOptions, request: ImportRequest, run: Run
 ) -> None:
     if request.dry_run:
-        table.preview(nodes)
+        is_reachable, error = try_ledger(nodes, table.compare)
+        table.preview(is_reachable=is_reachable, error=error)
         table.show_totals()
         return
     if table.staging.count:

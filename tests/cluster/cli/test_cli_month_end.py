@@ -7,7 +7,8 @@ import sys
 import httpx
 import pytest
 
-from bitnexus.cluster.cli.accounts.far_dates import far_date_text, question_dates
+from bitnexus.cluster.bookkeeping.far_dates import far_date_text
+from bitnexus.cluster.cli.accounts.far_dates import question_dates
 from bitnexus.node.process.errors import CommandError, ExitCode
 from tests.cluster.cli.tables import csv_rows, sheet_rows
 

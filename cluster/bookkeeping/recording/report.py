@@ -10,24 +10,19 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from bitnexus.cluster.bookkeeping.imports.entries import Fault
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
 from bitnexus.cluster.bookkeeping.imports.errors import TableError
-from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
-from bitnexus.cluster.calls import call
-from bitnexus.cluster.cli.node_options import ClientOptions, node_urls
 from bitnexus.cluster.output import counted, print_line, write_json
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.system.files.text import TextFileError
 from bitnexus.node.system.printable import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from bitnexus.cluster.bookkeeping.imports.lookups import Rights
     from bitnexus.cluster.bookkeeping.imports.preview import Preview
-    from bitnexus.node.client.ledger import LedgerClient
 
 SHOWN_FAULTS: Final = 20
-PROBE_TIMEOUT_S: Final = 2.0
-"""The timeout for optional requests, whose failure does not stop the command."""
 
 
 @contextmanager
@@ -143,22 +138,6 @@ class ImportReport:
         for name, value in (("period", preview.period()), ("sum", preview.sums())):
             if value is not None:
                 print_line(f"{name}: {value}")
-
-
-def try_ledger(
-    nodes: ClientOptions, work: Callable[[LedgerClient], Awaitable[None]]
-) -> tuple[bool, CommandError | None]:
-    """Run the ledger checks of a dry run.
-
-    Returns whether a node was reachable, and the error that the real run would end with.
-    """
-    try:
-        urls = node_urls(nodes.node, may_be_ports=True)
-        call(urls, read_rights, timeout_s=min(nodes.timeout, PROBE_TIMEOUT_S))
-        nodes.call(work, may_be_ports=True)
-    except CommandError as error:
-        return (False, None) if error.exit_code is ExitCode.UNREACHABLE else (True, error)
-    return True, None
 
 
 def unchecked(count: int, error: CommandError | None) -> str:

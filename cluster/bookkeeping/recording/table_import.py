@@ -1,11 +1,11 @@
-"""Decides which table rows `bitnexus submit --file` records, or stops if the user must decide."""
+"""Decides which rows of a table an import records, or stops if the user must decide."""
 
 from __future__ import annotations
 
 import sys
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, BinaryIO, NoReturn
+from typing import TYPE_CHECKING, BinaryIO, Literal, NoReturn, Protocol
 
 from bitnexus.cluster.bookkeeping.imports.entries import Fault, batches
 from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
@@ -19,7 +19,7 @@ from bitnexus.cluster.bookkeeping.imports.matching import (
 )
 from bitnexus.cluster.bookkeeping.imports.preview import Preview
 from bitnexus.cluster.bookkeeping.imports.staging import StagedRow, Staging
-from bitnexus.cluster.cli.import_report import SHOWN_FAULTS, ImportReport, try_ledger, unchecked
+from bitnexus.cluster.bookkeeping.recording.report import SHOWN_FAULTS, ImportReport, unchecked
 from bitnexus.cluster.output import (
     counted,
     print_fields,
@@ -34,17 +34,26 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator
 
     from bitnexus.cluster.bookkeeping.imports.tables import Record, Skipped, Table
-    from bitnexus.cluster.cli.import_options import FileRequest
-    from bitnexus.cluster.cli.node_options import ClientOptions
     from bitnexus.node.client.ledger import LedgerClient
     from bitnexus.node.protocol.shapes import NewTransaction
+
+
+class ImportOptions(Protocol):
+    """The options that determine what happens to rows that may already be recorded."""
+
+    @property
+    def again(self) -> bool: ...
+    @property
+    def rest(self) -> bool: ...
+    @property
+    def similar(self) -> Literal["skip", "record"] | None: ...
 
 
 class TableImport:
     """A table that was read completely and has no invalid row."""
 
     def __init__(
-        self, table: Table, scratch: BinaryIO, request: FileRequest, report: ImportReport
+        self, table: Table, scratch: BinaryIO, request: ImportOptions, report: ImportReport
     ) -> None:
         """Read and stage all rows. Raises like `Table.read`, or CommandError for an invalid row."""
         self.staging = Staging(scratch, table.options.source)
@@ -84,10 +93,9 @@ class TableImport:
                 "A row that was edited after an earlier import counts as new."
             )
 
-    def preview(self, nodes: ClientOptions) -> None:
-        """Show what the import would record. Raises the error that the import would end with."""
-        is_reachable, error = try_ledger(nodes, self.compare)
-        if nodes.as_json:
+    def preview(self, *, is_reachable: bool, error: CommandError | None) -> None:
+        """Show what the import would record after `compare`, and raise the error of that step."""
+        if self._report.as_json:
             if not is_reachable:
                 warn("no node is reachable, so the output can include rows that are recorded")
             for entry in self._new_entries() if error is None else ():
@@ -100,7 +108,7 @@ class TableImport:
             self._report.show_preview(preview, self._counts(error))
         if error is not None:
             raise error
-        if not nodes.as_json:
+        if not self._report.as_json:
             print_line("dry run: nothing was recorded")
 
     def show_totals(self) -> None:

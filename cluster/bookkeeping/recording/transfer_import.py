@@ -1,0 +1,618 @@
+"""Plans and records the transfers of a bank statement or of a list of transfers."""
+
+from __future__ import annotations
+
+import shlex
+from collections import deque
+from contextlib import suppress
+from decimal import Decimal
+from functools import cached_property, partial
+from itertools import chain, groupby, islice
+from typing import TYPE_CHECKING, BinaryIO, Final, Protocol
+from uuid import UUID
+
+import msgspec
+
+from bitnexus.cluster.bookkeeping.far_dates import far_date_text
+from bitnexus.cluster.bookkeeping.imports.accounts import NO_CURRENCY, ImportAccounts
+from bitnexus.cluster.bookkeeping.imports.balances import exact_sum
+from bitnexus.cluster.bookkeeping.imports.entries import Fault
+from bitnexus.cluster.bookkeeping.imports.entries import ImportEntry as Entry
+from bitnexus.cluster.bookkeeping.imports.errors import CellError, TableError
+from bitnexus.cluster.bookkeeping.imports.former import misdated_rows
+from bitnexus.cluster.bookkeeping.imports.kept_ids import IdColumn, may_use_id
+from bitnexus.cluster.bookkeeping.imports.lookups import Rights, read_rights
+from bitnexus.cluster.bookkeeping.imports.matching import Match, Matches, last_copy
+from bitnexus.cluster.bookkeeping.imports.options import CONSTANT, TransferOptions
+from bitnexus.cluster.bookkeeping.imports.preview import Preview
+from bitnexus.cluster.bookkeeping.imports.reconciliation import History, Plan, Reconciliation
+from bitnexus.cluster.bookkeeping.imports.tables import BOOKING_COLUMNS, Record, Skipped, Table
+from bitnexus.cluster.bookkeeping.imports.totals import Totals
+from bitnexus.cluster.bookkeeping.imports.transfer_matching import DECLINED, TransferMatcher
+from bitnexus.cluster.bookkeeping.imports.transfer_recording import TransferRecorder
+from bitnexus.cluster.bookkeeping.imports.transfers import (
+    Attempt,
+    PostedEntries,
+    Row,
+    entry_text,
+    latest_attempts,
+    staged_record,
+)
+from bitnexus.cluster.bookkeeping.imports.undo import Imported, import_mark
+from bitnexus.cluster.bookkeeping.reconcile.duplicates import (
+    DUPLICATE_ADVICE,
+    can_be_chance,
+    find_duplicates,
+)
+from bitnexus.cluster.bookkeeping.recording.report import ImportReport, Summary
+from bitnexus.cluster.bookkeeping.recording.table_import import ImportOptions, TableImport
+from bitnexus.cluster.output import counted, print_line, progress_bar, warn, write_json
+from bitnexus.consensus.currencies import DECIMALS
+from bitnexus.consensus.payload import InvalidTransactionError
+from bitnexus.node.client.errors import NotFoundError
+from bitnexus.node.process.errors import CommandError, ExitCode
+from bitnexus.node.protocol.amounts import EXACT
+from bitnexus.node.protocol.input.account_requests import NewTransfer, encode_transfer
+from bitnexus.node.protocol.input.identifiers import id_to_bytes
+from bitnexus.node.protocol.input.operations import open_operation
+from bitnexus.node.protocol.shapes import NewTransaction
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from bitnexus.cluster.bookkeeping.imports.staging import StagedRow
+    from bitnexus.node.client.ledger import LedgerClient
+    from bitnexus.node.protocol.account_types import Transfer
+
+_SHOWN_ACCOUNTS: Final = 10
+_SHOWN_ROWS: Final = 3
+
+
+class TransferImportOptions(ImportOptions, Protocol):
+    """The options of `bitnexus import` that apply after the file is read."""
+
+    @property
+    def dry_run(self) -> bool: ...
+    @property
+    def floor(self) -> str: ...
+    @property
+    def keep_ids(self) -> bool: ...
+    @property
+    def open_accounts(self) -> bool: ...
+    @property
+    def opening_from(self) -> str | None: ...
+    @property
+    def retry_declined(self) -> bool: ...
+
+
+class TransferImport(TableImport):
+    """A bank statement or a list of transfers that was read completely and has no invalid row."""
+
+    def __init__(
+        self,
+        table: Table,
+        scratch: BinaryIO,
+        request: TransferImportOptions,
+        report: ImportReport,
+        options: TransferOptions,
+    ) -> None:
+        self.summary = Summary()
+        self._ids = IdColumn(table, is_kept=request.keep_ids)
+        self._accounts = ImportAccounts()
+        self._wanted = request
+        self._statement_of = options.account
+        """The account of a bank statement, or None for a list of transfers."""
+        self._fee_account = options.fee_account
+        self._days: set[str] = set()
+        self._is_descending = True
+        """Whether no row has a later date than the row above it."""
+        self._ends = "", ""
+        """The dates of the file's first and last row."""
+        self._history: History | None = None
+        self._plan: Plan | None = None
+        self._drift = Decimal(0)
+        """What other clients added to the closing balance while the rows were recorded."""
+        self._results: list[tuple[int, object]] = []
+        """The --json results that are not printed yet, because they appear in file order."""
+        if not table.columns.has_amount:
+            detail = "no column contains the amount. Pass `--amount COLUMN`"
+            raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
+        if options.fee_account is not None and "fee" not in table.columns.roles:
+            detail = "--fee-account needs a column of fees. Pass `--fee COLUMN`"
+            raise CommandError(f"{report.file}: {detail}", ExitCode.INPUT)
+        if options.counter_account is not None and tuple(table.header.cells) == BOOKING_COLUMNS:
+            detail = "the column `book` names each row's counter-account"
+            advice = "Pass `--from book` instead of `--counter-account`"
+            raise CommandError(f"{report.file}: {detail}. {advice}", ExitCode.USAGE)
+        super().__init__(table, scratch, request, report)
+        self._matcher = TransferMatcher(
+            table,
+            self.staging,
+            scratch,
+            statement_of=options.account,
+            has_ids=bool(self._ids.name),
+            keeps_ids=request.keep_ids,
+        )
+
+    @property
+    def declined(self) -> dict[int, Attempt]:
+        """The rows whose latest attempt was declined."""
+        return self._matcher.declined
+
+    @property
+    def moves_opening(self) -> bool:
+        """Whether a later opening balance must be cancelled, even if no row is new."""
+        return self._plan is not None and bool(self._plan.after)
+
+    async def compare(self, ledger: LedgerClient) -> None:
+        """Check the rows against the accounts and their entries. Raises CommandError."""
+        if far := far_date_text(max(self._days, default=None), allows_past=True):
+            self._report.note(far)
+        rights = await read_rights(ledger)
+        self._check_rights(rights, self._rows())
+        existing = await self._check_accounts(ledger, rights)
+        await self._keep_recorded_dates(ledger)
+        posted = PostedEntries(has_unique_references=self._table.has_unique_references)
+        names = {row.account for row in self._rows()} & existing
+        await posted.read(ledger, names, self._days, is_statement=self._statement_of is not None)
+        matches = await self._matcher.match(
+            ledger,
+            posted,
+            set(self._accounts.missing),
+            retries_declined=self._wanted.retry_declined,
+        )
+        await self._choose_copy(ledger, matches)
+        self.matches, self._is_compared = matches, True
+        is_chance = False
+        if self._statement_of in existing and self._days and self.new_count:
+            is_chance = await self._check_duplicates(ledger, self._statement_of)
+        if not is_chance:
+            self._resolve()
+        for line in list(self.declined):
+            if matches.known.get(line, DECLINED) != DECLINED:
+                del self.declined[line]  # a similar transfer stands in for it
+            elif self._wanted.retry_declined:
+                matches.known.pop(line, None)
+        try:
+            await self._reconcile(ledger, posted, is_readable=self._statement_of in existing)
+        except CommandError:
+            if is_chance:  # The similar row is the likely cause of a wrong balance.
+                self._resolve()
+            raise
+        if self._ids.name:
+            self._warn_of_replaced_ids()
+        for name in self._accounts.missing if self._wanted.dry_run else ():
+            self._report.note(f"would open {name} in {self._accounts.currencies[name]}")
+
+    def show_if_unconfirmed(self) -> None:
+        """Print the first new rows if no independent figure confirms how the file was read."""
+        if self._is_confirmed or not self.new_count:
+            return
+        preview = Preview("row")
+        for entry in islice(self._new_entries(), _SHOWN_ROWS):
+            preview.add(entry.line, self._sample(entry))
+        self._report.note("no balance confirms the amounts, so check the first rows:")
+        for line in preview.sample():
+            self._report.note(line)
+
+    async def record(self, ledger: LedgerClient, *, signatures: int) -> None:
+        """Open the missing accounts, and record the new rows, one ordered batch at a time."""
+        for name in self._accounts.missing:
+            currency = self._accounts.currencies[name]
+            await ledger.open_account(name, currency=currency, floor=self._floor)
+            self._report.note(f"opened {name} in {currency}")
+        if self._plan is not None and self._history is not None:
+            for row in self._plan.before:
+                await self._recorder.record_opening(ledger, row, self._history.version)
+        known = deque(sorted(self.matches.known))
+        self.summary.known = len(self.matches.known.keys() - self.declined.keys())
+        self.summary.skipped = len(self.staging.skipped)
+        entries = (one.entry for one in self._oldest_first() if one.row not in self.matches.known)
+        try:
+            with progress_bar("import", total=self.new_count) as move:
+                async for results in self._recorder.record_rows(ledger, entries, signatures):
+                    for line, transfer in results.items():
+                        self._show_known(known, line)
+                        self._note(line, transfer)
+                    move(self.summary.recorded)
+                    if not self._is_newest_first:
+                        self._print_results()
+            self._show_known(known, None)
+        finally:
+            self._print_results()
+        # Until the rows are recorded, the account may lack the funds for this step.
+        for row in self._plan.after if self._plan else ():
+            await self._recorder.record_opening(ledger, row, None)
+        if self._statement_of and self._history and self._plan and self._table.periods:
+            account = await ledger.account(self._statement_of, at=self._history.last, by="date")
+            lacking = exact_sum(row.amount for row in self._rows() if row.line in self.declined)
+            self._drift = EXACT.subtract(EXACT.add(account.balance, lacking), self._plan.closing)
+
+    async def find_imported(self, ledger: LedgerClient) -> Imported:
+        """Return the transfers that this command recorded. Raises CommandError."""
+        self._check_rights(await read_rights(ledger), ())
+        if self._wanted.again:
+            self._copy, _ = await last_copy(self.staging, partial(self._recorded, ledger))
+        imported = Imported(self._mark)
+        await imported.find_rows(ledger, lambda: self._rows(self._copy))
+        if self._statement_of is not None:
+            day, source = min(self._days, default=None), self._wanted.opening_from
+            with suppress(NotFoundError):
+                await imported.find_openings(
+                    ledger, self._statement_of, day, source, self._table.periods
+                )
+        return imported
+
+    def end(self) -> None:
+        """List the declined rows of this run and of earlier runs. Raises CommandError if any."""
+        is_retried = self._wanted.dry_run and self._wanted.retry_declined
+        notes = [(line, _decline_text(one.transfer)) for line, one in sorted(self.declined.items())]
+        self._report.note_rows(notes, "would retry declined" if is_retried else "declined")
+        if not (self._wanted.dry_run or self._report.as_json):
+            print_line(f"{self.summary}{f', {len(notes):,} declined' * bool(notes)}")
+        for line in self._totals(0 if is_retried else len(notes)).lines():
+            self._report.note(line)
+        if self._drift:
+            raise CommandError(
+                f"{self._report.file}: the rows were recorded, but the balance of "
+                f"{self._statement_of} also changed by {self._drift:f} during the import. "
+                "If another import recorded the same rows, reverse one import with `--undo`.",
+                ExitCode.REFUSED,
+            )
+        if notes and not is_retried:
+            detail = f"the ledger declined {counted(len(notes), 'row')}"
+            advice = "Remove the cause, and run the command again with `--retry-declined`."
+            raise CommandError(f"{self._report.file}: {detail}. {advice}", ExitCode.DECLINED)
+
+    @cached_property
+    def _recorder(self) -> TransferRecorder:
+        return TransferRecorder(
+            self._matcher,
+            self._accounts,
+            self._mark,
+            self._copy,
+            is_statement=self._statement_of is not None,
+        )
+
+    @cached_property
+    def _mark(self) -> str:
+        return import_mark(self._rows(self._copy))
+
+    @property
+    def _is_confirmed(self) -> bool:
+        """Whether the rows connect two balances, neither of which was computed from the rows."""
+        plan, history = self._plan, self._history
+        if self._table.is_confirmed or not (plan and history and self._table.periods):
+            return self._table.is_confirmed
+        return not plan.before and self._mark not in history.marks
+
+    @property
+    def _floor(self) -> str | None:
+        return None if self._wanted.floor.lower() == "none" else self._wanted.floor
+
+    @property
+    def _is_newest_first(self) -> bool:
+        first, last = self._ends
+        if self._statement_of is None:
+            return first > last and self._is_descending
+        return first > last or (first == last and self._table.direction < 0)
+
+    def _oldest_first(self) -> Iterator[StagedRow]:
+        rows = self.staging.rows(self._copy, is_reversed=self._is_newest_first)
+        if self._is_newest_first and self._table.direction > 0:  # Only the days are reversed.
+            days = groupby(rows, lambda one: Row.of(one.entry).date)
+            return chain.from_iterable(reversed(list(day)) for _, day in days)
+        return rows
+
+    def _outcomes(self) -> Iterator[Record | Skipped | Fault]:
+        for outcome in self._table.read():
+            yield self._checked(outcome) if isinstance(outcome, Record) else outcome
+
+    def _checked(self, record: Record) -> Record | Skipped | Fault:
+        staged = staged_record(self._table, record, self._fee_account)
+        row = msgspec.convert({**staged.payload, "key": "key"}, Row)
+        if not (row.amount or row.fee):
+            return Skipped(record.row, "the amount is zero")
+        if row.amount < 0 and self._statement_of is None:
+            detail = "the amount is negative. For a bank statement, pass `--account NAME`"
+            return Fault(record.row, detail)
+        try:
+            encode_transfer(row.transfer(NO_CURRENCY))
+            if identifier := self._ids.read(record):
+                staged.payload["id"] = identifier
+        except (CellError, InvalidTransactionError) as error:
+            return Fault(record.row, str(error))
+        if row.date:
+            self._days.add(row.date)
+            self._is_descending &= row.date <= (self._ends[1] or row.date)
+            self._ends = self._ends[0] or row.date, row.date
+        return staged
+
+    def _rows(self, copy: int = 0) -> Iterator[Row]:
+        return (Row.of(one.entry) for one in self.staging.rows(copy))
+
+    def _document(self, entry: Entry) -> NewTransfer:
+        return self._recorder.request(entry)
+
+    def _warn_of_replaced_ids(self) -> None:
+        """Report the rows that have or will get a derived id instead of their own id."""
+
+        def has_its_id(row: Row) -> bool:
+            if (match := self.matches.known.get(row.line)) is None:
+                return self._matcher.sends_id(row, self._copy)
+            return match == DECLINED or match.identifier == id_to_bytes(row.id or "")
+
+        lines = [row.line for row in self._rows() if row.id and not has_its_id(row)]
+        if lines and not self._wanted.keep_ids:
+            warn(
+                f"the ids of {counted(len(lines), 'row')} in the column {self._ids.name!r} are not "
+                "kept, so a request with such an id would pay again. To record new transfers "
+                "under these ids, add `--keep-ids`."
+            )
+        elif lines:
+            warn(
+                f"the ids of {counted(len(lines), 'row')} are not kept, such as row {lines[0]}. "
+                "Such a row is already recorded under another id, or a declined or undone transfer "
+                "has spent its id. `--json` prints the id of each row's transfer."
+            )
+
+    def _conflict_advice(self) -> str:
+        if self._matcher.spent_ids.isdisjoint(self.matches.conflicts):
+            return super()._conflict_advice()
+        return (
+            ". If these are new transfers whose ids are equal only by chance, rename the column "
+            f"{self._ids.name!r} and import without `--keep-ids`. Otherwise, correct the file, or "
+            "pass `--similar skip` to omit these rows."
+        )
+
+    def _sample(self, entry: Entry) -> NewTransaction:
+        row = Row.of(entry)
+        new = msgspec.structs.replace(row, fee=Decimal(0)).transfer(self._accounts.currency_of(row))
+        amount = new.amount if self._statement_of is None else f"{row.amount:f}"
+        currency = None if new.currency == NO_CURRENCY else new.currency
+        fields = {"date": row.date, "amount": amount, "currency": currency, "memo": row.memo}
+        fields["fee"] = f"{row.fee:f} to {row.fee_account}" if row.fee else None
+        payload = {name: value for name, value in fields.items() if value}
+        first, second = f"from {new.source}", f"to {new.target}"
+        if self._statement_of is not None:  # the sign of the amount refers to this account
+            first, second = row.account, second if row.amount < 0 else first
+        return NewTransaction(user_id=first, kind=second, payload=payload)
+
+    def _row_text(self, entry: Entry) -> str:
+        row = Row.of(entry)
+        return entry_text(row.date, row.amount, row.other, row.memo)
+
+    def _roles(self) -> list[tuple[str, str]]:
+        names = {"to": "account", "from": "counter-account"} if self._statement_of else {}
+        return [(names.get(role, role), column) for role, column in super()._roles()]
+
+    def _check_rights(self, rights: Rights, rows: Iterable[Row]) -> None:
+        if "read" not in rights.may or {"pay", "transfer"}.isdisjoint(rights.may):
+            detail = "the token needs the rights `pay` and `read`; nothing was recorded"
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.NOT_ALLOWED)
+        faults = []
+        for row in rows if rights.users else ():
+            if not rights.allows(row.debited):
+                detail = f"the token is not scoped to the account {row.debited!r}"
+                faults.append(Fault(row.line, detail))
+            elif self._wanted.keep_ids and not may_use_id(rights, row.id or ""):
+                faults.append(Fault(row.line, f"the token is not scoped to the id {row.id!r}"))
+        if faults:
+            self._report.refuse(faults, ExitCode.NOT_ALLOWED)
+
+    async def _check_accounts(self, ledger: LedgerClient, rights: Rights) -> set[str]:
+        """Check that every amount fits its accounts. Return the accounts that could be read."""
+        names = {name for row in self._rows() for name in row.accounts}
+        names |= {self._wanted.opening_from} if names and self._wanted.opening_from else set()
+        await self._accounts.read(ledger, filter(rights.allows, names))
+        if self._accounts.missing and not self._wanted.open_accounts:
+            shown = ", ".join(map(self._with_first_row, self._accounts.missing[:_SHOWN_ACCOUNTS]))
+            detail = f"the ledger lacks {counted(len(self._accounts.missing), 'account')}: {shown}"
+            advice = "nothing was recorded. Check the names, or pass `--open-accounts`."
+            advice += self._new_account_advice() * (self._statement_of in self._accounts.missing)
+            raise CommandError(f"{self._report.file}: {detail}; {advice}", ExitCode.NOT_FOUND)
+        if (
+            self._accounts.missing
+            and (self._floor or "-").startswith("-")
+            and "manage" not in rights.may
+            and not {"transfer", "administer"} <= set(rights.may)
+        ):
+            detail = "opening an account below a floor of 0 needs the right `manage`"
+            raise CommandError(f"{detail}. Pass `--floor 0`.", ExitCode.NOT_ALLOWED)
+        misfits = ((row.line, self._accounts.misfit(row)) for row in self._rows())
+        if faults := [Fault(line, detail) for line, detail in misfits if detail]:
+            self._report.refuse(faults, ExitCode.INPUT)
+        for name in self._accounts.missing:  # validate each account before the first is opened
+            default = self._accounts.currencies.get(self._statement_of or "", NO_CURRENCY)
+            open_operation(
+                name,
+                currency=self._accounts.currencies.setdefault(name, default),
+                floor=self._floor,
+            )
+        return set(self._accounts.existing)
+
+    def _with_first_row(self, account: str) -> str:
+        """Quote an account's name, with its first row unless an option names the account."""
+        options = self._table.options
+        if CONSTANT + account not in {options.user, options.kind}:
+            for row in self._rows():
+                if account in {row.account, row.other}:
+                    return f"{account!r} in row {row.line}"
+        return repr(account)
+
+    def _new_account_advice(self) -> str:
+        """Return the other options that a statement needs if its account is new."""
+        advice, periods = "", self._table.periods
+        if not any(row.currency for row in self._rows()):
+            advice += " The file has no currency, so also pass `--currency =EUR` or another code."
+        if periods and periods[0].opening and self._wanted.opening_from is None:
+            advice += " Also pass `--opening-from ACCOUNT` to record the file's opening balance."
+        return advice
+
+    async def _keep_recorded_dates(self, ledger: LedgerClient) -> None:
+        """Report the rows that are recorded on another day, and use that day for the period."""
+        if days := await misdated_rows(ledger, self._table, self._rows()):
+            self._days = {days.get(row.line) or row.date or "" for row in self._rows()}
+            warn(
+                f"version 0.4 booked {counted(len(days), 'row')} on the wrong day, such as row "
+                f"{min(days)} on {days[min(days)]}. To correct the dates, reverse that import with "
+                "`--undo`, and import the file again."
+            )
+
+    async def _check_duplicates(self, ledger: LedgerClient, account: str) -> bool:
+        """Raise CommandError if another writer appears to have recorded the new rows.
+
+        Returns True if exactly one row is similar to an entry, and that can be chance.
+        """
+        wanted, matches = self._wanted, self.matches
+        if wanted.again or wanted.similar == "record":
+            return False
+        known = matches.known | matches.conflicts | (matches.similar if wanted.similar else {})
+        found = await find_duplicates(ledger, account, self._rows(), self._days, known)
+        is_likely, rows = found.is_likely, found.rows
+        self._warn_of_unproven([one for one in found.unproven if one.line not in matches.similar])
+        if len(matches.similar) == 1 and not (is_likely or wanted.similar or matches.conflicts):
+            row = next(one for one in self._rows() if one.line in matches.similar)
+            near = matches.similar[row.line]
+            if await can_be_chance(ledger, row, near):
+                notes = dict(rows) | {row.line: f"matches {near.description} by amount"}
+                self._report.note_rows(sorted(notes.items()), "possible duplicate in")
+                return True
+        if all(one.line in matches.similar for one in rows):
+            return False  # `_resolve` reports these rows.
+        if is_likely:
+            self._refuse_pairs(rows, ExitCode.ALREADY_THERE, DUPLICATE_ADVICE)
+        self._report.note_rows(list(rows), "possible duplicate in")
+        return False
+
+    def _warn_of_unproven(self, rows: list[Fault]) -> None:
+        """Report the new rows that another account's statement may have recorded."""
+        if not rows:
+            return
+        self._report.note_rows(sorted(rows), "possible duplicate in")
+        # A second `--skip-rows` replaces the first, so the advice repeats the given rows.
+        skipped = [self._table.options.skip_rows, *(str(one.line) for one in sorted(rows))]
+        options = f"--skip-rows {shlex.quote(','.join(filter(None, skipped)))}"
+        if self._table.periods:  # The file's balances include the omitted rows.
+            options += " --balance none"
+        warn(
+            f"an earlier import has transfers that match {counted(len(rows), 'new row')}. If that "
+            "import was a list of other payments, no action is needed. If it was another account's "
+            "statement, these transfers would count twice. In that case, reverse what this command "
+            f"records with `--undo`, and import the file with `{options}`."
+        )
+
+    async def _recorded(self, ledger: LedgerClient, rows: Iterable[StagedRow]) -> dict[int, Match]:
+        attempts = await latest_attempts(ledger, (Row.of(one.entry) for one in rows))
+        return {line: Match(UUID(one.transfer.id).bytes) for line, one in attempts.items()}
+
+    async def _choose_copy(self, ledger: LedgerClient, matches: Matches) -> None:
+        copy, _ = await last_copy(self.staging, partial(self._recorded, ledger))
+        if copy and not self._wanted.again:
+            last = (await latest_attempts(ledger, self._rows(copy))).values()
+            if any(one.is_undone for one in last):
+                return  # Only `--again` records an undone copy again.
+        await super()._choose_copy(ledger, matches)
+        if self._copy:  # the declines of an earlier copy no longer count
+            await self._matcher.match_copy(ledger, matches, self._copy)
+
+    async def _reconcile(
+        self, ledger: LedgerClient, posted: PostedEntries, *, is_readable: bool
+    ) -> None:
+        """Check the statement against the account's history. Raises CommandError."""
+        name, periods, source = self._statement_of, self._table.periods, self._wanted.opening_from
+        is_known = name is not None and (is_readable or name in self._accounts.missing)
+        if source is not None and self.staging.count and not (is_known and periods):
+            detail = "--opening-from needs a bank statement with a running balance. Omit the option"
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT)
+        if name is None or not is_known:
+            return
+        currency, known = self._accounts.currencies[name], self.matches.known
+        days = min(self._days, default=None), max(self._days, default=None)
+        self._history = history = History(*days, decimals=DECIMALS.get(currency) or 0)
+        if is_readable:
+            await history.read(ledger, name)
+
+        def rows() -> Iterator[tuple[Row, bool]]:
+            for one in self._oldest_first():
+                yield Row.of(one.entry), known.get(one.row, DECLINED) == DECLINED
+
+        unmatched = exact_sum(posted.amounts_on(history.last))
+        try:
+            self._plan = Reconciliation(name, history, rows, unmatched, source).plan(periods)
+        except TableError as error:
+            detail = f"{error}; nothing was recorded"
+            raise CommandError(f"{self._report.file}: {detail}", ExitCode.INPUT) from error
+        if self._table.unconfirmed and self._plan.before and not self._plan.after:
+            raise CommandError(f"{self._report.file}: {self._table.unconfirmed}", ExitCode.INPUT)
+        for row in self._plan.before:
+            self._report.note(f"opening balance: {row.amount:f} {currency} from {row.other}")
+        for row in self._plan.after:
+            self._report.note(f"opening balance of {row.date}: moved back to {history.first}")
+
+    def _totals(self, declined: int) -> Totals:
+        """Return the figures of all rows that are or would be recorded."""
+        totals, name, lacking = Totals(), self._statement_of, Decimal(0)
+        for row in self._rows():
+            currency = row.currency or self._accounts.currencies.get(row.account)
+            if declined and row.line in self.declined:
+                lacking = EXACT.add(lacking, row.amount)
+                continue
+            totals.add(row.amount, currency)
+            if name is None:
+                totals.add(row.amount.copy_negate(), currency)
+        totals.closing, totals.check = self._table.totals.closing, self._table.totals.check
+        totals.check += "; nothing confirmed the amounts" * (not self._is_confirmed)
+        if name is None or self._plan is None or self._history is None:
+            totals.check += "; no account was compared with it" * bool(self._table.periods)
+            return totals
+        closing, history = EXACT.subtract(self._plan.closing, lacking), self._history
+        closing = EXACT.add(closing, self._drift) if self._drift else closing
+        currency, day = (
+            self._accounts.currencies[name],
+            f" on {history.last}" if history.last else "",
+        )
+        totals.closing = f"{closing:f} {currency} in {name}{day}"
+        moved = (row.amount for row in self._plan.after if (row.date or "") > (history.last or ""))
+        if later := exact_sum([history.later, *moved]):
+            totals.closing += f", and {EXACT.add(closing, later):f} {currency} with later entries"
+        if self._table.periods and declined:
+            totals.check = f"failed, because {name} lacks {counted(declined, 'declined row')}"
+        elif self._drift:
+            change = f"{self._drift:f} {currency}"
+            totals.check = f"failed, because other transfers changed {name} by {change}"
+        elif self._plan.excess:
+            excess = f"{self._plan.excess:f} {currency} in other transfers of that day"
+            totals.check = f"{name} differs from the file by {excess}"
+        elif self._table.periods and self._is_confirmed:
+            pending = " once every row is recorded" * self._wanted.dry_run
+            totals.check = f"{name} matches the file{pending}"
+            if count := self._matcher.reversed:
+                totals.check += f", except for {counted(count, 'row')} reversed later"
+        return totals
+
+    def _note(self, line: int, transfer: Transfer) -> None:
+        if transfer.status != "declined":
+            self.summary.count(transfer.index)
+        if self._report.as_json:
+            self._results.append((line, {"line": line, "id": transfer.id, "transfer": transfer}))
+
+    def _print_results(self) -> None:
+        for _, result in sorted(self._results, key=lambda pair: pair[0]):
+            write_json(result)
+        self._results.clear()
+
+    def _show_known(self, lines: deque[int], before: int | None) -> None:
+        while self._report.as_json and lines and (before is None or lines[0] < before):
+            line = lines.popleft()
+            identifier, result = self.matches.known[line].identifier, {"line": line, "known": True}
+            if identifier is None:
+                transfer = self.declined[line].transfer
+                self._results.append((line, {**result, "id": transfer.id, "transfer": transfer}))
+            else:
+                self._results.append((line, {**result, "id": UUID(bytes=identifier)}))
+
+
+def _decline_text(transfer: Transfer) -> str:
+    text = f"{(transfer.reason or '').replace('_', ' ')} in account {transfer.account!r}"
+    return text if transfer.available is None else f"{text} ({transfer.available:f} available)"
