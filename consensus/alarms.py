@@ -1,7 +1,7 @@
 """Alarms, their codes, and the properties of each code. No other module spells a code.
 
 Logs, responses and other nodes receive only an alarm's text, which starts with its code.
-docs/metrics.md has the remedy for each code.
+docs/operate/alarms.md has the remedy for each code.
 """
 
 from __future__ import annotations

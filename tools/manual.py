@@ -19,6 +19,7 @@ from typing import Final
 
 from bitnexus.node import VERSION
 from tools.environment import ROOT
+from tools.manual_redirects import write_redirects
 
 SETTINGS: Final = {
     "project": "BitNexus Ledger",
@@ -58,6 +59,8 @@ def build(output: Path) -> None:
         sphinx = (sys.executable, "-m", "sphinx", *options, f"-Dinclude_patterns={listed}")
         if subprocess.call([*sphinx, source, output]):
             sys.exit("tools/manual: the site has the errors above")
+        docs = source / "docs"
+        write_redirects(output / "docs", (str(one.relative_to(docs)) for one in docs.rglob("*.md")))
 
 
 def copy_tracked_files(target: Path) -> Path:

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 LIST: Final = ROOT / "docs" / "public-api.txt"
+GUIDES: Final = ("concepts", "develop", "books", "operate")
+"""The directories of the manual's guides."""
 NOT_PUBLIC: Final = "command bench"
 """New entries with this prefix serve benchmarks, and are not added to the list."""
 
@@ -74,7 +76,8 @@ def updated_list() -> str:
     current = current_entries()
     if broken := broken_entries(released, current):
         raise SystemExit("\n".join(["these released entries no longer work:", *broken]))
-    manual = "".join(page.read_text(encoding="utf-8") for page in ROOT.glob("docs/*.md"))
+    guides = (page for directory in GUIDES for page in (ROOT / "docs" / directory).glob("*.md"))
+    manual = "".join(page.read_text(encoding="utf-8") for page in guides)
     entries = {_key(entry): entry for entry in released}
     for entry in current:
         # `Node` also serves the HTTP handlers, so only its documented members are public.

@@ -26,8 +26,8 @@ def paragraphs() -> Iterator[str]:
     yield "# Python"
     yield (
         "This page lists the names that `bitnexus` and `bitnexus.testing` export. "
-        "[The Python client](../python.md) explains how to use them. `LedgerClient` has the "
-        "methods of [`Ledger`](#ledger), as coroutines and asynchronous iterators."
+        "[The Python client](../develop/python.md) explains how to use them. `LedgerClient` has "
+        "the methods of [`Ledger`](#ledger), as coroutines and asynchronous iterators."
     )
     sections: dict[str, list[str]] = {
         name: [] for name in ("Clients", "Functions", "Types", "Errors", "Testing")

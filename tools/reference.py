@@ -56,7 +56,7 @@ def _commands() -> Iterator[str]:
     yield "# Commands"
     yield _prose(root.help)
     yield _table(("Option", "Description"), list(map(_option, root.params)))
-    yield "See also [Configuration and exit codes](../configuration.md)."
+    yield "See also [Configuration and exit codes](configuration.md)."
     yield "## Common options"
     yield _table(("Option", "Description"), common)
     headings = iter([panel for panel, targets in COMMANDS.items() for _ in targets])
@@ -103,7 +103,10 @@ def _routes() -> Iterator[str]:
     parameter_header, response_header = ("Parameter", "Type", "Description"), ("Status", "Meaning")
     yield "# Routes"
     yield document["info"]["description"].strip()
-    yield "[HTTP conventions](../http.md) apply to all routes. Nodes also serve `/openapi.json`."
+    yield (
+        "[HTTP conventions](../develop/http.md) apply to all routes. "
+        "Nodes also serve `/openapi.json`."
+    )
     yield "## Common parameters"
     yield _table(parameter_header, _common_rows(parameters.values()))
     yield "## Common responses"
@@ -171,7 +174,8 @@ def _metrics() -> Iterator[str]:
     yield (
         "Each node serves these metrics at `/metrics`. A name that ends in `_total` is a counter, "
         "which resets when the node restarts. The latency metrics are histograms, and all other "
-        "metrics are gauges. [Alarms and monitoring](../metrics.md) lists the metrics to watch."
+        "metrics are gauges. [Alarms and monitoring](../operate/alarms.md) lists the metrics to "
+        "watch."
     )
     for topic, metrics in METRIC_GROUPS.items():
         yield f"## {topic}"

@@ -4,5 +4,5 @@ import re
 from pathlib import Path
 from typing import Final
 
-_PAGE: Final = Path(__file__).resolve().parents[1] / "docs/spec/stored-formats.md"
+_PAGE: Final = Path(__file__).resolve().parents[1] / "docs/reference/spec/stored-formats.md"
 COMMITS: Final = dict(re.findall(r"\| ([\d.]+) \(`(\w+)`\)", _PAGE.read_text("utf-8")))

@@ -2,8 +2,8 @@
 
 Each line is `{"id", "user_id", "kind", "payload"}`: a deposit, transfer, withdrawal or reversal of
 the previous transaction. Accounts follow a Zipf distribution, memos use many scripts, and payloads
-range from 50 bytes to 4 KB. Amounts follow docs/records.md: they are strings, outgoing money is
-negative, and a reversal has the opposite sign.
+range from 50 bytes to 4 KB. Amounts follow docs/concepts/records.md: they are strings, outgoing
+money is negative, and a reversal has the opposite sign.
 
 The same seed produces the same bytes on every machine, because only `Random.random` and
 `getrandbits` are used, whose sequences are stable across Python versions, and no float determines

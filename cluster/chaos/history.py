@@ -1,8 +1,8 @@
 """The history file format `bitnexus-history/1`, with one JSON object per line.
 
 A history contains client operations, faults, node observations and the final chain.
-docs/spec/chaos-history.md documents every field. Times are microseconds of one monotonic clock
-since the start of the run.
+docs/reference/spec/chaos-history.md documents every field. Times are microseconds of one
+monotonic clock since the start of the run.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decodes decisions as in docs/spec/formats.md, without using any of the node's code."""
+"""Decodes decisions as in docs/reference/spec/formats.md, without using any of the node's code."""
 
 from __future__ import annotations
 

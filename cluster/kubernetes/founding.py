@@ -45,7 +45,7 @@ def make_genesis(pod: Pod, request: MakeGenesis) -> str:
     if location is not None and (manifest := open_repository(location).manifest()) is not None:
         raise CommandError(
             f"{location} contains the ledger {manifest.cluster_id}, so no ledger was created. Set "
-            "another backup_repository, or restore that ledger as in docs/kubernetes.md",
+            "another backup_repository, or restore that ledger as in docs/operate/kubernetes.md",
             ExitCode.OTHER_CLUSTER,
         )
     members = tuple(map(to_member, request.members))

@@ -51,7 +51,7 @@ def check() -> str | None:
                 join = pod.release.command(f"join {pod.name}")
                 return (
                     f"the claim has a hold. After a revert, run `{join} --replace --adopt`. To "
-                    "release a volume that was not reverted, see docs/kubernetes.md"
+                    "release a volume that was not reverted, see docs/operate/kubernetes.md"
                 )
             if reason is None:
                 with DirectoryLock(pod.data_dir / LOCK_FILE):  # fails during `node recover`
@@ -74,7 +74,8 @@ def prepare_volume(pod: Pod, claim: str) -> str | None:
     if not pod.is_trusted(claim):
         return (
             "the volume was restored or cloned from another claim, so its key must not run. Run "
-            f"`{join} --replace --adopt`. For a volume that was only moved, see docs/kubernetes.md"
+            f"`{join} --replace --adopt`. For a volume that was only moved, see "
+            "docs/operate/kubernetes.md"
         )
     if not (pod.data_dir / GENESIS_FILE).exists():
         if not (genesis := pod.config_dir / GENESIS_FILE).exists():
@@ -112,7 +113,7 @@ def trust(pod: Pod, claim: str, hold: str | None = None) -> bool:
         join = pod.release.command(f"join {pod.name} --replace --adopt")
         raise CommandError(
             "the volume has no record of its hold, so it was reverted or `hold` did not finish. "
-            f"Its key must not run after a revert. Run `{join}`, or see docs/kubernetes.md",
+            f"Its key must not run after a revert. Run `{join}`, or see docs/operate/kubernetes.md",
             ExitCode.REFUSED,
         )
     changed = joining.exists() or not pod.is_trusted(claim)

@@ -112,7 +112,7 @@ def _urls_with_leader_first(pod: Pod) -> list[str]:
         time.sleep(POLL_S)
     raise CommandError(
         "no other pod is the leader. Start a majority of the voters, or force a recovery as in "
-        "docs/kubernetes.md",
+        "docs/operate/kubernetes.md",
         ExitCode.NO_LEADER,
     )
 

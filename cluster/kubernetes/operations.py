@@ -71,7 +71,7 @@ def _check_restorable(kubectl: Kubectl, genesis: str, backup: str, *, timeout_s:
     if (waiting := next((pod for pod in pods if pod.container == GATE), None)) is None:
         raise CommandError(
             f"every pod of {kubectl.release} already runs a node, but a restore needs empty "
-            "volumes. Check --namespace and --release, or see docs/kubernetes.md",
+            "volumes. Check --namespace and --release, or see docs/operate/kubernetes.md",
             ExitCode.REFUSED,
         )
     saved = kubectl.request(waiting.name, MakeGenesis([], backup)).genesis
@@ -153,7 +153,7 @@ def join(kubectl: Kubectl, name: str, request: Join, *, timeout_s: float) -> tup
     if not pod.is_ready:
         print_note(
             f"{name} already runs a node, which keeps its key. If that member was removed or is "
-            "damaged, delete the pod's claim or hold the pod, as in docs/kubernetes.md"
+            "damaged, delete the pod's claim or hold the pod, as in docs/operate/kubernetes.md"
         )
     return False, False
 
@@ -246,7 +246,7 @@ def _check_members(status: dict[str, Any], pods: Sequence[PodState]) -> None:
         if pod.name not in members:
             raise CommandError(
                 f"{pod.name} runs a node that is no longer a member. Delete its claim and join "
-                "the pod, as for a lost volume in docs/kubernetes.md, or reduce `replicas`",
+                "the pod, as for a lost volume in docs/operate/kubernetes.md, or reduce `replicas`",
                 ExitCode.REFUSED,
             )
 
@@ -258,8 +258,8 @@ def _check_recovery_key(kubectl: Kubectl, status: dict[str, Any]) -> None:
         raise CommandError(
             f"every pod is up to date, but `recoveryPublicKey` is {configured}, and a restore "
             f"needs the registered key {registered}. To replace the registered key, run `bitnexus "
-            "cluster recovery-key FILE --replace` as in docs/kubernetes.md. To keep it, set "
-            "`recoveryPublicKey` to it",
+            "cluster recovery-key FILE --replace` as in docs/operate/kubernetes.md. To keep it, "
+            "set `recoveryPublicKey` to it",
             ExitCode.CONFIG,
         )
 

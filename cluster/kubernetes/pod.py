@@ -237,7 +237,7 @@ class Pod:
             cause = str(error)
         raise CommandError(
             f"cannot read the claim {claim} from the API server: {cause}. Allow that request, or "
-            "see `claimCheck` in docs/kubernetes.md",
+            "see `claimCheck` in docs/operate/kubernetes.md",
             ExitCode.UNREACHABLE,
         )
 

@@ -1,4 +1,4 @@
-"""The support cases that end the demo's year. Each shows a payment rule (docs/payments.md).
+"""The support cases that end the demo's year. Each shows a rule of docs/concepts/payments.md.
 
 Every operation has a text id or a key, so recording the cases again changes nothing.
 """

@@ -147,14 +147,14 @@ def _survivor(membership: Membership, identity: Identity, *, is_read_replica: bo
         raise RecoveryRefusedError(
             "this node is not a member of the cluster at the last block of its chain and its "
             "copies. Recover a current member instead, or restore a backup with the recovery key "
-            "(docs/site-loss.md#a-backup)"
+            "(docs/operate/restoring.md#from-a-backup)"
         )
     if member.public_key in membership.learners and not is_read_replica:
         raise RecoveryRefusedError(
             f"{member.name} is a learner and may lack committed blocks. A new member stays a "
             "learner until it has caught up, and an adopted node can stay a learner until its "
-            "audit ends. If a voter has survived, recover that voter. Otherwise add "
-            "`read_replica = true` to this node's node.toml, repeat the command without --yes, "
+            "deferred verification ends. If a voter has survived, recover that voter. Otherwise "
+            "add `read_replica = true` to this node's node.toml, repeat the command without --yes, "
             "and check the last block in the plan"
         )
     return member

@@ -35,10 +35,11 @@ if TYPE_CHECKING:
     from bitnexus.node.config import NodeConfig
 
 _FORKED: Final = (
-    "The history has forked, so discard neither branch (docs/forced-recovery.md#a-forked-history)"
+    "The history has forked, so discard neither branch "
+    "(docs/operate/forced-recovery.md#a-forked-history)"
 )
 _FROM_POSTGRES: Final = (
-    "Recover from the database instead (docs/forced-recovery.md#recover-from-postgresql)"
+    "Recover from the database instead (docs/operate/forced-recovery.md#recover-from-postgresql)"
 )
 
 
@@ -118,8 +119,8 @@ def unreadable_repository(error: RepositoryError) -> CommandError:
         f"the backup repository cannot be read: {error}. Nothing was changed. It may hold the only "
         "copy of acknowledged transactions, so do not start the node. Check the location, the "
         "mount and this shell's AWS_* variables, and run the command again "
-        "(docs/forced-recovery.md#the-backup-repository). To discard those transactions, pass "
-        "--ignore-repository",
+        "(docs/operate/forced-recovery.md#the-backup-repository). To discard those transactions, "
+        "pass --ignore-repository",
         ExitCode.REPOSITORY_UNAVAILABLE,
     )
 
@@ -261,7 +262,7 @@ def _postgres_refusals() -> Iterator[None]:
     """Explain why a failed comparison with PostgreSQL stops the recovery."""
     advice = (
         "Nothing was changed. PostgreSQL may hold the only copy of acknowledged transactions: "
-        "see docs/forced-recovery.md#postgresql. To discard them, pass --ignore-postgres"
+        "see docs/operate/forced-recovery.md#postgresql. To discard them, pass --ignore-postgres"
     )
     try:
         with postgres_errors():

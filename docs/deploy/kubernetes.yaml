@@ -1,5 +1,5 @@
 # Three nodes in one Kubernetes namespace. See docs/deploy/README.md for the setup.
-# Prefer the Helm chart (docs/kubernetes.md). With this file, a restored volume starts its old key.
+# Prefer the Helm chart (docs/operate/kubernetes.md). With this file, a restored volume starts its old key.
 apiVersion: v1
 kind: Service
 metadata:

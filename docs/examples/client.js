@@ -1,4 +1,4 @@
-// Records a transaction over a node's client port and looks up its receipt. See docs/spec/formats.md.
+// Records a transaction over a node's client port and looks up its receipt. See docs/reference/spec/formats.md.
 //
 //   npm install zeromq @msgpack/msgpack
 //   node client.js 'tcp://127.0.0.1:9001?key=...' alice login '{"device": "phone"}'

@@ -30,7 +30,7 @@ WHERE index >= (SELECT bitnexus.block_at('2026-01-15 12:00+00'))
   AND index < (SELECT bitnexus.block_at('2026-01-15 13:00+00')) ORDER BY index;
 
 -- Totals of a user
--- The rules are in docs/records.md. left_out counts the records without a valid amount.
+-- The rules are in docs/concepts/records.md. left_out counts the records without a valid amount.
 -- This query reads the user's whole history.
 SELECT kind, currency, sum(amount), count(amount) AS transactions, count(*) - count(amount) AS left_out
 FROM bitnexus.transactions,

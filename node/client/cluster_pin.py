@@ -66,7 +66,10 @@ class ClusterPin:
         if incarnations and not self._is_other_cluster(incarnations):
             kind = ProblemKind.INCARNATION_MISMATCH
             reason = f"runs incarnation {incarnations[-1]} instead of {self.incarnation}"
-            advice = "Check the client's URLs and its incarnation, and see docs/forced-recovery.md"
+            advice = (
+                "Check the client's URLs and its incarnation, and see "
+                "docs/operate/forced-recovery.md"
+            )
         is_new = node not in self._foreign
         self.checked.discard(node)
         self._foreign.add(node)

@@ -103,7 +103,7 @@ class TokenCalls(HttpCalls):
         path = f"{TOKENS_PATH}/{path_segment(name)}"
         advice = (
             f"{name} may still be valid. Repeat the revocation, "
-            "or see docs/access.md#block-a-token-without-a-quorum"
+            "or see docs/operate/access.md#block-a-token-without-a-quorum"
         )
         return await self._change_token("DELETE", path, None, timeout_s, advice)
 

@@ -189,7 +189,7 @@ def _save_mismatch(path: Path, why: str) -> None:
     alarm = AlarmCode.INDEXAHEAD.alarm(
         f"the index had a committed block that the chain lacked ({why}). The chain was "
         "probably restored from an older copy. Replace this node, or recover the cluster from its "
-        "backup (docs/forced-recovery.md#a-rolled-back-cluster)"
+        "backup (docs/operate/forced-recovery.md#a-rolled-back-cluster)"
     )
     try:
         save_alarm(path.parent, alarm)

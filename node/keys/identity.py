@@ -121,7 +121,7 @@ def load_identity(path: Path) -> Identity:
     except FileNotFoundError as error:
         raise IdentityError(
             f"{path}: cannot read the identity: {error.strerror}. If the key is lost, replace "
-            "the node with a new member (see docs/members.md)"
+            "the node with a new member (see docs/operate/members.md)"
         ) from error
     except OSError as error:
         raise IdentityError(f"{path}: cannot read the identity: {error.strerror}") from error

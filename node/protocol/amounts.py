@@ -1,4 +1,4 @@
-"""Extracts the exact monetary amount from a payload, as specified in docs/records.md.
+"""Extracts the exact monetary amount from a payload, as specified in docs/concepts/records.md.
 
 `amount` is decimal text or an integer in the main unit of `currency`. `amount_cents` is an integer
 in its minor unit. A float is not an exact amount. `node/web/money.js` and the query in

@@ -349,7 +349,7 @@ class MemberState(Shape, frozen=True, kw_only=True, omit_defaults=True):
         bool, Meta(description="True for a learner that is not promoted automatically")
     ] = False
     unaudited_index: Annotated[
-        bool, Meta(description="True until the member has audited an index that it has adopted")
+        bool, Meta(description="True until the member has verified an index that it has adopted")
     ] = False
     settings: (
         Annotated[
@@ -442,7 +442,7 @@ class Backup(Shape, frozen=True, kw_only=True):
 
 
 class JobProgress(Shape, frozen=True, kw_only=True):
-    """The progress of a new member's bulk copy, or of a deferred audit."""
+    """The progress of a new member's bulk copy, or of a deferred verification."""
 
     index: Annotated[int, Meta(ge=0, description="The last finished block")]
     target_index: Index

@@ -1,4 +1,4 @@
-"""Logs clients' writes and denied requests. `docs/audit-log.md` lists the events.
+"""Logs clients' writes and denied requests. `docs/books/audit-log.md` lists the events.
 
 A write is logged before it is submitted, because it can commit after its request has ended. The
 lines bypass structlog, which is too slow for the 4,000 lines of a full batch.

@@ -72,9 +72,9 @@ class DeferredAudit:
         if self._advanced_s is None or time.monotonic() < self._advanced_s + STALLED_S:
             return None
         return AlarmCode.STALLED.alarm(
-            f"the audit has made no progress for {STALLED_S} s or more "
+            f"the deferred verification has made no progress for {STALLED_S} s or more "
             f"({self._delay_cause or 'its worker process does not respond'}), so blocks "
-            f"{self.pending.start} to {self.pending.stop - 1} remain unaudited. Fix the cause or "
+            f"{self.pending.start} to {self.pending.stop - 1} remain unverified. Fix the cause or "
             "restart the node. `bitnexus verify` checks the same blocks"
         )
 
@@ -119,7 +119,8 @@ class DeferredAudit:
         for index, what in report.damaged:
             self._repairs.fault(DamagedBlockError(index, what))
         if report.violation:
-            self._repairs.fault(ChainInvariantError(f"the audit failed: {report.violation}"))
+            detail = f"the deferred verification failed: {report.violation}"
+            self._repairs.fault(ChainInvariantError(detail))
         if report.index_damage:
             self._repairs.fault(IndexMismatchError(report.index_damage))
         if report.error:

@@ -66,10 +66,12 @@ class PromotionGuard:
         if own not in membership.keys:
             return "this node's chain does not list it as a member yet"
         if copies := self._copies(own):
-            return f"this node's index is unaudited, and has the same origin as that of {copies}"
+            return f"this node's index is unverified, and has the same origin as that of {copies}"
         unknown = [one.name for one in membership.members if self._donors(one.public_key) is None]
         if unknown:  # even a minority, because a later removal could make it a majority
-            return f"this node's index is unaudited, and it has no report from {', '.join(unknown)}"
+            return (
+                f"this node's index is unverified, and it has no report from {', '.join(unknown)}"
+            )
         return ""
 
     async def check(self, learner: Member) -> None:
@@ -83,8 +85,8 @@ class PromotionGuard:
         if copies := self._copies(key):
             raise ChangeError(
                 ChangeRefusal.NOT_CAUGHT_UP,
-                f"{learner.name} and {copies} have copies of one index, which is not audited yet. "
-                "Wait until `bitnexus status` shows no audit",
+                f"{learner.name} and {copies} have copies of one index, which is unverified. "
+                "Wait until `bitnexus status` shows no deferred verification",
             )
 
     def _copies(self, member: MemberId) -> str:

@@ -1,4 +1,4 @@
-// Verifies the proofs of decisions, balances and statements (docs/spec/formats.md) without trusting any node.
+// Verifies the proofs of decisions, balances and statements (docs/reference/spec/formats.md) without trusting any node.
 //
 // This module must accept exactly the proofs that node/proofs/decisions.py and statements.py accept, and applies the
 // same rules in the same order. Amounts are returned as decimal strings.

@@ -1,4 +1,4 @@
-// Decodes the disclosed parts of a decision (docs/spec/formats.md), and describes its operation.
+// Decodes the disclosed parts of a decision (docs/reference/spec/formats.md), and describes its operation.
 //
 // This module must accept exactly the encodings that node/proofs/parts.py accepts.
 

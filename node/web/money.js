@@ -1,4 +1,4 @@
-// Parses, adds and formats amounts as exact decimals. docs/records.md defines the amount of a plain record.
+// Parses, adds and formats amounts as exact decimals. docs/concepts/records.md defines the amount of a plain record.
 
 import { html } from "./html.js";
 import { groupDigits } from "./format.js";

@@ -1,6 +1,6 @@
 // Verifies inclusion and consistency proofs without trusting any node.
 //
-// The only trusted input is the cluster id, which is the hash of block 0 (docs/spec/formats.md, "Proofs").
+// The only trusted input is the cluster id, which is the hash of block 0 (docs/reference/spec/formats.md, "Proofs").
 // This module must accept exactly the proofs that node/proofs/verify.py accepts, and applies the same
 // rules in the same order.
 
@@ -34,7 +34,7 @@ const CONSISTENCY = { old_size: asSize, old_root: asHash, new_size: asSize, new_
  * Resolves to `{ ok, steps, transaction, block, members, head }`. Each step is `{ title, detail, ok }`. Verification
  * stops at the first failed step, which also names the invalid `field`. On failure, only `ok` and `steps` are set.
  *
- * `policy` is a policy file (docs/spec/formats.md), and `{}` requires a majority of the voters. An invalid
+ * `policy` is a policy file (docs/reference/spec/formats.md), and `{}` requires a majority of the voters. An invalid
  * policy is rejected with a TypeError. `head` lists the `cosigners` and `witnesses` that satisfy the policy, and the forced `recoveries`.
  */
 async function checkProof(proof, clusterId, { policy } = {}) {

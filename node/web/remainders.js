@@ -1,4 +1,4 @@
-// Computes the sides of a transfer, its totals and the parts of its remainder (docs/payments.md), as exact decimals.
+// Computes the sides of a transfer, its totals and the parts of its remainder (docs/concepts/payments.md), as exact decimals.
 
 import { byCurrency, fromMinorUnits, negate, netPostings, showAmount, signOf, sumOf } from "./money.js";
 

@@ -322,7 +322,7 @@ class Environment:
             if self._kind == "chain":  # the other stores are rebuilt from the chain
                 detail += (
                     ". Before you stop the process, copy the original file from "
-                    f"/proc/{os.getpid()}/fd/{self._file} (docs/disk-faults.md)"
+                    f"/proc/{os.getpid()}/fd/{self._file} (docs/operate/troubleshooting.md)"
                 )
             raise StoreReplacedError(detail)
 
@@ -452,7 +452,8 @@ class Environment:
         if info["last_txnid"] < self._last_commit:
             raise StoreReplacedError(
                 f"{self._file_path} was overwritten with an older copy while it was open. "
-                "Replace this node, or restore the cluster from its backup (docs/restoring.md)"
+                "Replace this node, or restore the cluster from its backup "
+                "(docs/operate/restoring.md)"
             )
         present_bytes = map_bytes = info["map_size"]
         while (info["last_pgno"] + 1) * self._page_bytes + needed_bytes > map_bytes * 9 // 10:

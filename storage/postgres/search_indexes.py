@@ -1,4 +1,4 @@
-"""Builds the optional indexes of docs/search-sql.md while the copy continues.
+"""Builds the optional indexes of docs/develop/search.md while the copy continues.
 
 PostgreSQL cannot index a partitioned table concurrently. Each index is therefore created on the
 parent only, built concurrently on each partition, and then attached. It becomes valid with the

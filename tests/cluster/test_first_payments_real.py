@@ -35,7 +35,7 @@ def test_first_use(tmp_path):
 
 def test_new_ledger_has_open_holds_and_sql_finds_a_write_at_once(tmp_path, monkeypatch, capsys):
     """No request here needs chain format 3."""
-    (example,) = examples("search-sql.md", "python")
+    (example,) = examples("develop/search.md", "python", "Reading your own write")
     with up(tmp_path / "data", "--http-port", "0", "--nodes", "1") as cluster:
         ready = cluster.next_line()
         with psycopg.connect(ready["postgres_dsn"]) as database:

@@ -58,7 +58,7 @@ class Bank(SecuredCluster):
 
 def reconcile(bank, directory, *, abandoned, kept_url):
     """Run the commands of the guide, and return the lines that they list."""
-    script = examples("forced-recovery.md", "sh", "Reconcile the abandoned history")[0]
+    script = examples("operate/forced-recovery.md", "sh", "Reconcile the abandoned history")[0]
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     env = os.environ | bank.env | {"PATH": path, "ABANDONED": str(abandoned), "NODE": kept_url}
     subprocess.run(["sh", "-c", script], cwd=directory, env=env, check=True)

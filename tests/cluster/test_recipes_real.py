@@ -7,6 +7,7 @@ Each test types the commands of its recipe as the manual prints them. Run it as 
 
 import ctypes
 import json
+import re
 import shlex
 import sys
 import threading
@@ -41,15 +42,16 @@ WRITER = shlex.join((sys.executable, str(Path(__file__).with_name("run_payer.py"
 def recipe(page, heading):
     """Return the commands under a heading, with the test's addresses. node3 stands in for node4."""
     block = "".join(script(page, heading)).rstrip().replace("node4", "node3")
-    block = block.replace("10.0.0.4", "10.0.0.3").replace("10.0.0.", "10.77.0.")
+    block = re.sub(r"10\.0\.[01]\.", "10.77.0.", block.replace("10.0.0.4", "10.0.0.3"))
     block = block.replace("s3://acme-backups/ledger", REPOSITORY)
     return [line.strip() for line in block.splitlines()]
 
 
 def follow(machines, desk, page, heading):
     with machines.step(heading):
-        # These clusters have no PostgreSQL.
-        commands = (one.replace(' --postgres "$DSN"', "") for one in recipe(page, heading))
+        # These clusters have no PostgreSQL, and the disasters cover the deferred verification.
+        omitted = r' --postgres "\$DSN"| --defer-audit'
+        commands = (re.sub(omitted, "", one) for one in recipe(page, heading))
         return "\n".join(map(desk.type, commands))
 
 
@@ -64,7 +66,7 @@ def test_nodes_are_removed_added_and_replaced_under_load(base):
         desk = Terminal(stack, machines)
 
         def change_members(heading):
-            *commands, status = recipe("members.md", heading)
+            *commands, status = recipe("operate/members.md", heading)
             with machines.step(heading):
                 for command in commands:
                     desk.type(command)
@@ -93,12 +95,12 @@ def test_a_node_key_and_the_authority_are_rotated_under_load(base):
         begin(machines, desk, "ledger")
         before = keys(desk)
         with load(machines, desk) as recorded:
-            follow(machines, desk, "members.md", "Rotate a node's key")
+            follow(machines, desk, "operate/members.md", "Rotate a node's key")
         after = keys(desk)
         assert ["node2"] == [name for name in NAMES if before[name] != after[name]]
 
         desk.ask("cp ca.crt old.crt")
-        first, *rest = recipe("deploying.md", "Rotate the certificate authority")
+        first, *rest = recipe("operate/deploying.md", "Rotate the certificate authority")
         with machines.step("Rotate the certificate authority"):
             desk.type(first)
             with load(machines, desk) as more:  # this client has loaded both authorities
@@ -162,7 +164,9 @@ def test_the_ledger_survives_the_loss_of_all_machines(base, s3_port):
         install_fresh_machines(machines, s3)
         desk = Terminal(stack, machines)
         desk.ask(f"mv ledger/recovery.key . && rm -r ledger && export {' '.join(s3['client0'])}")
-        assert cluster_id in follow(machines, desk, "restoring.md", "Restore a lost cluster")
+        assert cluster_id in follow(machines, desk, "operate/restoring.md", "From a backup")
+        follow(machines, desk, "operate/restoring.md", "Connect")
+        follow(machines, desk, "operate/restoring.md", "Add members")
 
         # A member's first status report can arrive after `member add --wait` has returned.
         desk.ask("until bitnexus status | grep -q 'All 3 nodes in sync'; do :; done")

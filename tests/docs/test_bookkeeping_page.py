@@ -1,4 +1,4 @@
-"""Runs the commands of docs/importing.md and docs/bookkeeping.md, and compares their output."""
+"""Runs docs/books/importing.md and the reports of docs/books/reports.md, and checks the output."""
 
 import re
 import shutil
@@ -7,7 +7,8 @@ from pathlib import Path
 
 from tests.support.manual import code_blocks, text_of
 
-BLOCKS = code_blocks(text_of("importing.md") + text_of("bookkeeping.md"), r"\w+")
+REPORTS, _CLOSING = text_of("books/reports.md").split("\n## Close a month\n")
+BLOCKS = code_blocks(text_of("books/importing.md") + REPORTS, r"\w+")
 
 
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):

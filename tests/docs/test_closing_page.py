@@ -1,4 +1,4 @@
-"""Runs docs/closing.md and its year-end audit, including hledger, and compares the output."""
+"""Runs docs/books/reports.md#close-a-month and its year-end audit, and compares the output."""
 
 import csv
 import io
@@ -12,7 +12,8 @@ from bitnexus.node.process.errors import ExitCode
 from tests.programs import require_program
 from tests.support.manual import code_blocks, text_of, write_files
 
-PAGE = text_of("closing.md") + text_of("examples/year-end.md")
+_REPORTS, CLOSING = text_of("books/reports.md").split("\n## Close a month\n")
+PAGE = CLOSING + text_of("examples/year-end.md")
 
 
 def test_the_commands_print_what_the_page_shows(command, tmp_path, monkeypatch):

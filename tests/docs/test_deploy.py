@@ -65,7 +65,7 @@ def test_compose_files_are_valid_and_mount_what_is_there(site):
 
 
 def test_generated_compose_file_passes_the_documented_s3_variables(site, monkeypatch):
-    pages = (ROOT / "docs" / name for name in ("backups.md", "security-review.md"))
+    pages = (ROOT / "docs" / name for name in ("operate/backups.md", "concepts/threat-model.md"))
     names = re.findall(r"AWS_\w+", "".join(page.read_text(encoding="utf-8") for page in pages))
     for name in names:
         monkeypatch.setenv(name, name.lower())

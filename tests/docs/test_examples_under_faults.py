@@ -109,7 +109,7 @@ def test_a_function_of_the_wallet(name, workers):
 
 
 def test_the_payment_of_safe_retries():
-    (example,) = examples("retries.md", "python")
+    (example,) = examples("develop/retries.md", "python")
     code = "while pay(35, 'cleo', '5.00') == 'Please try again.': pass"
 
     def prepare(ledger):

@@ -1,4 +1,4 @@
-"""Checks docs/configuration.md against the actual exit codes."""
+"""Checks docs/reference/configuration.md against the actual exit codes."""
 
 import re
 
@@ -6,7 +6,7 @@ from bitnexus.cluster.local.supervisor import PERMANENT_CODES
 from bitnexus.node.process.errors import ExitCode
 from tests.support.manual import text_of
 
-ROWS = re.findall(r"(?m)^\| (\d+) \| .+ \| (.*) \|$", text_of("configuration.md"))
+ROWS = re.findall(r"(?m)^\| (\d+) \| .+ \| (.*) \|$", text_of("reference/configuration.md"))
 
 
 def test_every_exit_code_is_described_in_order():

@@ -1,4 +1,4 @@
-"""Checks the example bytes, fields and limits in docs/spec/formats.md against the product."""
+"""Checks the example bytes, fields and limits in docs/reference/spec/formats.md."""
 
 import json
 import re
@@ -37,7 +37,7 @@ from bitnexus.node.protocol.shapes import MAX_TIMEOUT_MS
 from tests.house_rules import ROOT
 from tests.support.manual import text_of
 
-PAGE = text_of("spec/formats.md")
+PAGE = text_of("reference/spec/formats.md")
 SQUEEZED = PAGE.replace(" ", "")
 ACCOUNTS, CHAIN, PAYMENTS, PROOF, SHORT, SIGNATURES, TRANSACTIONS = (
     json.loads((ROOT / "tests" / "vectors" / f"{name}.json").read_text(encoding="utf-8"))

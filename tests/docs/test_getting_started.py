@@ -1,4 +1,4 @@
-"""Runs the examples of both READMEs, the tutorial and docs/accounts.md against `bitnexus up`.
+"""Runs both READMEs, the tutorial and docs/concepts/accounts.md against `bitnexus up`.
 
 `tools/packages.py` runs the commands that install the ledger or run its tests, in a fresh clone.
 """
@@ -112,7 +112,7 @@ def test_the_readmes_and_the_accounts_page(terminal):
     ):
         terminal.run_program(program)
 
-    for text in examples("accounts.md", "sh"):
+    for text in examples("concepts/accounts.md", "sh"):
         terminal.run("set -e\n" + text.replace("HEX", "$CLUSTER_ID"))
 
 

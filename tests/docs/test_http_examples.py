@@ -101,7 +101,7 @@ async def test_token_examples_show_the_responses_of_a_real_node(tmp_path):
 @pytest.mark.parametrize(
     "examples",
     [
-        examples_of("http.md") + examples_of("events.md"),
+        examples_of("develop/http.md") + examples_of("develop/events.md"),
         [one for one in EXAMPLES if ACCOUNTS.match(one[1])],
     ],
     ids=["conventions", "routes"],

@@ -1,4 +1,4 @@
-"""Checks the metrics' help texts against a running node, and docs/metrics.md against the alarms."""
+"""Checks the metrics' help texts and docs/operate/alarms.md against a running node."""
 
 import json
 import re
@@ -22,7 +22,7 @@ from tests.support.http_servers import http_api, http_client
 from tests.support.manual import DOCS, text_of
 from tools.public_api import alarm_codes
 
-PAGE = text_of("metrics.md")
+PAGE = text_of("operate/alarms.md")
 ALERTS = text_of("alerts.yml")
 DESCRIBED = [f"bitnexus_{name}" for group in METRIC_GROUPS.values() for name in group]
 

@@ -339,7 +339,7 @@ def test_a_budget_refuses_a_price_with_more_decimals_than_its_account(memory_led
 
 
 def test_only_another_currency_keeps_test_money_out_of_live_accounts(memory_ledger):
-    """The warning in the section "Scoped tokens" of docs/access.md."""
+    """The warning in the section "Scoped tokens" of docs/operate/access.md."""
     memory_ledger.open_account("live:ada", currency="USD")
     for currency in ("USD", "TEST_USD"):
         memory_ledger.open_account(f"test:{currency}", currency=currency, decimals=2, floor=None)

@@ -9,7 +9,7 @@ from tests.docs.payment_pages import read_page
 from tests.support.manual import examples_in
 
 
-@pytest.mark.parametrize("page", ["payments.md", "examples/payment-recipes.md"])
+@pytest.mark.parametrize("page", ["concepts/payments.md", "examples/payment-recipes.md"])
 def test_the_program_prints_its_comments_and_a_second_run_moves_nothing(capsys, page):
     program = "".join(examples_in(read_page(page), "python"))
     code = program.replace('Ledger("http://127.0.0.1:8001")', "memory")

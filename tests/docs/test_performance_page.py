@@ -7,7 +7,7 @@ import pytest
 from tests.house_rules import ROOT
 from tests.support.manual import text_of
 
-PAGE = text_of("benchmarks.md")
+PAGE = text_of("concepts/performance.md")
 PARAGRAPHS = f"{PAGE}\n{(ROOT / 'cluster/bench/README.md').read_text('utf-8')}".split("\n\n")
 
 

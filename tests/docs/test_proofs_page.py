@@ -1,4 +1,4 @@
-"""Runs the examples of docs/proofs.md and docs/signatures.md, and checks the signing vectors."""
+"""Runs docs/books/proofs.md and docs/develop/signatures.md, and checks the signing vectors."""
 
 import json
 import re
@@ -17,7 +17,7 @@ from tests.node.cli_stage import run
 from tests.programs import require_program
 from tests.support.manual import code_blocks, examples, examples_in, text_of
 
-PAGE = text_of("proofs.md")
+PAGE = text_of("books/proofs.md")
 VECTORS = json.loads((ROOT / "tests/vectors/signatures.json").read_text(encoding="utf-8"))
 CODES = {"# declined": ExitCode.DECLINED, "# refused": ExitCode.REFUSED}
 
@@ -64,11 +64,11 @@ def ledger(served, tmp_path, monkeypatch):
 
 def test_the_signing_examples(ledger, tmp_path):
     shutil.copy(ROOT / "docs/examples/sign.mjs", tmp_path)
-    *guide, javascript = examples("signatures.md", "sh")
+    *guide, javascript = examples("develop/signatures.md", "sh")
     for line in "".join(guide).replace("\\\n", "").splitlines():
         run_line(line)
     ada, bob = (run_line(f"bitnexus key show {name}.pem").strip() for name in ("ada", "bob"))
-    (python,) = examples("signatures.md", "python")
+    (python,) = examples("develop/signatures.md", "python")
     assert run_program(sys.executable, "-c", python).endswith(f"{sorted([ada, bob])}\n")
     assert 35 == ledger.account("ada").balance
     require_program("node")

@@ -19,10 +19,10 @@ from bitnexus.cluster.local.directory import free_ports
 from tests.support.manual import examples, text_of
 from tests.support.subprocesses import run_pytest
 
-SCRIPT, BATCH, BALANCES, PAST, FASTAPI, PROOF = examples("python.md", "python")
-(PAYMENT,) = examples("retries.md", "python")
-(EVENTS,) = examples("events.md", "python")
-(FAULT_TEST,) = examples("testing.md", "python", "Fault tests")
+SCRIPT, BATCH, BALANCES, PAST, FASTAPI, PROOF = examples("develop/python.md", "python")
+(PAYMENT,) = examples("develop/retries.md", "python")
+(EVENTS,) = examples("develop/events.md", "python", "Follow the events")
+(FAULT_TEST,) = examples("develop/testing.md", "python", "Fault tests")
 (EMBEDDED,) = examples("examples/embedding.md", "python")
 DEADLINE_S = 60.0
 
@@ -124,4 +124,4 @@ def test_the_embedded_node(tmp_path):
 
 def test_every_error_of_the_client_is_in_the_table():
     for name in bitnexus._NAMES["node.client.errors"].split():
-        assert f"`{name}`" in text_of("python.md")
+        assert f"`{name}`" in text_of("develop/python.md")

@@ -1,4 +1,4 @@
-"""The reports of docs/members.md run on a read replica, and include the client's payment."""
+"""The reports of docs/operate/members.md run on a read replica, and include the last payment."""
 
 import asyncio
 import re
@@ -35,7 +35,7 @@ async def add_replica(stack, voter, directory):
 
 @pytest.mark.asyncio
 async def test_a_replica_serves_the_reports(tmp_path, monkeypatch):
-    page = text_of("members.md")
+    page = text_of("operate/members.md")
     first, second = examples_in(page, "python")
     async with AsyncExitStack() as stack:
         (voter,) = await start_all(stack, cluster_folders(tmp_path, 1))

@@ -14,12 +14,19 @@ from tests.support.manual import code_blocks, text_of, write_files
 
 SECTIONS = {
     "tutorial.md": r"## Move money.*?## Use HTTP",
-    "proofs.md": r".*?## What proofs show",
+    "books/reports.md": r".*?## Close a month",
+    "books/proofs.md": r".*?## What proofs show",
 }
 """The part of a page to run. The other parts need a shell, other programs or other payments."""
 NOT_RUN = {
-    *("typescript.md", "http.md", "webhooks.md", "testing.md"),
-    *("closing.md", "audit-log.md", "postgresql.md"),
+    *(
+        "develop/typescript.md",
+        "develop/elixir.md",
+        "develop/http.md",
+        "develop/events.md",
+        "develop/testing.md",
+    ),
+    *("books/audit-log.md", "books/postgresql.md"),
 }
 """Pages whose examples need other programs, or ask for a new ledger."""
 
@@ -36,8 +43,7 @@ def read(name):
 
 def pages_of(role):
     (steps,) = re.findall(rf"\*\*An? {role}\*\*.*\n\n((?:\d\. .*\n)+)", read("README.md"))
-    steps = steps.replace("(bookkeeping.md)", "(importing.md) (bookkeeping.md)")  # its accounts
-    names = re.findall(r"\(([\w-]+\.md)\)", steps)
+    names = re.findall(r"\(((?!examples/)[\w/-]+\.md)\)", steps)
     return [read(name) for name in ("tutorial.md", *names) if name not in NOT_RUN]
 
 

@@ -1,4 +1,4 @@
-"""Runs docs/reconciliation.md and its cases in a shell, and compares the output."""
+"""Runs docs/books/reconciliation.md and its cases in a shell, and compares the output."""
 
 import json
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.support.manual import code_blocks, text_of, write_files
 
-PAGE = text_of("reconciliation.md") + text_of("examples/reconciliation-cases.md")
+PAGE = text_of("books/reconciliation.md") + text_of("examples/reconciliation-cases.md")
 
 
 def test_the_commands_print_what_the_page_shows(served, command, tmp_path, monkeypatch):

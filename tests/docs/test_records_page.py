@@ -1,4 +1,4 @@
-"""Runs the examples of docs/records.md against a real cluster."""
+"""Runs the examples of docs/concepts/records.md against a real cluster."""
 
 import json
 import re
@@ -7,7 +7,7 @@ import httpx
 
 from tests.support.manual import examples_in, text_of
 
-PAGE = text_of("records.md")
+PAGE = text_of("concepts/records.md")
 PROGRAM = "".join(examples_in(PAGE, "python"))
 
 

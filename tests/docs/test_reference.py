@@ -9,6 +9,7 @@ from tools.reference import COMMAND, DIRECTORY, pages
 
 def test_the_reference_is_up_to_date():
     written = {page.name: page.read_text(encoding="utf-8") for page in DIRECTORY.glob("*.md")}
+    written = {name: text for name, text in written.items() if text.startswith("<!-- Generated")}
     expected = pages()
     outdated = sorted(
         name for name in written | expected if written.get(name) != expected.get(name)

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/search.md, docs/tracing.md and docs/examples/opentelemetry.md."""
+"""Runs the manual's examples of searches, of tracing and of OpenTelemetry."""
 
 import asyncio
 import json
@@ -15,7 +15,10 @@ from bitnexus import Node
 from tests.node.real_nodes import cluster_folders
 from tests.programs import require_program
 from tests.support.http_servers import http_api
-from tests.support.manual import examples
+from tests.support.manual import examples, examples_in, section_of, text_of
+
+FILTERS, _SQL = text_of("develop/search.md").split("\n## Search the whole ledger with SQL\n")
+TRACING = section_of("operate/troubleshooting.md", "Tracing a request")
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -34,7 +37,7 @@ async def run(url, *command):
 
 
 async def test_the_python_searches_print_their_comments():
-    program = "".join(examples("search.md", "python"))
+    program = "".join(examples_in(FILTERS, "python"))
     printed = await run("", sys.executable, "-c", program)
     assert re.findall(r"print\(.*  # (.*)", program) == printed.splitlines()
 
@@ -47,10 +50,10 @@ async def test_the_curl_examples(served):
     for invoice in (1042, 1043):
         metadata = {"invoice": invoice}
         await node.transfer("bank", "shop", "1", "EUR", memo="Red shoes", metadata=metadata)
-    page = json.loads(await run(url, "sh", "-c", *examples("search.md", "sh")))
+    page = json.loads(await run(url, "sh", "-c", *examples_in(FILTERS, "sh")))
     assert [{"invoice": 1042}] == [one["metadata"] for one in page["transfers"]]
-    printed = await run(url, "sh", "-c", *examples("tracing.md", "sh"))
-    assert examples("tracing.md", "text")[0] == printed
+    printed = await run(url, "sh", "-c", *examples_in(TRACING, "sh"))
+    assert examples_in(TRACING, "text")[0] == printed
 
 
 async def test_the_traced_call_is_in_the_audit_log(served, caplog):

@@ -1,4 +1,4 @@
-"""Runs the unit tests of docs/testing.md in a project of its own."""
+"""Runs the unit tests of docs/develop/testing.md in a project of its own."""
 
 import re
 
@@ -14,7 +14,7 @@ def test_the_modules_of_a_node_are_not_rewritten(memory_ledger):
 
 
 def test_the_example_passes(tmp_path):
-    blocks = examples("testing.md", "python")
+    blocks = examples("develop/testing.md", "python")
     (example,) = (block for block in blocks if "memory_ledger" in block)
     code, output = run_pytest(tmp_path, "-W", "error", code=example + NOT_REWRITTEN)
     assert 0 == code, output
@@ -23,9 +23,9 @@ def test_the_example_passes(tmp_path):
 
 def test_the_explored_examples_have_the_described_outcomes(tmp_path):
     program = "\n\n".join(
-        block for block in examples("testing.md", "python") if "explore(" in block
+        block for block in examples("develop/testing.md", "python") if "explore(" in block
     )
-    (story,) = examples("testing.md", "text")
+    (story,) = examples("develop/testing.md", "text")
     code, output = run_pytest(tmp_path, "-W", "error", "-rf", code=program)
     assert 1 == code, output
     assert ["test_checkout", "test_limit"] == re.findall(r"FAILED \S+::(\w+)", output)
@@ -34,7 +34,7 @@ def test_the_explored_examples_have_the_described_outcomes(tmp_path):
     for line in story.splitlines():
         assert " ".join(line.split()) in shown
 
-    wrong_line = re.search(r"Delete the line `(.*?)`", text_of("testing.md"))[1]
+    wrong_line = re.search(r"Delete the line `(.*?)`", text_of("develop/testing.md"))[1]
     variables = {}
     exec(program.replace(wrong_line, ""), variables)  # noqa: S102 - our own page
     variables["test_checkout"]()

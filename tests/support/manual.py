@@ -14,6 +14,11 @@ def text_of(page, heading=None):
     return re.search(rf"(?ms)^#+ {heading}\n(.*?)(?=^##+ |\Z)", text)[1] if heading else text
 
 
+def section_of(page, heading):
+    """Return the text below a second-level heading, with its subsections."""
+    return re.search(rf"(?ms)^## {heading}\n(.*?)(?=^## |\Z)", text_of(page))[1]
+
+
 def examples(page, language, heading=None):
     """Return the code blocks in `language`. Fail without any, so that no edit can empty a test."""
     return examples_in(text_of(page, heading), language)

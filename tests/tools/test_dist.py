@@ -82,7 +82,7 @@ def test_help_names_a_directory_with_every_page_that_the_source_cites(programs, 
     assert manual.is_relative_to(programs.parent)
     search = ("git", "grep", "-ohE", r"docs/[a-z/-]+\.md", *LAYERS, ":!*.md")
     cited = run(*search, directory=ROOT).split()
-    assert "docs/forced-recovery.md" in cited
+    assert "docs/operate/forced-recovery.md" in cited
     assert [] == [page for page in cited if not (manual.parent / page).is_file()]
 
 

@@ -1,4 +1,4 @@
-"""Runs the Elixir client's tests with real nodes, and follows docs/elixir.md in a new project."""
+"""Runs the Elixir client's tests with real nodes, and follows its guide in a new project."""
 
 import asyncio
 import json
@@ -51,9 +51,13 @@ def run(*command, cwd, **variables):
     subprocess.run(command, cwd=cwd, env=environment, stdin=subprocess.DEVNULL, check=True)
 
 
-def released(path):
+RELEASED_GUIDE = f"{RELEASED}:docs/elixir.md"
+
+
+def released(name):
+    """Return a file of the release, which `name` specifies as `COMMIT:PATH`."""
     require_commit(RELEASED)
-    return subprocess.check_output(["git", "show", f"{RELEASED}:{path}"], cwd=ROOT, text=True)
+    return subprocess.check_output(["git", "show", name], cwd=ROOT, text=True)
 
 
 @pytest.fixture(
@@ -224,7 +228,7 @@ def install(directory, name, dependency, repository, files):
 
 
 def test_a_program_for_the_earlier_package_name_keeps_working(repository, nodes, tmp_path):
-    dependency, config, *_ = examples_in(released("docs/elixir.md"), "elixir")
+    dependency, config, *_ = examples_in(released(RELEASED_GUIDE), "elixir")
     cluster = f'urls: {json.dumps(urls_of(nodes))}, ca_file: "{nodes.ca_file}"'
     files = {"config/runtime.exs": re.sub(r"urls: \[.*\]", cluster, config)}
     install(tmp_path, "shop", dependency, repository, files)
@@ -237,8 +241,10 @@ def test_a_program_for_the_earlier_package_name_keeps_working(repository, nodes,
 async def test_the_released_tests_pass_with_the_earlier_package_name(repository, tmp_path):
     paths = [f"test/{name}.exs" for name in ("cluster_test", "scripted_test", "test_helper")]
     internal = r"BitNexus\.(Call|Config)\b", r"BitNexusLedger.\1"
-    files = {path: re.sub(*internal, released(f"{THIN_PACKAGE}/{path}")) for path in paths}
-    dependency = examples_in(released("docs/elixir.md"), "elixir")[0]
+    files = {
+        path: re.sub(*internal, released(f"{RELEASED}:{THIN_PACKAGE}/{path}")) for path in paths
+    }
+    dependency = examples_in(released(RELEASED_GUIDE), "elixir")[0]
     install(tmp_path, "shop", dependency, repository, files)
     (tmp_path / "nodes").mkdir()
     async with running_nodes(tmp_path / "nodes") as nodes:  # both suites use the same user ids
@@ -246,12 +252,12 @@ async def test_the_released_tests_pass_with_the_earlier_package_name(repository,
 
 
 def guide_files(url):
-    """Return the dependency of docs/elixir.md, and its other examples as a project's files."""
-    dependency, config, *programs = examples("elixir.md", "elixir")
-    test_config, suite = examples("elixir.md", "elixir", "Test with a local node")
+    """Return the dependency of the guide, and its other examples as a project's files."""
+    dependency, config, *programs = examples("develop/elixir.md", "elixir")
+    test_config, suite = examples("develop/elixir.md", "elixir", "Test with a local node")
     modules = [one for one in programs if one.startswith("defmodule") and one != suite]
     steps = [one for one in programs if one not in (test_config, suite, *modules)]
-    old_import = examples_in(released("docs/elixir.md"), "elixir")[-2]
+    old_import = examples_in(released(RELEASED_GUIDE), "elixir")[-2]
     modules.append(old_import.replace("Shop.", "Released.").replace("BitNexus.", "BitNexusLedger."))
     return dependency, {
         "config/runtime.exs": config + test_config.replace("http://127.0.0.1:8101", url),
@@ -271,14 +277,14 @@ def relayed_webhook():
 
 
 def test_the_guide_works_in_an_application_named_bitnexus(repository, tmp_path):
-    (command,) = examples("elixir.md", "sh")
+    (command,) = examples("develop/elixir.md", "sh")
     options = re.fullmatch(r"bitnexus up (.*) --data-dir .*\n", command.replace("8101", "0"))[1]
     with up(tmp_path / "data", *options.split()) as node:
         started = node.next_line()
         dependency, files = guide_files(started["nodes"][0]["http"])
         install(tmp_path, "bitnexus", dependency, repository, files)
         run("mix", "test", cwd=tmp_path, **relayed_webhook())
-        (query,) = examples("elixir.md", "sql")
+        (query,) = examples("develop/elixir.md", "sql")
         with psycopg.connect(started["postgres_dsn"], autocommit=True) as database:
             block_until(lambda: len(database.execute(query).fetchall()) == 2)
             old_time = datetime(2025, 1, 1, 1, tzinfo=UTC)

@@ -1,4 +1,4 @@
-"""Builds the TypeScript client, runs its tests, and follows docs/typescript.md with its tarball.
+"""Builds the TypeScript client, runs its tests, and follows its guide with its tarball.
 
 NODE_PATH must name a directory with the npm packages that .ci/run installs. Without them, the tests
 are skipped, or fail in CI.
@@ -36,7 +36,7 @@ from tools.packages import cluster
 
 __all__ = ["built"]
 
-GUIDE = text_of("typescript.md")
+GUIDE = text_of("develop/typescript.md")
 APPS_GUIDE = text_of("examples/typescript-apps.md")
 NPM = {"npm_config_prefer_offline": "true", "npm_config_audit": "false"}
 COMPARE_COPIES = """

@@ -91,8 +91,8 @@ _COMMANDS: Final = {
 }
 _MANUAL: Final = Path(__file__).resolve().parents[2] / "docs"
 QUERY_FILES: Final = (
-    "postgresql.md",
-    "search-sql.md",
+    "books/postgresql.md",
+    "develop/search.md",
     "examples/queries.md",
     "examples/records.sql",
 )

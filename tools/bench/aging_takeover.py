@@ -1,4 +1,4 @@
-"""The jobs of `aging.py` that follow docs/site-loss.md and docs/packed-copies.md.
+"""The jobs of `aging.py` that follow docs/operate/restoring.md.
 
 Each takeover loses the only voter, and works on copies of the node, its backup repository and any
 PostgreSQL. Its time runs from the operator's first command until a new payment is committed.

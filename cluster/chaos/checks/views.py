@@ -1,7 +1,7 @@
 """Compares the recorded views of the books with the rows that the reference model gives.
 
 The expected rows come from the model's effects alone. Nothing here uses the code that writes
-events, statements or the PostgreSQL copy. docs/spec/chaos-history.md defines the tables.
+events, statements or the PostgreSQL copy. docs/reference/spec/chaos-history.md defines the tables.
 """
 
 from __future__ import annotations

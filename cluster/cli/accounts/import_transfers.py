@@ -48,7 +48,7 @@ def import_command(
     If a row is invalid, nothing is recorded. Recorded rows are skipped, so the same command resumes
     an interrupted import. --json prints one object per row.
 
-    See docs/importing.md for examples, and docs/spec/imports.md for the rules.
+    See docs/books/importing.md for examples, and docs/reference/spec/imports.md for the rules.
     """
     options = _options(request)
     if request.yes and not request.undo:

@@ -113,7 +113,7 @@ def reconcile_command(
     """Compare a bank statement with an account, and list the differences. Records nothing.
 
     The exit code is 0 if everything matches, is in transit or is explained, and 34 if differences
-    remain. --output writes a .csv or .xlsx file. See docs/reconciliation.md.
+    remain. --output writes a .csv or .xlsx file. See docs/books/reconciliation.md.
     """
     _check(request)
     previous, marks = _read_previous(request), _read_decisions(request.decisions)

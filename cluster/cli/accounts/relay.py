@@ -100,7 +100,7 @@ async def _run(relay: Relay, options: ClientOptions) -> None:
         with suppress(asyncio.CancelledError):
             await asyncio.gather(*tasks)
     except PositionError as error:
-        detail = f'{error}, as "After a restore" in docs/events.md describes'
+        detail = f'{error}, as "After a restore" in docs/develop/events.md describes'
         raise CommandError(detail, ExitCode.POSITION_LOST) from error
     except ReceiverGoneError as error:
         detail = f"{error}. Start the relay again to resume with that webhook"

@@ -70,7 +70,7 @@ def trial_balance(
     """Show all balances, grouped by the :-separated parts of the names, and their sums.
 
     --output writes one row per account to a .csv or .xlsx file. With --depth, it writes each
-    group's debit and credit for a general ledger instead. See docs/closing.md.
+    group's debit and credit for a general ledger instead. See docs/books/reports.md#close-a-month.
     """
     if wanted.not_mirrored and not (wanted.depth and wanted.output):
         raise CommandError("--not-mirrored needs --depth and --output", ExitCode.USAGE)

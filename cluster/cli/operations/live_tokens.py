@@ -41,7 +41,7 @@ def issue(
     """Issue a token through the chain, and print it once.
 
     The chain keeps the name permanently, so use a pseudonym and never reuse a name. See
-    docs/access.md for the rights.
+    docs/operate/access.md for the rights.
 
     Example: `bitnexus token issue shop --may read --may pay --user shop --booking-days 1`
     """
@@ -98,7 +98,7 @@ def revoke(
     if made.behind:
         warn(
             f"these members may accept the token until they catch up: {', '.join(made.behind)}. "
-            "If clients can reach them, see docs/access.md#block-a-token-without-a-quorum"
+            "If clients can reach them, see docs/operate/access.md#block-a-token-without-a-quorum"
         )
 
 

@@ -391,9 +391,10 @@ class _AuditDelay:
             self.cause, self._since_s = "", time.monotonic()
             return
         self.cause = (
-            f"{learner.name} has caught up, but votes only after the audit of its adopted index. "
-            "Wait for the audit, whose progress `bitnexus status` shows, or remove the members "
-            "that share that index or are unreachable (docs/members.md#when-an-adopted-node-votes)"
+            f"{learner.name} has caught up, but votes only after the verification of its adopted "
+            "index. Wait for that verification, whose progress `bitnexus status` shows, or remove "
+            "the members that share that index or are unreachable "
+            "(docs/operate/members.md#when-an-adopted-node-votes)"
         )
         if not self._has_warned and time.monotonic() >= self._since_s + PROGRESS_S:
             self._has_warned = True

@@ -183,7 +183,7 @@ class StatusSnapshot:
             f"{view.node}: {name} at block {job.index:,} of {job.target_index:,}"
             + ("" if job.remaining_s is None else f", about {job.remaining_s:,} s left")
             for view in self.own.values()
-            for name, job in (("bulk copy", view.bulk_copy), ("audit", view.audit))
+            for name, job in (("bulk copy", view.bulk_copy), ("deferred verification", view.audit))
             if job is not None
         ]
 
@@ -206,7 +206,7 @@ class StatusSnapshot:
             return self.best.verdict
         state = "down" if self.best.leader is None else "degraded"
         return Verdict(
-            state=state, text="The cluster has two histories: see docs/forced-recovery.md"
+            state=state, text="The cluster has two histories: see docs/operate/forced-recovery.md"
         )
 
     def _node_document(self, member: MemberState) -> dict[str, object]:

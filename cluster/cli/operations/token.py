@@ -91,7 +91,7 @@ def new(
     """Create a token, print it once, and add the client to the access file.
 
     Use this for the first administrator, in emergencies and before chain format 4. Otherwise use
-    `token issue`. See docs/access.md for the rights.
+    `token issue`. See docs/operate/access.md for the rights.
 
     Example: `bitnexus token new ops --may read --may administer --expires 12h`
     """

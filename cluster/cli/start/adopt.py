@@ -33,7 +33,7 @@ def adopt_command(
 ) -> None:
     """Move the chain and the indexes of a snapshot or a retired node into a new node.
 
-    The new node keeps its own key, and audits the files while it runs. The old key is deleted.
+    The new node keeps its own key, and verifies the files while it runs. The old key is deleted.
     Repeat the command if it is interrupted. Never adopt the files of a compromised machine.
     """
     new, donor, urls = load_config(data_dir), load_config(source), node_urls([node])
@@ -44,7 +44,10 @@ def adopt_command(
         {"through": last, "hash": last_hash, "has_index": has_index, "saved": saved},
         f"{new.name} has adopted the chain of {donor.name} through block {last}, {last_hash}",
         *([f"reconcile the {counted(saved, 'transaction')} in {save_tail}"] if saved else []),
-        *(f"it {action} after its audit, or once the old {name} is removed" for name in members),
+        *(
+            f"it {action} after its deferred verification, or once the old {name} is removed"
+            for name in members
+        ),
         "next: start the node, and run `bitnexus member replace` or `bitnexus member add`",
         as_json=as_json,
     )

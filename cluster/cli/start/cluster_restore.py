@@ -81,7 +81,9 @@ def restore(*, options: RestoredCluster) -> None:
     The new directory has a new CA and a new administrator token. Add more nodes with `cluster add`.
     """
     if not options.unsafe:
-        detail = "transactions after the backup's last block are lost. Read docs/restoring.md"
+        detail = (
+            "transactions after the backup's last block are lost. Read docs/operate/restoring.md"
+        )
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
     (machine,) = plan_machines(
         [options.node],
@@ -143,7 +145,8 @@ def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
         print_line(
             "if this is a drill, stop here: give no client this address, enable no backups, and "
             "ignore the alarm SPLITBRAIN. Record no payment, because its proof would verify as "
-            "production's, and delete the node afterwards (see docs/restoring.md#end-a-drill)"
+            "production's, and delete the node afterwards "
+            "(see docs/operate/restoring.md#end-a-drill)"
         )
     print_line(
         f"{'otherwise' if may_be_drill else 'then'} add nodes with `bitnexus cluster add`, and "

@@ -107,7 +107,7 @@ def recover_command(  # noqa: PLR0913 - one argument per option
     and PostgreSQL are verified and appended first. Without --yes, nothing is changed.
     """
     if not unsafe:
-        detail = "recovery may lose committed transactions. Read docs/forced-recovery.md"
+        detail = "recovery may lose committed transactions. Read docs/operate/forced-recovery.md"
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
     if until is not None and from_backup is None:
         raise CommandError("--until requires --from-backup", ExitCode.USAGE)
@@ -235,7 +235,7 @@ def print_plan(result: RecoveryResult, request: RecoveryRequest) -> None:
         print_line(f"  old members that back up to {result.repository} will stop.")
         print_line("                  For a drill, remove backup_repository from node.toml")
     if request.defers_audit:
-        print_line("  audit           deferred: the running node checks signatures and decisions")
+        print_line("  verification    deferred: the running node checks signatures and decisions")
     if result.alive:
         print_line(f"  RESPONDING      {member_names(result.alive)}")
     if request.until is not None:

@@ -1,4 +1,4 @@
-# See docs/kubernetes.md. `helm upgrade` restarts no pod: run `bitnexus kubernetes roll` afterwards.
+# See docs/operate/kubernetes.md. `helm upgrade` restarts no pod: run `bitnexus kubernetes roll` afterwards.
 
 image: "" # required, with a digest or a tag other than `latest`
 imagePullSecrets: []

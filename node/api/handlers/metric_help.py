@@ -228,7 +228,7 @@ METRIC_GROUPS: Final[dict[str, dict[str, str]]] = {
             "The next block that the scrub (the background scan for corruption) will read."
         ),
         "scrub_completed_unix_s": "The Unix time at which the last scrub was completed, or 0.",
-        "audit_pending_blocks": "Blocks that wait for the deferred audit.",
+        "audit_pending_blocks": "Blocks that wait for the deferred verification.",
         "scrub_blocks_total": "Blocks read by the scrub.",
         "scrub_passes_total": (
             "Completed scrubs of the whole chain. If it does not increase for weeks, raise "

@@ -1,4 +1,4 @@
-"""Reads and writes the objects of a backup repository, in the format of docs/spec/formats.md.
+"""Reads and writes a backup repository, in the format of docs/reference/spec/formats.md.
 
     manifest.json     the format and the cluster
     segments/...      consecutive blocks, compressed

@@ -152,8 +152,8 @@ def _checked_end(repository: Repository, first: int, chain: ChainStore, through:
         raise OtherChainError(
             f"{repository.location} contains another branch of the chain: its block {common.index} "
             f"is {common.hash.hex()}, not {own.hex()}. Two histories of this cluster exist. Stop "
-            "the abandoned history first (docs/forced-recovery.md#two-histories). Then keep that "
-            "repository, and back up to a new repository"
+            "the abandoned history first (docs/operate/forced-recovery.md#two-histories). Then "
+            "keep that repository, and back up to a new repository"
         )
     return last
 

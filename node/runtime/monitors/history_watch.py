@@ -109,7 +109,7 @@ class HistoryMonitor:
         return AlarmCode.SPLITBRAIN.alarm(
             f"this node runs incarnation {self._incarnation.hex()}, but incarnation "
             f"{other} responds at {addresses}. Shut down the nodes of the abandoned history, and "
-            "reconcile its transfers (docs/forced-recovery.md#two-histories)"
+            "reconcile its transfers (docs/operate/forced-recovery.md#two-histories)"
         )
 
     def history(self, member: bytes, signature: bytes) -> ClusterHistory:
@@ -170,7 +170,7 @@ class HistoryMonitor:
                 f"http: a node of incarnation {other} responds at {address}, but this cluster runs "
                 f"incarnation {self._incarnation.hex()}. That node belongs to a restore drill or "
                 "an old site, and a drill would halt this cluster. Shut that node down "
-                "permanently, or choose another address (docs/restoring.md#end-a-drill)",
+                "permanently, or choose another address (docs/operate/restoring.md#end-a-drill)",
             )
 
     async def run(self) -> NoReturn:
@@ -282,7 +282,7 @@ class HistoryMonitor:
                 f"{recovery.member} was recovered at block {recovery.block.index} as incarnation "
                 f"{recovery.block.hash.hex()}. This node accepts no writes. Shut it down, keep its "
                 "data, and reconcile its transfers. If that recovery was a mistake, set "
-                "ignored_recoveries (docs/forced-recovery.md#two-histories)"
+                "ignored_recoveries (docs/operate/forced-recovery.md#two-histories)"
             )
         )
         return True

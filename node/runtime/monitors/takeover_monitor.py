@@ -174,7 +174,7 @@ class TakeoverMonitor:
             f"this recovered node has not taken over, because {cause}. It writes no "
             "backup, expires no hold and stops no old node. Fix the cause before clients pay, "
             "because the first transaction ends the checks for newer payments of the old site "
-            "(docs/forced-recovery.md#pending-and-active)"
+            "(docs/operate/forced-recovery.md#pending-and-active)"
         )
 
     def _facts(self) -> Facts:
@@ -248,7 +248,7 @@ def _old_site_alarm(address: str) -> Alarm:
         "accepts no writes. If the old site still accepts payments, keep that site, and shut this "
         "node down permanently. To take over without the old site's newer payments, keep all "
         f"clients away from that site, delete alarms/{AlarmCode.ROLLEDBACK} in this node's data "
-        "directory, and restart this node (docs/forced-recovery.md#an-outdated-recovery)"
+        "directory, and restart this node (docs/operate/forced-recovery.md#an-outdated-recovery)"
     )
 
 
@@ -259,7 +259,7 @@ def _outdated_recovery_alarm(setting: str, found: Divergence, incarnation: bytes
         "transaction since, and accepts no writes. If the other site still accepts payments, keep "
         "that site, and shut this node down permanently. Otherwise stop all nodes of both sites, "
         f'add ignored_recoveries = ["{incarnation.hex()}"] to this node\'s node.toml, and repeat '
-        "the recovery (docs/forced-recovery.md#an-outdated-recovery)"
+        "the recovery (docs/operate/forced-recovery.md#an-outdated-recovery)"
     )
 
 
@@ -269,5 +269,5 @@ def _split_brain_alarm(setting: str, found: Divergence) -> Alarm:
         f"{found.index} on, which this recovered cluster lacks. This node stays in service, and "
         "the old site may accept payments too. Shut down the old nodes. Keep the copy, set "
         f"{setting} to an empty location, and restart this cluster's nodes. Then reconcile "
-        "the old site's transactions (docs/forced-recovery.md#both-sites-have-paid)"
+        "the old site's transactions (docs/operate/forced-recovery.md#both-sites-have-paid)"
     )

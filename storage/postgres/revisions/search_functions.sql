@@ -1,4 +1,4 @@
--- Adds the functions of docs/search-sql.md, and describes the columns that a search can misread.
+-- Adds the functions of docs/develop/search.md, and describes the columns that a search can misread.
 
 -- The same rules as `bitnexus.id_to_uuid` in Python, which reads 32 characters with `int(text, 16)`.
 CREATE FUNCTION bitnexus.id_to_uuid(id text) RETURNS uuid

@@ -23,7 +23,7 @@ from bitnexus.cluster.chaos.history import (
 )
 from tests.house_rules import ROOT
 
-PAGE = ROOT / "docs" / "spec" / "chaos-history.md"
+PAGE = ROOT / "docs" / "reference" / "spec" / "chaos-history.md"
 HEADER = Header(format=FORMAT, scenario="s", seed=1, started="then", nodes=("a",))
 WRITE = Write(
     client=1, node="a", start_us=5, outcome=Outcome.UNKNOWN, user="u", id="i", content="c"

@@ -89,7 +89,7 @@ def test_a_fault_without_an_effect_fails_the_test(tmp_path):
 
 def test_the_shop_of_the_manual_fails_if_it_retries_with_a_new_id(tmp_path):
     """`tests/docs/test_python_page.py` checks that the unchanged example passes."""
-    page = text_of("testing.md")
+    page = text_of("develop/testing.md")
     example = examples_in(page, "python")[-1]
     right, wrong = re.search(r"Now replace `(.*?)` with `(.*?)`", page).groups()
     options = "--ledger-nodes", "1", "--ledger-keep", str(tmp_path / "keep")

@@ -233,6 +233,6 @@ def test_unknown_scenario_starts_nothing(tmp_path):
 
 
 def test_the_docs_list_every_scenario():
-    """The table in docs/spec/scenarios.md has a row for each built-in scenario."""
-    text = text_of("spec/scenarios.md")
+    """The table in docs/reference/spec/scenarios.md has a row for each built-in scenario."""
+    text = text_of("reference/spec/scenarios.md")
     assert [] == [name for name in names() if f"| `{name}` |" not in text]

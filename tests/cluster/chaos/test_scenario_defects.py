@@ -1,4 +1,4 @@
-"""Each built-in scenario detects the planted defects that docs/spec/scenarios.md lists for it."""
+"""Each built-in scenario detects its planted defects in docs/reference/spec/scenarios.md."""
 
 import asyncio
 import re
@@ -41,7 +41,7 @@ REAL = {
     "A cut-off leader serves unconfirmed balances": "stale-leader",
 }
 PLANTED = {defect.name: defect for defect in (*DEFECTS, *MEMBERSHIP_DEFECTS)}
-_LIST = text_of("spec/scenarios.md").split("## Scenario list")[1]
+_LIST = text_of("reference/spec/scenarios.md").split("## Scenario list")[1]
 ROWS = re.findall(r"(?m)^\| `([a-z0-9-]+)` \| (\d) \| ([^|]+) \| ([^|]+) \|", _LIST)
 CLAIMS = [(name, claim) for name, *_, claims in ROWS for claim in claims.split(". ")]
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 from uuid import UUID
 
 from tests.cluster.disasters.machines import CommandFailedError, ViolationError, script
-from tests.cluster.disasters.procedures import SITE_LOSS
+from tests.cluster.disasters.procedures import BACKUPS, RESTORING
 from tests.node.crashing import crash
 from tests.support.waiting import block_until
 
@@ -48,7 +48,7 @@ def _lose_voter(run):
         donor = first if run.scenario.twist == "running donor" else lost
         shutil.rmtree(lost.directory)
         donor.directory.with_suffix(".snapshot").rename(lost.directory)
-    _follow(run, "".join(script("members.md", "Replace a node from its snapshot")), lost)
+    _follow(run, "".join(script("operate/members.md", "Replace a node from its snapshot")), lost)
     return [lost]
 
 
@@ -56,7 +56,7 @@ def _lose_site(run):
     site, heirs = run.site, [run.site.machine(f"10.0.1.{number}") for number in (2, 3)]
     standby = run.operator.add_standby()
     for number in (2, 3):
-        for line in script(SITE_LOSS, "Add the standby")[0].splitlines():
+        for line in script(BACKUPS, "Add the standby")[0].splitlines():
             site.type(line.replace("standby", f"standby{number}").replace(".1.1", f".1.{number}"))
     run.back_up()
     if run.scenario.twist == "standby ahead":
@@ -76,7 +76,7 @@ def _lose_site(run):
     run.operator.take_over(standby)
     run.operator.connect(standby)
     run.voters = [standby]
-    steps = "".join(script(SITE_LOSS, "Adopt further standbys"))
+    steps = "".join(script(RESTORING, "Adopt further standbys"))
     _follow(run, steps, heirs[0])
     _follow(run, steps.replace("new2", "new3").replace(".1.2", ".1.3"), heirs[1])
     return heirs

@@ -28,7 +28,7 @@ from tests.cluster.disasters import adoptions
 from tests.cluster.disasters.ledger import Ledger
 from tests.cluster.disasters.machines import CommandFailedError, Site, ViolationError, script
 from tests.cluster.disasters.mistakes import MISTAKES, Mistake
-from tests.cluster.disasters.procedures import RECOVERED, SITE_LOSS, Operator
+from tests.cluster.disasters.procedures import RECOVERED, RESTORING, Operator
 from tests.support.waiting import block_until
 
 TWISTS = {
@@ -167,9 +167,9 @@ class Run:
 
     def strike_switchover(self):
         standby = self.operator.add_standby()
-        self.site.follow("switchover.md", "Prepare the second site")
+        self.site.follow("operate/members.md", "Prepare the second site")
         with self.ledger.traffic(standby):
-            self.site.follow("switchover.md", "Switch over")
+            self.site.follow("operate/members.md", "Switch over")
         for voter in self.voters:
             voter.stop()
         standby.stop()  # the other two nodes must be a majority
@@ -177,7 +177,7 @@ class Run:
         return set(self.ledger.acknowledged)
 
     def strike_snapshot(self):
-        create = script(SITE_LOSS, "Restore the tokens")[0].replace("token issue", "token new")
+        create = script(RESTORING, "Restore the tokens")[0].replace("token issue", "token new")
         self.site.shell(create)  # the snapshot's access file lacks this token
         held, voter = self._lose_site(), self.voters[-1]
         held |= self._roll_back(voter)
@@ -324,7 +324,7 @@ class Run:
         first = list(open_repository(str(site.repository)).starts())[1]
         segment = site.repository / segment_name(first)
         kept = segment.rename(site.base / "segment")
-        command = site.localize(script(SITE_LOSS, "A backup")[0].splitlines()[0])
+        command = site.localize(script(RESTORING, "From a backup")[0].splitlines()[0])
         is_reboot = self.scenario.twist == "reboot"
         os.mkfifo(segment) if is_reboot else segment.symlink_to(segment)
         with subprocess.Popen(["bash", "-c", f"exec {command}"], cwd=site.cwd, env=site.env) as one:

@@ -9,7 +9,9 @@ from uuid import UUID
 from tests.cluster.disasters.machines import CommandFailedError, ViolationError, script
 from tests.support.waiting import block_until
 
-SITE_LOSS, FORCED = "site-loss.md", "forced-recovery.md"
+BACKUPS = "operate/backups.md"
+RESTORING = "operate/restoring.md"
+FORCED = "operate/forced-recovery.md"
 RECOVERED = "10.0.1.1"
 """The address of the recovered node in the manual."""
 
@@ -44,13 +46,13 @@ class Operator:
             machine.wait_listening()
 
     def add_standby(self):
-        self.site.follow(SITE_LOSS, "Add the standby")
+        self.site.follow(BACKUPS, "Add the standby")
         return self.site.machine(RECOVERED)
 
     def take_over(self, machine):
         """Recover a node from its own directory, and start it. Follow the advice of refusals."""
         self.site.machines[RECOVERED] = machine
-        steps = partial(self.site.follow, SITE_LOSS, "Take over", on=machine)
+        steps = partial(self.site.follow, RESTORING, "From a standby", on=machine)
         for _ in range(4):
             try:
                 return steps()
@@ -92,7 +94,7 @@ class Operator:
 
     def restore_backup(self):
         """Restore the repository, and return the new machine and the restore's warnings."""
-        done, *_ = self.site.follow(SITE_LOSS, "A backup")
+        done, *_ = self.site.follow(RESTORING, "From a backup")
         return self.site.machine(RECOVERED), done.stderr
 
     def end_rollback(self, voters):
@@ -151,7 +153,7 @@ class Operator:
         site = self.site
         if site.machines.get(RECOVERED) is machine:
             block_until(lambda: machine.request("/readyz").is_success)
-            site.follow(SITE_LOSS, "Connect")
+            site.follow(RESTORING, "Connect")
             pin = site.env["BITNEXUS_INCARNATION"]
             if not re.fullmatch("[0-9a-f]{64}", pin):
                 raise ViolationError("the manual's commands did not pin the clients")
@@ -167,19 +169,19 @@ class Operator:
 
     def restore_tokens(self, *, creates):
         """Distribute the access file. Return the shop's token."""
-        self.site.follow(SITE_LOSS, "Restore the tokens", blocks=slice(0 if creates else 1, None))
+        self.site.follow(RESTORING, "Restore the tokens", blocks=slice(0 if creates else 1, None))
         text = (self.site.desk / "shop.token").read_text()
         return text.strip() if creates else re.search(r"bnx_\S+", text)[0]
 
     def add_members(self):
-        self.site.follow(SITE_LOSS, "Add members")
+        self.site.follow(RESTORING, "Add members")
         members = json.loads(self.site.shell("bitnexus member list --json").stdout)["members"]
         if len([one for one in members if one["role"] != "learner"]) != 3:
             raise ViolationError(f"the cluster does not have three voters: {members}")
 
     def check_books(self, machine):
         """Verify the chain and its backup. Both reports must show the recovery."""
-        chain, backup = self.site.follow(SITE_LOSS, "Check the books", on=machine)
+        chain, backup = self.site.follow(RESTORING, "Check the books", on=machine)
         for done in (chain, backup):
             if not re.search("(?m)^BREAK AT BLOCK", done.stdout):
                 raise ViolationError(f"`verify` does not report the recovery: {done.stdout}")

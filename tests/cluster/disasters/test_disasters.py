@@ -1,4 +1,4 @@
-"""The procedures of docs/site-loss.md, seeds of the generator, and the faults that it must find."""
+"""The procedures of docs/operate/restoring.md, the generator's seeds, and its planted faults."""
 
 import shutil
 from itertools import count

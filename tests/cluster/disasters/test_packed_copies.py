@@ -1,4 +1,4 @@
-"""The commands and the warnings of docs/packed-copies.md, on real nodes."""
+"""The manual's commands and warnings for packed copies, on real nodes."""
 
 import os
 import re
@@ -12,12 +12,11 @@ import pytest
 from bitnexus.node.process.errors import ExitCode
 from tests.cluster.disasters.generator import Run, Scenario
 from tests.cluster.disasters.machines import CommandFailedError, Site, script
-from tests.cluster.disasters.procedures import RECOVERED
+from tests.cluster.disasters.procedures import BACKUPS, RECOVERED, RESTORING
 from tests.programs import require_program
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.timeout(600)
-PAGE = "packed-copies.md"
 INSTALL = "sh /var/lib/bitnexus/node/install-service.sh"
 
 
@@ -52,14 +51,14 @@ class Cluster(Run):
 
     def pack(self, machine, **options):
         block_until(lambda: machine.metric("applied_index") >= self.first_index)
-        self.follow(PAGE, "Pack a node", machine, **options)
+        self.follow(BACKUPS, "Pack a node", machine, **options)
         # The machines share one host name, so two copies of the same second would collide.
         copy = Path(self.site.env["COPY"])
         return copy.rename(copy.with_name(f"{len(self.site.trace)}-{copy.name}"))
 
     def unpack(self, copy, machine):
         self.site.env["COPY"] = str(copy)
-        self.follow(PAGE, "Unpack a copy", machine)
+        self.follow(RESTORING, "Unpack a copy", machine)
 
     def lose(self, *machines):
         for machine in machines:
@@ -78,7 +77,7 @@ class Cluster(Run):
     def recover(self, machine):
         """Recover an outdated directory, and check that each backed-up payment is paid once."""
         backed_up = self.ledger.in_copies(self.site)
-        self.follow(PAGE, "Recover a lost cluster", machine)
+        self.follow(RESTORING, "Recover the unpacked node", machine)
         self.site.machines[RECOVERED] = machine
         self.operator.connect(machine)
         self.ledger.check_kept(machine, backed_up)
@@ -86,7 +85,7 @@ class Cluster(Run):
 
     def adopt(self):
         """Replace the follower, and check that each payment is paid once while it leads."""
-        self.follow("members.md", "Replace a node from its snapshot", self.follower)
+        self.follow("operate/members.md", "Replace a node from its snapshot", self.follower)
         assert any(self.follower.directory.glob("index/inher*")), "the index was rebuilt"
         self.lead("node2")
         self.ledger.check_kept(self.follower, self.ledger.acknowledged)
@@ -139,7 +138,8 @@ def test_one_copy_of_a_standby_replaces_a_voter_and_then_recovers_the_cluster(cl
     cluster.lose(cluster.follower)
     cluster.unpack(copy, cluster.follower)
     cluster.adopt()
-    assert "it votes after its audit, or once the old standby is removed" in cluster.site.output
+    advice = "it votes after its deferred verification, or once the old standby is removed"
+    assert advice in cluster.site.output
 
     cluster.lose_everything()
     cluster.unpack(copy, standby)
@@ -157,7 +157,7 @@ def test_a_truncated_or_damaged_file_creates_no_data_directory(cluster):
     for content in (b"", whole[:middle], whole[:-1], flipped):
         newest.write_bytes(content)
         assert 2 == failure(cluster.unpack, newest, follower).code
-        assert 1 == failure(cluster.site.shell, script(PAGE, "Pack a node")[-1]).code
+        assert 1 == failure(cluster.site.shell, script(BACKUPS, "Pack a node")[-1]).code
         assert not follower.directory.exists()
         shutil.rmtree(f"{follower.directory}.partial")
 

@@ -1,6 +1,6 @@
 """A Kubernetes cluster whose pods are processes. It starts no kubelet and no container engine.
 
-To try docs/kubernetes.md by hand, run `python -m tests.cluster.kubernetes.stage DIRECTORY` as root,
+To try the manual by hand, run `python -m tests.cluster.kubernetes.stage DIRECTORY` as root,
 and then `DIRECTORY/shell` in another terminal. Each volume is in `DIRECTORY/volumes`. A claim whose
 `dataSource` is the VolumeSnapshot NAME starts as a copy of `DIRECTORY/snapshots/NAME`.
 """

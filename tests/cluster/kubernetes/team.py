@@ -1,4 +1,4 @@
-"""An operator who follows docs/kubernetes.md in a namespace of the stage."""
+"""An operator who follows docs/operate/kubernetes.md in a namespace of the stage."""
 
 import json
 import os
@@ -17,7 +17,7 @@ L0, L1, L2, L3, L4 = (f"ledger-{number}" for number in range(5))
 THREE = (L0, L1, L2)
 
 
-def page_blocks(heading, language="sh", page="kubernetes.md"):
+def page_blocks(heading, language="sh", page="operate/kubernetes.md"):
     """Return the code blocks under a heading of a page."""
     return examples(page, language, heading)
 

@@ -118,7 +118,7 @@ def test_output_promises_no_vote_to_a_read_replica(stage, is_replica):
     with (stage.new / "node.toml").open("a") as config:
         config.write(f"read_replica = {json.dumps(is_replica)}\n")
     expected = "it can be promoted" if is_replica else "it votes"
-    assert f"{expected} after its audit" in stage.adopt().stdout
+    assert f"{expected} after its deferred verification" in stage.adopt().stdout
 
 
 def flip(file, content):

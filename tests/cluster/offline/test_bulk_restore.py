@@ -237,7 +237,8 @@ def test_a_node_reports_the_defects_that_its_restore_has_deferred(tmp_path, monk
     assert ExitCode.VERIFY_FAILED == run(*arguments).code
     assert 0 == run(*arguments, "--defer-audit").code
     status = asyncio.run(run_until(tmp_path / "n", lambda node: node.obstacle))
-    assert status.alarms[0].startswith(f"CORRUPT: the audit failed: block {index}: decision")
+    cause = f"the deferred verification failed: block {index}: decision"
+    assert status.alarms[0].startswith(f"CORRUPT: {cause}")
     assert f"block {index - 21} " in status.alarms[1]
     assert status.audit.index < index
 

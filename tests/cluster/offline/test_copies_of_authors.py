@@ -124,7 +124,7 @@ def test_postgres_returns_each_author(bank, copied):
     query = "SELECT bitnexus.author(raw) FROM bitnexus.{} ORDER BY block_index, position"
     assert bank.authors == sql(copied, query.format("decisions"))
     assert {None} == set(sql(copied, query.format("transactions")))
-    documented, *_ = examples("postgresql.md", "sql", "Authors")
+    documented, *_ = examples("books/postgresql.md", "sql", "Authors")
     assert bank.authors.count(NAME) == len(sql(copied, documented))
 
 

@@ -108,7 +108,7 @@ def test_the_views_agree_with_the_node(books, database):
     assert [(date(2020, 3, 31),), (None,), (date(2020, 2, 29),)] == locks
     assert 6 == len(select(database, "SELECT id FROM bitnexus.transfers WHERE reference = 'r'"))
     for page, heading in (
-        ("postgresql.md", "Payment rules"),
+        ("books/postgresql.md", "Payment rules"),
         ("examples/queries.md", "Atomic groups"),
     ):
         queries = examples(page, "sql", heading)

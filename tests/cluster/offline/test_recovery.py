@@ -266,7 +266,7 @@ def test_a_learner_is_refused(tmp_path):
     member_chain.change(ChangeKind.ADD, 4)
     result = settle(tmp_path, member_chain, 4, committed=1).recover("--unsafe", "--yes")
     assert (ExitCode.REFUSED, True) == (result.code, "n4 is a learner" in result.error)
-    assert "until its audit ends" in result.error
+    assert "until its deferred verification ends" in result.error
     assert "add `read_replica = true`" in result.error
 
 

@@ -71,7 +71,7 @@ async def test_restore_that_removes_the_block_in_flight_is_reported(tmp_path):
 
 
 async def test_the_manuals_key_survives_the_loss_and_repetition_of_operations(tmp_path):
-    (code,) = (one for one in examples("webhooks.md", "python") if "def event_key" in one)
+    (code,) = (one for one in examples("develop/events.md", "python") if "def event_key" in one)
     exec(code[code.index("def event_key") :], manual := {})  # noqa: S102 - our own page
     (config,), keys, ids = cluster_folders(tmp_path, 1), set(), set()
     backup = shutil.copytree(config.data_dir, tmp_path / "backup")

@@ -73,7 +73,7 @@ def test_the_vectors_are_unchanged():
     assert expected == [decode_recorded(raw).author for raw in decisions]
     last_part = decode_stored(bytes.fromhex(pinned["blocks"][3]["transactions"][0])).parts[-1]
     example = f"salt       {last_part[:16].hex()}\nauthor     {last_part[16:].hex()} "
-    assert example in (ROOT / "docs/spec/formats.md").read_text()
+    assert example in (ROOT / "docs/reference/spec/formats.md").read_text()
 
 
 @needs_library

@@ -7,7 +7,7 @@ The amounts and the wording are our own. Each table names its source:
 - "template": `schemas/` in https://github.com/formancehq/poc-ledger-schema-library (49aa290)
 - "Numscript": `docs/numscript/reference/` in https://github.com/formancehq/docs (b11e2d9)
 
-docs/payments.md lists the scenarios that the rules cannot express.
+docs/concepts/payments.md lists the scenarios that the rules cannot express.
 """
 
 import pytest

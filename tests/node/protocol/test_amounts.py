@@ -1,4 +1,4 @@
-"""The amount of a payload, by the rule in docs/records.md."""
+"""The amount of a payload, by the rule in docs/concepts/records.md."""
 
 import pytest
 

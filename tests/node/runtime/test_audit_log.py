@@ -1,4 +1,4 @@
-"""The audit log of writes, and the commands of docs/audit-log.md."""
+"""The audit log of writes, and the commands of docs/books/audit-log.md."""
 
 import asyncio
 import json
@@ -21,7 +21,7 @@ from tests.programs import require_program
 from tests.support.manual import examples_in, text_of
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-PAGE = text_of("audit-log.md")
+PAGE = text_of("books/audit-log.md")
 FIELD = re.compile(r'(\w+)=("(?:\\.|[^"\\])*"|\S+)')
 
 

@@ -223,5 +223,6 @@ async def test_a_new_member_is_killed_at_every_stage_and_finds_its_peers_defects
         await killed("node.runtime.deferred_audit.save_pending", 2)
         assert range(101, 211) == load_pending(folder, 999)
         status = await run_until(folder, lambda node: node.obstacle)
-    assert status.alarms[0].startswith("CORRUPT: the audit failed: block 158: decision")
+    cause = "the deferred verification failed: block 158: decision"
+    assert status.alarms[0].startswith(f"CORRUPT: {cause}")
     assert bytes_of(blocks[:211]) == chain_of(folder)[:211], "the signature was repaired"

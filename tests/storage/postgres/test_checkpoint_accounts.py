@@ -114,7 +114,7 @@ async def test_signers_and_keys_can_be_queried(copied):
 
 
 async def test_the_queries_in_the_manual_return_rows(copied):
-    text = text_of("postgresql.md").partition("\n## Payment rules\n")[0]
+    text = text_of("books/postgresql.md").partition("\n## Payment rules\n")[0]
     text += text_of("examples/queries.md").partition("\n## Atomic groups\n")[0]
     queries = examples_in(text, "sql")
     assert queries

@@ -23,7 +23,7 @@ from tests.support.manual import examples, examples_in, text_of
 pytestmark = pytest.mark.postgres
 
 MANUAL, SEARCH, EXAMPLES = (
-    text_of(name) for name in ("postgresql.md", "search-sql.md", "examples/queries.md")
+    text_of(name) for name in ("books/postgresql.md", "develop/search.md", "examples/queries.md")
 )
 QUERIES = dict(
     one.removeprefix("-- ").split("\n", 1)
@@ -239,7 +239,7 @@ async def test_wait_ends_when_the_copy_has_the_block(dsn, blocks):
 
 
 def test_logical_replica_of_the_manual_receives_new_partitions(dsn, server, blocks):
-    publish, add_partition = examples("spec/postgresql.md", "sql")
+    publish, add_partition = examples("reference/spec/postgresql.md", "sql")
     primary, replica = (make_conninfo(server, dbname=name) for name in ("ledger", "replica"))
     asyncio.run(copy_blocks(dsn, blocks))
     sql(dsn, publish)

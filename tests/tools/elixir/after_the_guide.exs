@@ -1,4 +1,4 @@
-# Uses the modules of docs/elixir.md, in the state that the page's examples leave.
+# Uses the modules of docs/develop/elixir.md, in the state that the page's examples leave.
 defmodule GuideTest do
   use ExUnit.Case, async: true
   import ExUnit.CaptureLog

@@ -1,4 +1,4 @@
-# Stand-ins for the libraries that the examples of docs/elixir.md use.
+# Stand-ins for the libraries that the examples of docs/develop/elixir.md use.
 defmodule Phoenix.Controller do
   defmacro __using__(_options), do: quote(do: import(Phoenix.Controller))
   def put_status(conn, status), do: Map.put(conn, :status, status)

@@ -9,7 +9,11 @@ import pytest
 from bitnexus.node.process.errors import ExitCode
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[3] / "docs/spec/imports.md").read_text(encoding="utf-8").replace("\\\n", "")
+PAGE = (
+    (HERE.parents[3] / "docs/reference/spec/imports.md")
+    .read_text(encoding="utf-8")
+    .replace("\\\n", "")
+)
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Generates months of payments with a known truth, and closes them as docs/reconciliation.md does.
+"""Generates months of payments with a known truth, and reconciles them as the manual does.
 
 The controller runs the real commands. It knows the truth as a person does after asking the bank,
 but it acts only on the items that a report shows. Each report is checked against the rule: no
