@@ -1,8 +1,9 @@
-"""A secured cluster of 0.9.0 with chain format 4 is upgraded and downgraded, under load."""
+"""A secured cluster with chain format 4 and PostgreSQL is upgraded and downgraded, under load."""
 
 import json
 from contextlib import closing
 
+import psycopg
 import pytest
 
 from bitnexus.node import VERSION
@@ -13,11 +14,15 @@ from tests.cluster.disasters.upgrades import NEW, Tills, check_authors, lead, re
 from tests.support.releases import unpack_old_release
 
 
+@pytest.mark.postgres
 @pytest.mark.timeout(900)
-def test_payments_authors_and_tokens_survive_both_directions(tmp_path, tmp_path_factory):
-    unpack_old_release(directory := tmp_path_factory.mktemp("release"), "0.9.0")
+@pytest.mark.parametrize("previous", [pytest.param("0.9.0", marks=pytest.mark.thorough), "0.10.0"])
+def test_payments_authors_and_tokens_survive_both_directions(
+    tmp_path, tmp_path_factory, postgres, previous
+):
+    unpack_old_release(directory := tmp_path_factory.mktemp("release"), previous)
     old = str(directory / "tools/src")
-    with closing(Site(tmp_path, python_path=old)) as site:
+    with closing(Site(tmp_path, server=postgres, python_path=old)) as site:
         first, *others = voters = Operator(site, ledger := Ledger()).create(3)
         ledger.open_accounts(first)
         assert 4 == status(first)["chain_format"]
@@ -48,12 +53,15 @@ def test_payments_authors_and_tokens_survive_both_directions(tmp_path, tmp_path_
             assert ({200}, {401}) == (statuses(old_token), statuses(revoked_token))
             new_token = issue("after")
             site.shell("bitnexus token revoke before")
-            roll(old, "0.9.0")
+            roll(old, previous)
             assert ({200}, {401}) == (statuses(new_token), statuses(old_token))
 
         ledger.check_kept(first, ledger.acknowledged)
         assert set(tills.senders.values()) == check_authors(first, ledger, tills.senders)
         ledger.check_retries(first)
+        last_index = status(first)["applied_index"]
+        with psycopg.connect(site.dsn, autocommit=True) as database:
+            database.execute("SELECT bitnexus.wait_for_block(%s, '120 s')", [last_index])
         site.env["PYTHONPATH"] = old
-        site.shell(f"bitnexus verify --data-dir {first.directory}")
+        site.shell(f'bitnexus verify --data-dir {first.directory} --postgres "$DSN"')
         site.shell(f"bitnexus verify --backup-of {first.directory}")
