@@ -139,7 +139,7 @@ def _print_joining(data_dir: Path, file: Path, join_url: str | None, cluster: In
         )
         print_line(f"{SETTINGS_NOT_RESTORED} {data_dir / NODE_FILE}")
         print_line(f"next: bitnexus verify --data-dir {data_dir}, or bitnexus export")
-        print_line("      to restore the cluster, see docs/operate/restoring.md")
+        print_line("      to restore the cluster, see docs/operate/restoring.md#from-a-backup")
         return
     print_line(f"the node joins cluster {cluster.genesis.name} (members {names}), with cluster id")
     print_line(f"      {cluster_id(cluster.genesis)}")

@@ -322,7 +322,8 @@ class Environment:
             if self._kind == "chain":  # the other stores are rebuilt from the chain
                 detail += (
                     ". Before you stop the process, copy the original file from "
-                    f"/proc/{os.getpid()}/fd/{self._file} (docs/operate/troubleshooting.md)"
+                    f"/proc/{os.getpid()}/fd/{self._file} "
+                    "(docs/operate/troubleshooting.md#deleted-or-replaced-files)"
                 )
             raise StoreReplacedError(detail)
 
@@ -453,7 +454,7 @@ class Environment:
             raise StoreReplacedError(
                 f"{self._file_path} was overwritten with an older copy while it was open. "
                 "Replace this node, or restore the cluster from its backup "
-                "(docs/operate/restoring.md)"
+                "(docs/operate/restoring.md#from-a-backup)"
             )
         present_bytes = map_bytes = info["map_size"]
         while (info["last_pgno"] + 1) * self._page_bytes + needed_bytes > map_bytes * 9 // 10:

@@ -82,7 +82,8 @@ def restore(*, options: RestoredCluster) -> None:
     """
     if not options.unsafe:
         detail = (
-            "transactions after the backup's last block are lost. Read docs/operate/restoring.md"
+            "transactions after the backup's last block are lost. Read "
+            "docs/operate/restoring.md#from-a-backup"
         )
         raise CommandError(f"{detail}, then pass --unsafe", ExitCode.USAGE)
     (machine,) = plan_machines(
