@@ -9,6 +9,7 @@ from importlib import import_module
 
 import pytest
 
+from bitnexus.cluster.chaos.checks.judge import Verdict
 from tests import old_pickles
 from tests.support.releases import unpack_old_release
 
@@ -24,6 +25,19 @@ def test_pickles_of_an_earlier_release_load_as_the_current_classes(release, tmp_
     declined, batch = loaded["DeclinedError"], loaded["BatchError"]
     assert ("reason", "id") == (declined.reason, declined.id)
     assert "detail" == batch.outcomes[0].problem.detail
+
+
+def test_the_verdict_of_a_fault_test_of_0_10_loads(tmp_path):
+    program = """\
+import pickle, random, runpy, sys
+from bitnexus.cluster.chaos.judge import judge
+model = runpy.run_path("tests/cluster/chaos/ledger_model.py")["Model"](random.Random(1))
+sys.stdout.buffer.write(pickle.dumps(judge(model.run(100))))
+"""
+    python = unpack_old_release(tmp_path, "0.10.0")
+    verdict = pickle.loads(subprocess.check_output([*python, "-c", program], cwd=tmp_path))  # noqa: S301 - our own
+    assert isinstance(verdict, Verdict)
+    assert verdict.is_sound
 
 
 def test_an_old_package_name_loads_no_file_a_second_time():

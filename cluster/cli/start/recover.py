@@ -174,7 +174,7 @@ def _print_copies(result: RecoveryResult, request: RecoveryRequest) -> None:
             return otherwise
         if not added.blocks:
             return "has no newer block"
-        checked = "unaudited" if request.defers_audit else "verified"
+        checked = "unverified" if request.defers_audit else "verified"
         return f"adds {span_text(added, 'newer block')}, {checked} and included below"
 
     if copies.refusal is not None:

@@ -223,7 +223,11 @@ class Mistake:
             return self._keep_others(node)
         if "delete alarms/ROLLEDBACK" in alarm:
             (node.directory / "alarms/ROLLEDBACK").unlink()
-            return self.operator.start([node])
+            self.operator.start([node])
+            if not self._lacked_by(node):
+                return None
+            self._require_halt(node)  # the old site has copied its last payments in the meantime
+            return self._follow_halt(node)
         if not (setting := re.search(r'add ignored_recoveries = \["(\w+)"\]', alarm)):
             raise ViolationError(f"no site pays, and the advice does not change that: {alarm}")
         node.configure(ignored_recoveries=[setting[1]])

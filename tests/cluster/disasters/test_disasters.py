@@ -50,6 +50,15 @@ def test_one_site_pays_after_a_mistake_in_a_restore(tmp_path, postgres, mistake)
 
 
 @THOROUGH
+def test_a_briefly_ready_old_site_may_copy_its_last_payments(tmp_path, postgres):
+    history, mistake = ("snapshot", "pay", "back_up"), "old site is ready only briefly"
+    scenario = Scenario(
+        "snapshot", voters=3, has_postgres=True, history=history, has_traffic=True, mistake=mistake
+    )
+    run(scenario, tmp_path, server=postgres)
+
+
+@THOROUGH
 def test_a_switchover_loses_no_payment(tmp_path):
     run(Scenario("switchover", voters=3, history=()), tmp_path)
 

@@ -9,9 +9,11 @@ import pytest_asyncio
 from bitnexus import DeclinedError
 from bitnexus.consensus.accounts import fast_path
 from bitnexus.node.api.http.jobs import AccountBatch
+from bitnexus.node.api.streams.events import EventFeed
 from bitnexus.node.books import account_reads, decision_reads, decision_sets, read_budget
 from bitnexus.node.books.account_reads import EntryQuery
 from bitnexus.node.books.disk_waits import DiskWaits
+from bitnexus.node.books.queries import QueryService
 from bitnexus.storage.errors import DamagedBlockError, IndexMismatchError
 from bitnexus.storage.index.recent import Place
 from bitnexus.storage.index.subjects import TRANSFER
@@ -60,7 +62,7 @@ def trips(monkeypatch):
 
     def counted(work, *arguments, **options):
         function = getattr(work, "func", work)
-        if getattr(function, "__module__", "").endswith(("books.queries", "api.events")):
+        if getattr(function, "__module__", "") in {QueryService.__module__, EventFeed.__module__}:
             calls.append(work)
         return to_thread(work, *arguments, **options)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from types import ModuleType
 
-_MOVED = {
+_MOVED_IN_NODE = {
     "account_types": "protocol.account_types",
     "api.shapes": "protocol.shapes",
     "errors": "protocol.errors",
@@ -28,7 +28,15 @@ _MOVED = {
     "outcomes": "protocol.outcomes",
     "tree_types": "protocol.tree_types",
 }
-_NEW_NAMES = {f"bitnexus.node.{old}": f"bitnexus.node.{new}" for old, new in _MOVED.items()}
+_MOVED_CHECKS = ("case", "conditions", "effects", "growth", "judge", "service")
+"""The modules with the classes in the verdict of a fault test."""
+_NEW_NAMES = {
+    **{f"bitnexus.node.{old}": f"bitnexus.node.{new}" for old, new in _MOVED_IN_NODE.items()},
+    **{
+        f"bitnexus.cluster.chaos.{name}": f"bitnexus.cluster.chaos.checks.{name}"
+        for name in _MOVED_CHECKS
+    },
+}
 
 
 class MovedModules:
