@@ -85,7 +85,7 @@ def _captions(source: Path, pages: list[Path]) -> dict[Path, str]:
     """Return the section of each page in the navigation, in the order of the manual's index."""
     index = source / "docs/README.md"
     captions = {index: "Start"}
-    for section in index.read_text("utf-8").split("\n## ")[2:]:  # after the reading orders
+    for section in index.read_text("utf-8").split("\n## ")[3:]:  # after the comparison
         for link in _LINK.findall(section):
             captions.setdefault((index.parent / link).resolve(), section.partition("\n")[0])
     return {page: captions.get(page, "Project") for page in [*captions, *pages] if page in pages}

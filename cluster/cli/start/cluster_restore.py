@@ -151,7 +151,8 @@ def _print_next_steps(options: RestoredCluster, machine: Machine) -> None:
         )
     print_line(
         f"{'otherwise' if may_be_drill else 'then'} add nodes with `bitnexus cluster add`, and "
-        "give clients the new ca.crt. Tokens of the old access file are no longer valid"
+        "give clients the new ca.crt. Tokens of the old access file are no longer valid "
+        "(docs/operate/restoring.md#finish-the-recovery)"
     )
     if options.backup_repository is None:
         print_line(f"backups are off; to enable them, set backup_repository in {place}/node.toml")
