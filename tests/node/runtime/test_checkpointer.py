@@ -397,8 +397,9 @@ async def test_another_cluster_in_the_database_raises_the_alarm(database, chain)
 
 
 @pytest.mark.asyncio
-async def test_checkpointer_catches_up_after_each_database_outage(tmp_path):
-    server = EmbeddedPostgres(tmp_path / "postgres", stop_timeout_s=10)
+async def test_checkpointer_catches_up_after_each_database_outage(tmp_path_factory):
+    # The DSN outlasts `stop` only if the directory is short enough for a socket's path.
+    server = EmbeddedPostgres(tmp_path_factory.mktemp("pg"), stop_timeout_s=10)
     dsn = await server.start()
     await server.stop()
     chain, pace = Chain(), FakeSleep()
