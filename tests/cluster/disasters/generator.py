@@ -324,7 +324,7 @@ class Run:
         first = list(open_repository(str(site.repository)).starts())[1]
         segment = site.repository / segment_name(first)
         kept = segment.rename(site.base / "segment")
-        command = site.localize(script(RESTORING, "From a backup")[0].splitlines()[0])
+        command = site.localize(script(RESTORING, "From a backup")[0].strip())
         is_reboot = self.scenario.twist == "reboot"
         os.mkfifo(segment) if is_reboot else segment.symlink_to(segment)
         with subprocess.Popen(["bash", "-c", f"exec {command}"], cwd=site.cwd, env=site.env) as one:
