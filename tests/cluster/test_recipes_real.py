@@ -165,6 +165,7 @@ def test_the_ledger_survives_the_loss_of_all_machines(base, s3_port):
         desk = Terminal(stack, machines)
         desk.ask(f"mv ledger/recovery.key . && rm -r ledger && export {' '.join(s3['client0'])}")
         assert cluster_id in follow(machines, desk, "operate/restoring.md", "From a backup")
+        desk.ask(". ./client.sh && until bitnexus status; do :; done")  # the node is starting
         follow(machines, desk, "operate/restoring.md", "Connect")
         follow(machines, desk, "operate/restoring.md", "Add members")
 

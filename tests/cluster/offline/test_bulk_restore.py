@@ -267,7 +267,7 @@ def test_an_audit_without_progress_raises_an_alarm(tmp_path, monkeypatch, cause)
         return node.status().audit is None
 
     assert () == asyncio.run(run_until(tmp_path / "n", is_audited)).alarms
-    assert seen[0].startswith("STALLED: the audit")
+    assert seen[0].startswith("STALLED: the deferred verification")
     assert f"(its worker process {cause}), so blocks 1 to " in seen[0]
 
 
