@@ -112,6 +112,11 @@ defmodule BitNexusLedger.ClusterTest do
 
     assert {:ok, %{"receipts" => [%{"index" => _}, %{"reason" => "condition_failed"}]}} =
              BitNexusLedger.write(["transaction-batches"], transactions: [first.(1), first.(2)])
+
+    assert {:error, %{type: :declined, problem: %{"receipts" => [_, _]}}} =
+             BitNexusLedger.write(["transaction-batches"],
+               transactions: [first.(3), Map.delete(first.(4), :key)]
+             )
   end
 
   test "a read that omits backdated money logs a warning", %{user: user, deposit: deposit} do

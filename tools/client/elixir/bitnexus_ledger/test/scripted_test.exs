@@ -180,6 +180,28 @@ defmodule BitNexusLedger.ScriptedTest do
     end
   end
 
+  test "the decline of another request does not settle a batch or a group" do
+    [own, other] = for _ <- 1..2, do: BitNexusLedger.Id.generate()
+    declined = &%{type: "urn:bitnexus:problem:declined", detail: "", id: &1}
+    all_declined = &Map.put(declined.(nil), :receipts, [declined.(&1)])
+
+    for {path, fields} <- [
+          {["operations"], operations: [%{transfer: [id: own]}]},
+          {["operations"], operations: [%{transfer: [id: own]}], atomic: true},
+          {["transfers", "batch"], transfers: [[id: own]]},
+          {["transaction-batches"], transactions: [[id: own]]}
+        ],
+        {body, expected} <- [
+          {declined.(other), :unknown},
+          {all_declined.(other), :unknown},
+          {all_declined.(own), :declined}
+        ] do
+      url = serve([response(409, JSON.encode!(body)), problem(403, "forbidden")])
+      {_tag, error} = BitNexusLedger.write(path, fields, urls: [url])
+      assert {fields, body, error.type} == {fields, body, expected}
+    end
+  end
+
   test "an unknown outcome has the generated ids of a batch, and one id for each group" do
     fields = [
       operations: [%{open: %{}}, %{open: [id: 7]}],

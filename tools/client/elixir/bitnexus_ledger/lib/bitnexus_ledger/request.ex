@@ -88,8 +88,11 @@ defmodule BitNexusLedger.Request do
 
   @doc "Returns false if a result or a decline is not about this request."
   @spec own_response?(t(), Response.t()) :: boolean()
-  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}),
-    do: request.body != nil and (list?(request) or own_ids?(request, [problem]))
+  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}) do
+    # A node declines a whole list only if it lists the decline of each record.
+    declines = if list?(request), do: problem["receipts"], else: [problem]
+    request.body != nil and own_ids?(request, declines)
+  end
 
   def own_response?(request, %{status: status, body: %{} = result})
       when status in [200, 201, 207] do
