@@ -125,6 +125,7 @@ class Proxy:
             self._report(f"the client reused a connection after a swapped response: {request.line}")
         if connection.is_forgotten:
             self.forgotten_requests += 1
+            self._trace(f"proxy {connection.node_port}: forgotten: {request.line}")
             return await ignore(connection)
         port = connection.node_port
         if "/ledger/" in request.line:

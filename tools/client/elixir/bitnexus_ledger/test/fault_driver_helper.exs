@@ -1,6 +1,10 @@
 # Connects the client to the fault generator in tests/cluster/client_faults, through its line protocol.
 defmodule FaultDriver do
   def run(%{"op" => "connect"} = command) do
+    # A new client has no connections, and the proxy may have forgotten those of the last round.
+    :ok = Application.stop(:bitnexus_ledger)
+    :ok = Application.start(:bitnexus_ledger)
+
     Application.put_all_env(
       bitnexus_ledger: [
         urls: command["urls"],
