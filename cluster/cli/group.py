@@ -27,9 +27,8 @@ CommandTable: TypeAlias = dict[str, dict[str, str]]
 _NEGATIVE: Final = re.compile(r"-[0-9]+")
 _LINE_BREAK: Final = re.compile(r"(?<!\n)\n(?!\n)")
 _WRONG_ARGUMENTS: Final = ("Got unexpected extra ", "Missing argument ", "Missing option ")
-_LOCAL_REFUSAL: Final = re.compile(
-    rf"http://(127\.0\.0\.1|localhost|\[::1\]):\d+: ConnectError .*Errno {errno.ECONNREFUSED}\b"
-)
+_REFUSAL: Final = re.compile(rf"(\S+): ConnectError .*?Errno {errno.ECONNREFUSED}\b")
+_LOCAL_URL: Final = re.compile(r"http://(127\.0\.0\.1|localhost|\[::1\]):\d+$")
 _OWN_NODES: Final = frozenset({"up", "node", "cluster", "kubernetes", "chaos", "bench"})
 """The commands whose nodes on this machine are not those of `bitnexus up`."""
 _DASH_MEANS: Final = {
@@ -154,17 +153,19 @@ class OneLineGroup(TyperGroup):
         raise CommandError(" ".join(filter(None, sentences)), ExitCode.USAGE)
 
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401 - the base's signature
-        """Run the subcommand. If no node listens on this machine, the error suggests `up`."""
+        """Run the subcommand. If a node refuses the connection, the error has the next step."""
         try:
             with known_errors():
                 return super().invoke(ctx)
         except CommandError as error:
             is_client = ctx.parent is None and ctx.invoked_subcommand not in _OWN_NODES
             is_unreachable = error.exit_code == ExitCode.UNREACHABLE
-            if not (is_client and is_unreachable and _LOCAL_REFUSAL.search(str(error))):
+            if not (is_client and is_unreachable and (urls := _REFUSAL.findall(str(error)))):
                 raise
+            is_local = any(map(_LOCAL_URL.search, urls))
+            start = "a local cluster with `bitnexus up`" if is_local else "that node"
             advice = (
-                "No node listens there. Start a local cluster with `bitnexus up`, or pass the URL"
+                f"No node listens there. Start {start}, or pass the URL"
                 " of a running node in --node or BITNEXUS_NODES"
             )
             raise CommandError(f"{error}. {advice}", error.exit_code) from error

@@ -199,10 +199,11 @@ def test_first_write_with_a_lost_response_is_not_reported_as_earlier(served, com
 
 
 @pytest.mark.parametrize("line", ["balance ada", "status", "member list"])
-def test_stopped_local_cluster_suggests_up(line):
+@pytest.mark.parametrize(("scheme", "advice"), [("http", "`bitnexus up`"), ("https", "that node")])
+def test_a_stopped_node_gets_a_next_step(line, scheme, advice):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))  # refuses connections, because it does not listen
-        url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        url = f"{scheme}://127.0.0.1:{closed.getsockname()[1]}"
         result = run(*line.split(), "--node", url, "--timeout", "0.3")
     assert ExitCode.UNREACHABLE == result.code
-    assert "`bitnexus up`" in result.error
+    assert advice in result.error
