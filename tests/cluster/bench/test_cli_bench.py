@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from bitnexus.cluster.bench.figures import Result
 
 RESULTS = Path(__file__).parents[3] / "tools/bench/results"
-KEPT = sorted(RESULTS.glob("*.json"))
-GROWTH = RESULTS / "growth.json"
+GROWTH = Path(__file__).with_name("growth_result.json")
+KEPT = [*sorted(RESULTS.glob("*.json")), GROWTH]
 
 
 def test_a_short_run_measures_a_real_cluster(tmp_path: Path) -> None:
