@@ -190,6 +190,16 @@ defmodule BitNexusLedger.ClusterTest do
              BitNexusLedger.transfer(payout)
 
     assert {:error, %{type: :conflict}} = BitNexusLedger.transfer(%{payout | amount: "6"})
+    members = [%{transfer: %{payout | id: "#{user}-new"}}, %{transfer: payout}]
+
+    assert {:error, %{type: :conflict}} =
+             BitNexusLedger.write(["operations"], atomic: true, operations: members)
+
+    record = %{id: BitNexusLedger.Id.generate(), user_id: user, kind: :login, payload: %{}}
+    {:ok, _} = BitNexusLedger.record_transaction(record)
+
+    assert {:error, %{type: :conflict}} =
+             BitNexusLedger.write(["transaction-batches"], transactions: [%{record | kind: :out}])
 
     assert {:error, %{type: :declined}} =
              BitNexusLedger.open_account(account: user, currency: :USD)

@@ -180,25 +180,24 @@ defmodule BitNexusLedger.ScriptedTest do
     end
   end
 
-  test "the decline of another request does not settle a batch or a group" do
+  test "the decline or the conflict of another request does not settle a write" do
     [own, other] = for _ <- 1..2, do: BitNexusLedger.Id.generate()
-    declined = &%{type: "urn:bitnexus:problem:declined", detail: "", id: &1}
-    all_declined = &Map.put(declined.(nil), :receipts, [declined.(&1)])
+    one = &%{type: "urn:bitnexus:problem:#{&1}", detail: "", id: &2}
+    all = &%{type: "urn:bitnexus:problem:#{&1}", detail: "", receipts: [one.(&1, &2)]}
+    group = [atomic: true, operations: [%{transfer: [id: own]}]]
 
-    for {path, fields} <- [
-          {["operations"], operations: [%{transfer: [id: own]}]},
-          {["operations"], operations: [%{transfer: [id: own]}], atomic: true},
-          {["transfers", "batch"], transfers: [[id: own]]},
-          {["transaction-batches"], transactions: [[id: own]]}
-        ],
-        {body, expected} <- [
-          {declined.(other), :unknown},
-          {all_declined.(other), :unknown},
-          {all_declined.(own), :declined}
+    for type <- [:declined, :conflict],
+        {path, fields, body, expected} <- [
+          {["transfers"], [id: own], one.(type, own), type},
+          {["transfers"], [id: own], one.(type, other), :unknown},
+          {["operations"], group, one.(type, other), :unknown},
+          {["transfers", "batch"], [transfers: [[id: own]]], one.(type, other), :unknown},
+          {["transaction-batches"], [transactions: [[id: own]]], all.(type, other), :unknown},
+          {["transaction-batches"], [transactions: [[id: own]]], all.(type, own), type}
         ] do
       url = serve([response(409, JSON.encode!(body)), problem(403, "forbidden")])
       {_tag, error} = BitNexusLedger.write(path, fields, urls: [url])
-      assert {fields, body, error.type} == {fields, body, expected}
+      assert {path, body, error.type} == {path, body, expected}
     end
   end
 

@@ -86,12 +86,20 @@ defmodule BitNexusLedger.Request do
     request.path <> "?" <> URI.encode_query(Enum.concat(request.query, timeout), :rfc3986)
   end
 
-  @doc "Returns false if a result or a decline is not about this request."
+  @doc "Returns false if a result, a decline or a conflict is not about this request."
   @spec own_response?(t(), Response.t()) :: boolean()
   def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}) do
     # A node declines a whole list only if it lists the decline of each record.
     declines = if list?(request), do: problem["receipts"], else: [problem]
     request.body != nil and own_ids?(request, declines)
+  end
+
+  def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:conflict"} = problem}) do
+    case problem do
+      %{"receipts" => conflicts} -> own_ids?(request, conflicts)
+      %{"id" => id} -> Enum.any?(request.ids, &(is_nil(&1) or Id.same?(&1, id)))
+      _unnamed -> true
+    end
   end
 
   def own_response?(request, %{status: status, body: %{} = result})
