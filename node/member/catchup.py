@@ -247,6 +247,7 @@ class CatchUp:
             if target in self._alive:
                 # The member is alive, so use a shorter backoff.
                 self._unreached.add(target)
+                self._retry_silent()
                 backoff_us, longest_us = BACKOFF_US, TIMEOUT_BACKOFF_US
             else:
                 self._unreached.discard(target)  # its next message must end the long backoff
@@ -258,6 +259,15 @@ class CatchUp:
         for known in (self._asked, self._arrived):
             for first in [first for first in known if first <= commit_index]:
                 del known[first]
+
+    def _retry_silent(self) -> None:
+        """Allow one more request to each member that has sent nothing since its timeout.
+
+        If the leader has moved, only a follower can supply the block with the new address.
+        Followers send each other nothing that would end the long backoff.
+        """
+        for member in self._silent.keys() - self._unreached:
+            self._backoff_until.pop(member, None)
 
     def _open_ranges(self, commit_index: int) -> list[tuple[int, int]]:
         """Return the next ranges that are neither received nor requested, in order.

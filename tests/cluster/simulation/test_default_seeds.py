@@ -148,7 +148,7 @@ def test_the_format_switch_precedes_the_faults(seed):
 
 
 MIXED = Scenario(0, nodes=3, seconds=9.0, clients=2, workload="mixed", varies_caches=True)
-"""The settings of two regression seeds, which must not change with the draws of `from_seed`."""
+"""The settings of the regression seeds, which must not change with the draws of `from_seed`."""
 
 
 @pytest.mark.thorough
@@ -166,3 +166,10 @@ def test_a_leader_with_a_reduced_budget_may_expire_one_hold_per_block():
     )
     result = simulate(run)
     assert (None, True) == (result.violation, result.blocks > 800)
+
+
+@pytest.mark.thorough
+def test_a_follower_that_missed_the_leaders_move_catches_up_after_a_partition():
+    result = simulate(replace(MIXED, seed=220_739_236, varies_requests=True))
+    assert result.violation is None
+    assert result.coverage["bare majorities that lacked a voter's address"] > 0

@@ -179,6 +179,15 @@ def test_peer_is_asked_as_soon_as_it_returns_from_a_partition(catch_up, outage_s
     assert [ONE] == sole(catch_up, now_us)
 
 
+def test_silent_followers_are_retried_soon_if_the_leader_has_moved(catch_up):
+    """Only they can supply the leader's new address, and a follower sends no sign of life."""
+    last_us = dict.fromkeys(PEERS, 0)
+    for now_us in range(0, 100 * ANSWER_TIMEOUT_US, STEP_US):
+        catch_up.mark_alive(LEADER)
+        last_us |= dict.fromkeys(asked(catch_up, now_us), now_us)
+        assert now_us - min(last_us.values()) <= 2 * FIRST_TIMEOUT_US + TIMEOUT_BACKOFF_US
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_sending_peer_is_retried_soon_after_any_outages(catch_up, seed):
     random, now_us = Random(seed), 0
