@@ -132,17 +132,19 @@ class SupervisedProcess:
     async def stop(self, *, deadline_s: float) -> None:
         """Send SIGTERM, then SIGKILL after `deadline_s`, and wait for the exit. Do not restart."""
         self._stop_requested.set()
-        if self._watch is None:
+        watch = self._watch
+        if watch is None:
             return
         if self._process is not None:
             _send(self._process, signal.SIGTERM)
-        _, late = await asyncio.wait({self._watch}, timeout=deadline_s)
+        _, late = await asyncio.wait({watch}, timeout=deadline_s)
         if late:
             self._report(f"{self.program.name} did not stop within {deadline_s:g} s: killing it")
             await self.kill()
-        await self._watch
-        self._watch = None
-        self.state = ProcessState.STOPPED
+        await watch
+        if self._watch is watch:  # a concurrent stop may have finished first
+            self._watch = None
+            self.state = ProcessState.STOPPED
 
     def kill_now(self) -> None:
         """Send SIGKILL without waiting, and do not restart the program."""

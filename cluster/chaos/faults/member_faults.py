@@ -16,7 +16,7 @@ import msgspec
 from bitnexus.cluster.chaos.fault_context import Effect, FaultContext, SkippedError, choose
 from bitnexus.cluster.chaos.history import Change, Outcome
 from bitnexus.cluster.chaos.sites.site import LOOPBACK
-from bitnexus.cluster.local.process import SupervisedProcess
+from bitnexus.cluster.local.process import ProcessState, SupervisedProcess
 from bitnexus.cluster.new.node import Introduction, NewNode, init_node, introduce
 from bitnexus.consensus.membership.members import Member, dump_genesis
 from bitnexus.node.client.ledger import (
@@ -322,7 +322,10 @@ async def _change(
 
 
 async def _expect_start_failure(context: FaultContext, target: str) -> int | None:
-    """Start a node whose chain was deleted, check that it exits, and return its exit code."""
+    """Start a node whose chain was deleted, check that it exits, and return its exit code.
+
+    The code is not checked if another fault kills or stops the node first.
+    """
     process = context.site.nodes[target].process
     assert isinstance(process, SupervisedProcess), "nodes of a joined cluster are never wiped"
     await process.start()
@@ -331,9 +334,10 @@ async def _expect_start_failure(context: FaultContext, target: str) -> int | Non
             await process.wait_dead()
     except TimeoutError:
         context.journal.breach(f"{target} kept running although its chain was deleted")
+    has_exited_itself = process.state is ProcessState.DEAD
     await process.stop(deadline_s=_CHANGE_S)
     code = process.exit_code
-    if code != ExitCode.LOST_CHAIN:
+    if has_exited_itself and code != ExitCode.LOST_CHAIN:
         context.journal.breach(f"{target} lost its chain, but exited with unexpected code {code}")
     return code
 

@@ -158,6 +158,14 @@ async def test_kill_now_ends_a_pending_stop(tmp_path):
 
 
 @pytest.mark.asyncio
+async def test_two_concurrent_stops_both_return(tmp_path):
+    async with supervised(tmp_path, GRACEFUL) as fixture:
+        await fixture.until_up()
+        await asyncio.gather(*(fixture.process.stop(deadline_s=DEADLINE_S) for _ in range(2)))
+        assert (ProcessState.STOPPED, 7) == (fixture.process.state, fixture.process.exit_code)
+
+
+@pytest.mark.asyncio
 async def test_a_stop_during_the_backoff_ends_it(tmp_path):
     fixture = Fixture(tmp_path, "raise SystemExit(1)")
     fixture.process._backoff = Backoff(first_s=1_000.0, limit_s=1_000.0)
