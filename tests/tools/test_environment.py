@@ -366,7 +366,7 @@ def fake_exec(monkeypatch):
     ("arguments", "program", "expected", "steps"),
     [
         (["up", "--nodes", "5"], "bitnexus", ["up", "--nodes", "5"], 4),
-        (["run", "ls", "-l"], "ls", ["-l"], 4),
+        (["run", "ls", "-l"], "ls", ["-l"], 6),
         (["test"], "python", ["-m", "tools.check", "tests"], 6),
         (["test", "-x"], "python", ["-m", "tools.check", "tests", "-x"], 6),
         (["check"], "python", ["-m", "tools.check"], 6),
