@@ -20,7 +20,7 @@ from tests.consensus.raft_chains import (
     sealer_of,
     transaction,
 )
-from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US
+from tests.consensus.raft_delivery import MILLISECOND_US, SECOND_US, Delays
 from tests.consensus.raft_network import Network, progress_of
 
 LONG = (1,) * 10 + (3,) * 30
@@ -113,6 +113,18 @@ def test_lagging_follower_catches_up(case):
         network["a"].term,
         network["c"].dropped.total(),
     )
+
+
+@pytest.mark.parametrize("case", TAILS)
+def test_needed_follower_catches_up_at_any_round_trip(case):
+    """A conflicting tail looks near, but the leader must still ask the follower to fetch."""
+    for round_trip_ms in range(2, 201, 6):
+        network = FarNetwork(TAILS[case])
+        network.cut = {("a", "b"), ("b", "a")}
+        network.weather = Delays(delay_us=round_trip_ms * MILLISECOND_US // 2)
+        index = network.propose("a", transaction(1)).index
+        network.run(2 * SECOND_US, lambda: network.commit_index == index)  # noqa: B023 - runs now
+        assert index == network.commit_index, f"at {round_trip_ms} ms"
 
 
 def test_far_follower_is_sent_no_blocks():
