@@ -293,9 +293,24 @@ def test_no_leader_promotes_a_read_replica_automatically():
     assert {member_id("d")} == network["b"].log.roster.latest.learners
 
 
-def test_a_read_replica_never_campaigns():
-    network = replica_network()
-    for name in "abc":
+def test_needed_read_replica_leads_until_a_voter_can():
+    """Only `a` has the promotion of `d`, and so needs its vote, but `d` has a newer log."""
+    network = network_that_needs_a_learner()
+    network["d"].config = replace(network.config, is_read_replica=True)
+    assert network.run(10 * SECOND_US, lambda: network.leader in {"a", "c"})
+    network.run(SECOND_US)
+    assert "abc" == voters(network, "a")
+    assert Role.FOLLOWER is network.role("d")
+
+
+@pytest.mark.parametrize("was_needed", [False, True])
+def test_read_replica_does_not_campaign_unless_its_vote_is_needed(was_needed):
+    """A request for its vote counts only until the next leader."""
+    network = network_that_needs_a_learner() if was_needed else replica_network()
+    network["d"].config = replace(network.config, is_read_replica=True)
+    assert network.run(10 * SECOND_US, lambda: network.leader in {"a", "c"})
+    network.run(SECOND_US)
+    for name in set(network.up) - {"c", "d"}:
         network.crash(name)
     duration_us = 3 * LEARNER_TIMEOUT_FACTOR * network["d"].config.election_max_us
     network.run(duration_us, until=lambda: network.role("d") is not Role.FOLLOWER)
