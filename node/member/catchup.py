@@ -4,8 +4,12 @@ The leader replicates only from memory. If a member needs older blocks, `Heartbe
 specifies how far to fetch. The member requests ranges from several members in parallel, preferring
 followers, and passes the replies in order to `Raft.take_fetched`, which verifies every block. A
 member without a leader also polls the others. That is how a new member learns the membership, a
-removed member learns of its removal, and a member that missed a change rejoins. This module does no
-I/O.
+removed member learns of its removal, and a member that missed a change rejoins.
+
+After a timeout, the member may be down, or its reply may be queued on a slow link. Another request
+would then only add a copy to that queue. The member therefore receives nothing but probes until it
+has responded to a probe. That response travels behind the queued replies, so it proves that the
+queue is empty. Probes are small, and need no backoff. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,7 +19,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bitnexus.consensus.messages import BlocksReply, BlocksRequest
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.member.backoff import MAX_BACKOFF_US, Backoff
 from bitnexus.storage.errors import DamagedBlockError
 
 if TYPE_CHECKING:
@@ -44,12 +47,10 @@ FIRST_TIMEOUT_US: Final = 500_000
 """The timeout for a member's first reply. It is short, as an invitation may list dead members."""
 BACKOFF_US: Final = 1_000_000
 """The backoff for a member that does not have the requested blocks."""
-TIMEOUT_BACKOFF_US: Final = 2 * ANSWER_TIMEOUT_US
-"""The initial backoff for a member that did not reply; see `backoff.py`.
-
-It exceeds the request timeout. Otherwise requests could alternate between two dead members forever
-and never reach the leader.
-"""
+PROBE: Final = BlocksRequest(1, 1)
+"""The request for the first leader's empty block. Every release serves it on the bulk channel."""
+PROBE_US: Final = 1_000_000
+"""The time from a timeout to the first probe, and between probes."""
 LARGE_REPLY_BYTES: Final = 64 << 10
 """The delay of a larger reply shows the speed of the link."""
 MAX_TRANSIT_US: Final = 60_000_000
@@ -93,9 +94,9 @@ class CatchUp:
         self._late: dict[tuple[int, MemberId], _RangeRequest] = {}
         self._arrived: dict[int, FetchedRange] = {}
         self._backoff_until: dict[MemberId, int] = {}
-        self._silent: dict[MemberId, Backoff] = {}
+        self._silent: dict[MemberId, int] = {}
+        """The time of the next probe of each member that has let a request time out."""
         self._alive: set[MemberId] = set()
-        self._unreached: set[MemberId] = set()
         self._answered: set[MemberId] = set()
         self._block_bytes: int | None = None
         self._transit_us = 0
@@ -119,10 +120,10 @@ class CatchUp:
     ) -> list[tuple[MemberId, BlocksRequest]]:
         """Return the requests to send now, each with its target."""
         self._forget_lost(now_us, commit_index)
+        asked = self._probes(now_us, peers)
         if self.target_index <= commit_index:
             self._transit_us = 0
-            return self._poll_without_leader(now_us, commit_index, leader, peers)
-        asked = []
+            return asked + self._poll_without_leader(now_us, commit_index, leader, peers)
         for first, through in self._open_ranges(commit_index):
             target = self._choose(now_us, leader, peers)
             if target is None:
@@ -134,18 +135,21 @@ class CatchUp:
         """Return the time at which the next timeout or backoff expires."""
         times_us = [asked.due_us + self._transit_us for asked in self._asked.values()]
         times_us += self._backoff_until.values()
+        times_us += self._silent.values()
         if self._orphan_since_us is not None:
             times_us.append(self._orphan_since_us + self._election_max_us)
         return min((due_us for due_us in times_us if due_us > now_us), default=NEVER_US)
 
     def arrived(self, source: MemberId, reply: BlocksReply, now_us: int) -> bool:
         """Process a reply. Return False if it is unsolicited or has no usable blocks."""
+        if reply.first == PROBE.first:
+            self.reachable(source)
+            self._answered.add(source)
         asked = self._take_request(source, reply.first)
         if asked is None:
             return False
         self._measure(sum(map(len, reply.blocks)), asked, now_us)
         self._answered.add(source)
-        self._unreached.discard(source)
         self.mark_alive(source)
         self.target_index = max(self.target_index, reply.commit_index)
         # A late reply to a repair request may contain an uncommitted block.
@@ -165,20 +169,12 @@ class CatchUp:
             del self._arrived[first]
 
     def mark_alive(self, member: MemberId) -> None:
-        """Mark a member as alive, which makes it a preferred source, and end its timeout backoff.
-
-        The backoff stays if the member sends messages but ignores requests, because this node may
-        have an outdated address for it.
-        """
+        """Mark a member as alive, which makes it a preferred source."""
         self._alive.add(member)
-        if member in self._unreached:
-            return
-        if self._silent.pop(member, None) is not None:
-            self._backoff_until.pop(member, None)
 
     def reachable(self, member: MemberId) -> None:
-        """Record that a connection to a member was established."""
-        self._unreached.discard(member)
+        """Record that no reply of a member is queued, after a new connection or a probe."""
+        self._silent.pop(member, None)
         self.mark_alive(member)
 
     def unreachable(self, member: MemberId) -> None:
@@ -243,31 +239,20 @@ class CatchUp:
         while len(self._late) > MAX_LATE:
             del self._late[next(iter(self._late))]
         for target in sorted({self._asked.pop(first).target for first in lost}):
-            backoff_us, longest_us = TIMEOUT_BACKOFF_US, MAX_BACKOFF_US
-            if target in self._alive:
-                # The member is alive, so use a shorter backoff.
-                self._unreached.add(target)
-                self._retry_silent()
-                backoff_us, longest_us = BACKOFF_US, TIMEOUT_BACKOFF_US
-            else:
-                self._unreached.discard(target)  # its next message must end the long backoff
             self._alive.discard(target)
             self._answered.discard(target)
-            backoff = self._silent.setdefault(target, Backoff())
-            backoff.extend(now_us, backoff_us, longest_us)
-            self._backoff_until[target] = backoff.due_us
+            self._silent.setdefault(target, now_us + PROBE_US)
         for known in (self._asked, self._arrived):
             for first in [first for first in known if first <= commit_index]:
                 del known[first]
 
-    def _retry_silent(self) -> None:
-        """Allow one more request to each member that has sent nothing since its timeout.
-
-        If the leader has moved, only a follower can supply the block with the new address.
-        Followers send each other nothing that would end the long backoff.
-        """
-        for member in self._silent.keys() - self._unreached:
-            self._backoff_until.pop(member, None)
+    def _probes(
+        self, now_us: int, peers: AbstractSet[MemberId]
+    ) -> list[tuple[MemberId, BlocksRequest]]:
+        """Return the probes that are due, each with its target."""
+        due = [peer for peer, due_us in self._silent.items() if due_us <= now_us and peer in peers]
+        self._silent.update(dict.fromkeys(due, now_us + PROBE_US))
+        return [(peer, PROBE) for peer in due]
 
     def _open_ranges(self, commit_index: int) -> list[tuple[int, int]]:
         """Return the next ranges that are neither received nor requested, in order.
@@ -332,11 +317,12 @@ class CatchUp:
         """Choose a member to ask: a live follower, else the leader, else any other member.
 
         The leader is busy, but it is still a better source than members that have sent nothing,
-        which are probably down. Members in backoff are skipped. A member that has not replied yet
-        gets one request at a time, so that several are probed in parallel.
+        which are probably down. Silent members and members in backoff are skipped. A member that
+        has not replied yet gets one request at a time, so that several are tried in parallel.
         """
         busy = {asked.target for asked in self._asked.values()} - self._answered
-        willing = sorted(p for p in peers - busy if self._backoff_until.get(p, 0) <= now_us)
+        idle = peers - busy - self._silent.keys()
+        willing = sorted(peer for peer in idle if self._backoff_until.get(peer, 0) <= now_us)
         alive = [peer for peer in willing if peer in self._alive and peer != leader]
         leading = [peer for peer in willing if peer == leader]
         choice = alive or leading or willing
