@@ -86,6 +86,7 @@ class BlockRepair:
         self._held = held
         self._random = random
         self._damaged: dict[int, _Damage] = {}
+        """The damaged blocks in the order of their turns."""
         self._repairs: list[Block | Reread] = []
 
     @property
@@ -131,21 +132,23 @@ class BlockRepair:
     ) -> list[tuple[MemberId, RepairRequest]]:
         """Return the repair requests that are due, each with its target.
 
-        Damaged blocks above `last_index` were truncated and need no repair.
+        The blocks take turns, so that blocks without a copy cannot use all requests. Damaged blocks
+        above `last_index` were truncated and need no repair.
         """
-        requests: list[tuple[MemberId, RepairRequest]] = []
-        for index in self.damaged:
+        for index, damage in list(self._damaged.items()):
             if index > last_index:
                 del self._damaged[index]
-                continue
-            damage = self._damaged[index]
-            if damage.is_found:
-                continue
-            if damage.target is not None and now_us >= damage.due_us:
+            elif damage.is_found or now_us >= damage.deadline_us:
                 damage.target = None
-            if damage.target is None and now_us >= damage.due_us and self._has_room:
+        room = MAX_ASKED - sum(damage.target is not None for damage in self._damaged.values())
+        requests: list[tuple[MemberId, RepairRequest]] = []
+        for index, damage in list(self._damaged.items()):
+            if len(requests) == room:
+                break
+            if damage.target is None and not damage.is_found and now_us >= damage.due_us:
                 wanted = self._wanted(index)
                 if wanted is not None:
+                    self._damaged[index] = self._damaged.pop(index)
                     requests += self._ask(index, wanted, now_us, peers)
         return requests
 
@@ -215,11 +218,6 @@ class BlockRepair:
         if damage is not None:
             damage.is_found = False
             damage.backoff = Backoff(due_us=now_us + LONGEST_PAUSE_US)
-
-    @property
-    def _has_room(self) -> bool:
-        asked = sum(one.target is not None for one in self._damaged.values())
-        return asked < MAX_ASKED
 
     def _wanted(self, index: int) -> bytes | None:
         """Return the hash to request, or None if the block is in memory or its hash is unknown."""

@@ -178,3 +178,13 @@ def test_repaired_block_ends_the_pause_of_the_other_blocks(blocks):
     repair.written(6, is_repaired=True)
     assert 1 == len(repair.step(2, PEERS, last_index=LAST))
     assert [5] == repair.missed, "the alarm stays until the block is repaired"
+
+
+def test_blocks_without_a_copy_do_not_use_all_requests(blocks):
+    """Each block gets a request before any block gets its second request."""
+    repair = repair_of(blocks)
+    for index in range(1, 2 * MAX_ASKED + 1):
+        repair.note(index, "rot")
+    requests = repair.step(0, PEERS, last_index=LAST)
+    requests += repair.step(ANSWER_TIMEOUT_US, PEERS, last_index=LAST)
+    assert repair.damaged == [request.index for _, request in requests]
