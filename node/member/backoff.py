@@ -1,4 +1,4 @@
-"""The backoff rule of all retries between members: resends, catch-up and block repair.
+"""The backoff rule of resends and block repair.
 
 The delay doubles after each attempt, up to a cap. Progress or a reconnection ends it, because a
 delay that outlasts its cause stalls a healthy cluster. The cap only bounds the wait if neither is
@@ -25,10 +25,6 @@ class Backoff:
         """Start the next delay, which is `first_us` or twice the last delay, up to `max_us`."""
         self.delay_us = min(2 * self.delay_us or first_us, max_us)
         self.due_us = now_us + self.delay_us
-
-    def end_delay(self) -> None:
-        """Allow one attempt now. If it fails too, the delay continues to grow."""
-        self.due_us = 0
 
     def reset(self) -> None:
         """End the current delay, and start again with the first delay."""

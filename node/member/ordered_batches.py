@@ -19,7 +19,7 @@ from bitnexus.consensus.ready import NEVER_US
 from bitnexus.node.member.backoff import Backoff
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from bitnexus.node.member.pending_submissions import Submission
 
@@ -50,15 +50,24 @@ class OrderedBatches:
 
     def end_delays(self) -> None:
         """Make the batches due whose delay has grown. The others are probably still in flight."""
-        for backoff in self._batches.values():
+        for submission, backoff in self._batches.items():
             if backoff.delay_us > self._first_wait_us:
-                backoff.end_delay()
+                self._batches[submission] = Backoff(delay_us=self._first_wait_us)
 
-    def take_due(self, now_us: int, hold_us: int) -> Iterator[Submission]:
-        """Yield the unsettled batches that are due, and schedule their next resend."""
+    def take_due(
+        self, now_us: int, hold_us: int, is_in_transit: Callable[[Submission], bool]
+    ) -> Iterator[Submission]:
+        """Yield the unsettled batches that are due, and schedule their next resend.
+
+        A batch that was sent before and `is_in_transit` is only checked again soon.
+        """
         for submission, backoff in list(self._batches.items()):
             if not submission.is_held:
                 del self._batches[submission]
             elif not backoff.due_us or max(backoff.due_us, hold_us) <= now_us:
+                is_postponed = backoff.delay_us > 0 and is_in_transit(submission)
+                if is_postponed:
+                    backoff.reset()
                 backoff.extend(now_us, self._first_wait_us)
-                yield submission
+                if not is_postponed:
+                    yield submission

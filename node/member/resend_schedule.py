@@ -57,7 +57,7 @@ class ResendSchedule:
         """Make the resends due whose delay has grown. The others are probably still in flight."""
         for resend in self._waiting:
             if resend.backoff.delay_us > self._first_wait_us:
-                resend.backoff.end_delay()
+                resend.backoff.reset()
         self._waiting.sort(key=_DUE_US)
 
     def clear(self) -> None:

@@ -7,6 +7,8 @@ import pytest
 from bitnexus.consensus.log import WINDOW_BLOCKS
 from bitnexus.consensus.messages import Append, BlocksReply, Forward, decode_message
 from bitnexus.node.member.channel import Channel, channel_of
+from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.protocol.outcomes import Wait
 from tests.node.replica_network import ReplicaNetwork, transaction
 
 SECOND_US = 1_000_000
@@ -17,8 +19,8 @@ BYTES_PER_S = 400_000
 class SlowNetwork(ReplicaNetwork):
     """The bulk messages to `narrow` share a link that loses nothing."""
 
-    def __init__(self):
-        super().__init__()
+    def __init__(self, size=3, **options):
+        super().__init__(size, **options)
         self.narrow, self.carried, self.free_us, self.queued = None, 0, 0, deque()
         self.elect()
 
@@ -73,8 +75,27 @@ def test_queued_forwards_are_not_sent_again(is_ordered):
     assert 1 < network.copies_until_applied(follower, 90) < 1.05
 
 
-def test_catch_up_does_not_request_queued_ranges_again():
-    network = SlowNetwork()
+@pytest.mark.parametrize("is_ordered", [False, True])
+def test_refusal_of_one_forward_does_not_resend_the_queued_forwards(is_ordered):
+    network = SlowNetwork(limits=QueueLimits(transactions=200))
+    leader, follower = network.leader, network.followers()[0]
+    network.narrow = leader.raft.member
+    wait = Wait.COMMITTED if is_ordered else Wait.ACCEPTED
+    network.write(follower, batches=30, size=5, is_ordered=is_ordered, wait=wait)
+    for first in range(1_000, 3_000, 200):
+        leader.is_sealing_paused = True
+        network.submit(leader, *map(transaction, range(first, first + 200)))
+        network.run_for(SECOND_US // 2)
+        leader.is_sealing_paused = False
+        network.run_for(3 * SECOND_US // 2)
+    network.run_for(10 * SECOND_US)
+    assert 0 == follower.load.waiting
+    assert network.carried / (150 * PAYLOAD_BYTES) < 1.5
+
+
+@pytest.mark.parametrize("members", [3, 5])
+def test_catch_up_does_not_request_queued_ranges_again(members):
+    network = SlowNetwork(members)
     member = network.followers()[0].raft.member
     network.crash(member)
     network.write(network.leader, batches=60, size=4)
