@@ -68,3 +68,22 @@ def test_a_member_that_was_just_limited_rejects_the_switch(network):
     assert formats(network) == [2, 2, 1]
     assert network.role("a") is Role.LEADER
     assert "max_chain_format is 1" in network["c"].rejections.unresolved.detail
+
+
+def test_sealer_of_a_rejected_block_is_not_elected_again(network):
+    """It has the longest log, and the cluster could commit nothing in its next term either."""
+    for name in "bc":
+        network.crash(name)
+    index = network["a"].log.last_index + 1
+    switch(network)
+    network.config = replace(network.config, max_chain_format=1)
+    for name in "bc":
+        network.start(name)
+    network.settle()
+    network.crash("a")
+    network.start("a")
+    network.stand("a")
+    network.settle()
+    assert network.leader is None
+    assert network.run(2 * SECOND_US, lambda: network.commit_index >= index)
+    assert network.leader != "a"

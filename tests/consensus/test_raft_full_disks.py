@@ -91,6 +91,22 @@ def test_a_full_member_votes():
     assert [VoteReply(2, granted=True, wall_us=0)] == network.sent("c", "b", VoteReply)
 
 
+def test_full_member_votes_although_it_lacks_a_committed_block_on_disk():
+    """A commit index beyond the saved blocks would stop the member, and the election with it."""
+    network = led_network()
+    index = network.propose("a", transaction(1)).index
+    network.deliver("a", "c", Append)
+    refuse(network, "c")
+    network.settle()
+    network.fetch("c", "a")
+    assert index == network["c"].log.commit_index
+    network.crash("a")
+    ask_for_vote(network, "b", "c")
+    network.finish_save("c")
+    assert index - 1 == network.hosts["c"].chain.hard_state.commit_index
+    assert [VoteReply(2, granted=True, wall_us=0)] == network.sent("c", "b", VoteReply)
+
+
 def test_a_new_leader_is_confirmed_on_full_disks():
     """The leader's first block has no user transactions and may use the reserve, so reads work."""
     network = led_network()

@@ -1,5 +1,7 @@
 """A replica records exactly once across retries, forwarding, failover and restarts."""
 
+import pytest
+
 from bitnexus.consensus.alarms import AlarmCode
 from bitnexus.consensus.block import encode_transaction
 from bitnexus.consensus.messages import (
@@ -11,7 +13,7 @@ from bitnexus.consensus.messages import (
     Heartbeat,
 )
 from bitnexus.consensus.ready import NEVER_US
-from bitnexus.node.member.mempool import QueueLimits
+from bitnexus.node.member.mempool import Mempool, QueueLimits
 from bitnexus.node.member.pending_submissions import Submission
 from bitnexus.node.member.replica import RESEND_US, SEALS_PER_PUMP
 from bitnexus.node.member.sealing_pace import SMALL_PIPELINE_BLOCKS
@@ -295,6 +297,32 @@ def test_refusal_of_a_second_offer_is_not_final(network, leader):
     assert [] == outcomes
     network.held = lambda _message: False
     network.run_for(4 * RESEND_US)
+    assert isinstance(outcomes[0], NodeReceipt)
+
+
+@pytest.mark.parametrize("has_known_id", [False, True])
+def test_refusal_is_not_final_for_a_write_that_a_former_leader_has_sealed(
+    network, leader, has_known_id
+):
+    """The next leader lacks the block and refuses the write, but the block commits later.
+
+    With a known id in the request, the leader queues each write separately.
+    """
+    network.submit(leader, transaction(2))
+    network.run_for(100_000)
+    network.isolate(leader.raft.member)
+    outcomes = network.submit(leader, transaction(1), transaction(2 if has_known_id else 3))
+    network.held = lambda message: isinstance(message, Append)
+    network.run_for(2_000_000)
+    successor = network.leader
+    successor._mempool = Mempool(QueueLimits(transactions=0))
+    network.heal()
+    network.run_for(200_000)
+    assert successor.raft.member == leader.raft.leader
+    network.crash(successor.raft.member)
+    network.held = lambda _message: False
+    network.run_for(2_000_000)
+    assert ids(1)[0] in network.committed_ids(leader)
     assert isinstance(outcomes[0], NodeReceipt)
 
 
