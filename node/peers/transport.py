@@ -15,6 +15,7 @@ reported and retried, and never stops the node.
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import time
 from contextlib import AsyncExitStack, ExitStack
@@ -29,6 +30,7 @@ from bitnexus.node.config import split_address
 from bitnexus.node.keys.identity import curve_public_z85
 from bitnexus.node.member.channel import Channel
 from bitnexus.node.peers.link import HANDSHAKE_MS, Link, LinkSettings
+from bitnexus.node.peers.refusals import RECENT_S, Refusals
 from bitnexus.node.peers.resolver import PeerAddress, Resolver, look_up
 from bitnexus.node.peers.zap import ZAP_DOMAIN, ZAP_ENDPOINT, ZapAuthenticator, user_id
 from bitnexus.node.system.aio.failure_guard import FailureGuard
@@ -191,6 +193,7 @@ class Transport:
         self._look_up = look_up
         self._guard = FailureGuard(on_failure)
         self._authenticator = ZapAuthenticator()
+        self._refused_key_s = -math.inf
         self._addresses: dict[MemberId, str] = {}
         self._former_addresses: Mapping[MemberId, Collection[str]] = {}
         self._members: dict[str, MemberId] = {}  # by User-Id
@@ -211,6 +214,17 @@ class Transport:
     def connected(self) -> frozenset[MemberId]:
         """The peers to which both channels are connected."""
         return frozenset(member for member, peer in self._places() if peer.connected)
+
+    @property
+    def refusals(self) -> Refusals:
+        """The refusals of keys in the last `RECENT_S`, except by peers that are connected now."""
+        since_s = time.monotonic() - RECENT_S
+        refusing = frozenset(
+            member
+            for member, peer in self._places()
+            if peer.links[Channel.CONTROL].refused_s > since_s
+        )
+        return Refusals(refusing - self.connected, has_unknown_key=self._refused_key_s > since_s)
 
     @property
     def unusable(self) -> dict[MemberId, str]:
@@ -309,6 +323,7 @@ class Transport:
         answer = self._authenticator.answer(request)
         if not answer.admitted:
             self.counters.refused_keys += 1
+            self._refused_key_s = time.monotonic()
         zap.send_multipart(answer, zmq.DONTWAIT)
         return True
 

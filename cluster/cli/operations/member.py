@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
     from bitnexus.node.protocol.shapes import MemberList, MemberState
 
+    MemberChange = Callable[[LedgerClient], Awaitable[MembersChanged]]
+
 member_app = typer.Typer(
     cls=OneLineGroup, no_args_is_help=True, help="List and change the members of a cluster."
 )
@@ -158,7 +160,8 @@ def member_add(
     new = _newcomer(name, public_key, peer, http, file)
     goal = Goal(lambda view: _has_joined(view, new), f"{new.name} is already a member")
     what = f"added {new.name} as a learner"
-    made = change(nodes, lambda ledger: add_learner(ledger, new), what, goal if if_needed else None)
+    add = _with_warning(lambda ledger: add_learner(ledger, new), new.name)
+    made = change(nodes, add, what, goal if if_needed else None)
     if wait:
         wait_promoted(nodes, new, made, wait_timeout)
 
@@ -174,7 +177,8 @@ def member_promote(
         f"{name} is already a voter",
     )
     what = f"promoted {name} to voter"
-    change(nodes, lambda ledger: ledger.promote_member(name), what, goal if if_needed else None)
+    promote = _with_warning(lambda ledger: ledger.promote_member(name), name)
+    change(nodes, promote, what, goal if if_needed else None)
 
 
 @member_app.command("move")
@@ -212,8 +216,8 @@ def member_remove(
 ) -> None:
     """Remove a member permanently. Its key can never rejoin. Stop its node afterwards."""
     goal = Goal(lambda view: not _has_member(view, name=name), f"{name} is not a member")
-    what = f"removed {name}"
-    change(nodes, lambda ledger: ledger.remove_member(name), what, goal if if_needed else None)
+    remove = _with_warning(lambda ledger: ledger.remove_member(name), name)
+    change(nodes, remove, f"removed {name}", goal if if_needed else None)
 
 
 @member_app.command("replace")
@@ -242,6 +246,7 @@ def member_replace(
 
     async def work(ledger: LedgerClient) -> MembersChanged:
         listed = await committed_status(nodes) if if_needed else await ledger.members()
+        _warn_of_silent_voters(listed, old)
         if if_needed and not _has_member(listed, name=old):
             return await add_learner(ledger, new)
         if if_needed and old != new.name and _has_joined(listed, new):
@@ -292,6 +297,26 @@ def transfer_leadership(
         print_result(document, f"{result} is the leader", as_json=nodes.as_json)
 
 
+def _with_warning(make: MemberChange, name: str) -> MemberChange:
+    """Return a change of the member `name` that first warns of the other voters that are down."""
+
+    async def work(ledger: LedgerClient) -> MembersChanged:
+        _warn_of_silent_voters(await ledger.members(), name)
+        return await make(ledger)
+
+    return work
+
+
+def _warn_of_silent_voters(view: Cluster | MemberList, name: str) -> None:
+    for member in view.members:
+        if member.state == "silent" and member.role != _LEARNER and member.name != name:
+            warn(
+                f"the voter {member.name} is down, and misses this change. Start it before you "
+                "stop another node. Otherwise it may not know the voters that still run, and the "
+                f"cluster then stays down until you run `bitnexus node rejoin` for {member.name}"
+            )
+
+
 def _has_member(view: Cluster | MemberList, **fields: str | None) -> bool:
     """Return True if one member has all of these values. None matches any value."""
     return any(
@@ -331,7 +356,7 @@ def _newcomer(
 
 def change(
     nodes: ClientOptions,
-    make: Callable[[LedgerClient], Awaitable[MembersChanged]],
+    make: MemberChange,
     what: str,
     goal: Goal | None = None,
 ) -> CommittedMembers:

@@ -424,9 +424,9 @@ def _no_view(urls: Sequence[str], errors: dict[str, LedgerClientError]) -> Comma
     return CommandError(f"no node responds at {', '.join(urls)}; {why}", ExitCode.UNREACHABLE)
 
 
-def _knowledge(view: Cluster) -> tuple[bool, int, bool]:
-    """Return a sort key that ranks the leader of the latest term highest."""
-    return view.leader is not None, view.term, view.leader == view.node
+def _knowledge(view: Cluster) -> tuple[bool, int, bool, int]:
+    """Return a sort key that ranks the latest leader highest, and then the longest chain."""
+    return view.leader is not None, view.term, view.leader == view.node, view.commit_index
 
 
 async def _ask_all(

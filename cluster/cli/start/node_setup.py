@@ -151,7 +151,7 @@ def rejoin_command(
     node: OneNodeOption,
     as_json: JsonOption = False,
 ) -> None:
-    """Refresh a node's member list if the members' addresses changed while it was offline."""
+    """Refresh a node's member list if the members or their addresses changed while it was down."""
     cluster = rejoin(data_dir, node_urls([node])[0])
     file, members = data_dir / JOIN_FILE, cluster.invitation.members
     listed = f"{file} now lists {', '.join(member.name for member in members)}"

@@ -68,6 +68,7 @@ class Peers:
             own_report=report,
             connected=lambda: self.transport.connected,
             send=self.transport.send,
+            refusals=lambda: self.transport.refusals,
         )
         self.promotions = PromotionGuard(
             raft,

@@ -214,3 +214,15 @@ def test_strict_fails_unless_every_voter_is_ready(fault, reason, is_voter):
     assert (0, 15 if unready else 0) == (plain.code, strict.code)
     assert unready == json.loads(strict.stdout)["unready"]
     assert bool(unready) == ("voter node2 is not ready" in strict.stderr)
+
+
+def test_status_without_a_leader_prefers_the_longest_chain():
+    """A node that has missed a change lists removed members, even if its term is current."""
+    stale, current = FakeNode(), FakeNode()
+    stale.leader = None
+    current.leader = None
+    status = replace(current.status(), commit_index=99)
+    current.status = lambda: status
+    with serving(stale, current) as (stale_url, current_url):
+        result = run("status", "--json", "--node", stale_url, "--node", current_url)
+    assert 99 == json.loads(result.stdout)["commit_index"]

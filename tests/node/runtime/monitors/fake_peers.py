@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 from bitnexus.consensus.membership.changes import Membership
 from bitnexus.consensus.membership.members import Member
+from bitnexus.node.peers.refusals import Refusals
 from bitnexus.node.peers.report import Report, encode_report
 from bitnexus.node.runtime.monitors.members_watch import MemberMonitor
 
@@ -26,6 +27,7 @@ class MonitorStage:
         self.replica.format_switch = SimpleNamespace(applied_format=1)
         self.own = REPORT
         self.connected = {B, C}
+        self.refusals = Refusals()
         self.sent = []
         self.now_s = 100.0
         self.watch = MemberMonitor(
@@ -33,6 +35,7 @@ class MonitorStage:
             own_report=lambda: self.own,
             connected=lambda: self.connected,
             send=lambda member, _lane, raw: self.sent.append((member, raw)) is None,
+            refusals=lambda: self.refusals,
             clock_us=lambda: round(self.now_s * 1_000_000),
         )
         self.watch.check(self.now_s)

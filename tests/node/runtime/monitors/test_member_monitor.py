@@ -5,6 +5,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from bitnexus.consensus.messages import InvalidMessageError, decode_message
+from bitnexus.node.peers.refusals import Refusals
 from bitnexus.node.peers.report import MAX_ALARMS, decode_report, encode_report
 from bitnexus.node.protocol.outcomes import MemberState
 from tests.node.runtime.monitors.fake_peers import REPORT, B, C, MonitorStage
@@ -276,3 +277,22 @@ def test_member_that_echoes_only_some_reports_is_never_silent():
     for sent in (ECHOING, DEAF, DEAF, DEAF, DEAF) * 5:
         stage.pass_time(1, b=sent, c=ECHOING)
         assert "healthy: All 3 nodes in sync" == stage.words
+
+
+def test_unknown_key_does_not_change_the_advice_of_a_node_with_a_leader():
+    """A new node connects before it is added, and this node has the current members."""
+    stage = MonitorStage()
+    stage.refusals = Refusals(has_unknown_key=True)
+    stage.connected.remove(B)
+    stage.pass_time(12, c=REPORT)
+    (alarm,) = stage.watch.alarms
+    assert alarm.text.endswith("Start that node or check the network connection to it")
+
+
+def test_leaderless_node_advises_no_rejoin_without_a_refused_key():
+    stage = MonitorStage()
+    stage.raft.leader = None
+    stage.connected.clear()
+    stage.pass_time(12)
+    assert "Start a majority of the members" in stage.watch.alarms[-1].text
+    assert "rejoin" not in f"{stage.watch.alarms} {stage.watch.leaderless_reason}"
