@@ -25,6 +25,7 @@ UPGRADE_TESTS: Final = (
     "tests/cluster/test_upgrade_and_downgrade_real.py",
 )
 IMPORT_CORPUS: Final = "tests/cluster/bookkeeping/imports/test_import_corpus.py"
+REPLICATION_CORPUS: Final = "tests/node/member/test_replication_corpus.py"
 PACKAGE_CHECKS: Final = f"pip-wheel uv-git client readme portable pip-upgrade-{UPGRADED[-1]}"
 _DEFAULT_SEEDS: Final = f"{check.SIMULATED}/test_default_seeds.py"
 FAILED_SEEDS: Final = (
@@ -56,6 +57,7 @@ GATE: Final[Checks] = {
     # The step `tests` upgrades from the latest release.
     "upgrades": (_thorough("-m", "thorough", *UPGRADE_TESTS),),
     "imports": (_thorough(IMPORT_CORPUS),),
+    "replication": (_thorough(REPLICATION_CORPUS),),
     "packages": (f"python -m tools.packages {PACKAGE_CHECKS}",),
     "lowest": ("python -m tools.lowest_versions",),
     "without-c": ("python -m tools.c_library absent",),
@@ -70,6 +72,7 @@ def jobs(seed: int) -> Checks:
         "chaos": (f"bitnexus chaos run --nodes 5 --seconds 1200 --seed {seed}",),
         "disasters": (f"python -m tests.cluster.disasters.generator --seeds {seed}:{seed + 60}",),
         "client-faults": (f"python -m tests.cluster.client_faults --seeds {seed}:{seed + 20}",),
+        "model": (_thorough("tests/consensus/test_raft_model.py"),),
         "all-packages": ("python -m tools.packages",),
         **dict(map(_thorough_job, (check.REST, *check.NODES, *check.BACKGROUND_SUITES))),
     }

@@ -19,6 +19,7 @@ jobs:
           - chaos
           - disasters
           - client-faults
+          - model
           - all-packages
           - thorough-tests
           - thorough-node
