@@ -59,7 +59,7 @@ class OrderedBatches:
     ) -> Iterator[Submission]:
         """Yield the unsettled batches that are due, and schedule their next resend.
 
-        A batch that was sent before and `is_in_transit` is only checked again soon.
+        If the last copy of a batch `is_in_transit`, its backoff restarts and it is not yielded.
         """
         for submission, backoff in list(self._batches.items()):
             if not submission.is_held:
