@@ -6,10 +6,11 @@ followers, and passes the replies in order to `Raft.take_fetched`, which verifie
 member without a leader also polls the others. That is how a new member learns the membership, a
 removed member learns of its removal, and a member that missed a change rejoins.
 
-After a timeout, the member may be down, or its reply may be queued on a slow link. Another request
-would then only add a copy to that queue. The member therefore receives nothing but probes until it
-has responded to a probe. That response travels behind the queued replies, so it proves that the
-queue is empty. Probes are small, and need no backoff. This module does no I/O.
+After a timeout, a peer may be down, or its replies may be queued on a slow link. Another request
+would then only add a copy to that queue. The peer is therefore *silent*, and receives nothing but
+probes, until a late reply or the response to a probe arrives. That response travels behind the
+replies, so it proves that they are lost. Probes are small, and need no backoff. This module does no
+I/O.
 """
 
 from __future__ import annotations
@@ -50,9 +51,8 @@ BACKOFF_US: Final = 1_000_000
 PROBE: Final = BlocksRequest(1, 1)
 """The request for the first leader's empty block. Every release serves it on the bulk channel."""
 PROBE_US: Final = 1_000_000
-"""The time from a timeout to the first probe, and between probes."""
 LARGE_REPLY_BYTES: Final = 64 << 10
-"""The delay of a larger reply shows the speed of the link."""
+"""The delay of a larger reply shows the speed of the link, and so does that of a late reply."""
 MAX_TRANSIT_US: Final = 60_000_000
 
 
@@ -95,7 +95,9 @@ class CatchUp:
         self._arrived: dict[int, FetchedRange] = {}
         self._backoff_until: dict[MemberId, int] = {}
         self._silent: dict[MemberId, int] = {}
-        """The time of the next probe of each member that has let a request time out."""
+        """The time of the next probe of each silent peer."""
+        self._unreliable: set[MemberId] = set()
+        """The peers whose last request timed out. They may respond only to probes."""
         self._alive: set[MemberId] = set()
         self._answered: set[MemberId] = set()
         self._block_bytes: int | None = None
@@ -123,6 +125,7 @@ class CatchUp:
         asked = self._probes(now_us, peers)
         if self.target_index <= commit_index:
             self._transit_us = 0
+            self._unreliable.clear()
             return asked + self._poll_without_leader(now_us, commit_index, leader, peers)
         for first, through in self._open_ranges(commit_index):
             target = self._choose(now_us, leader, peers)
@@ -143,11 +146,13 @@ class CatchUp:
     def arrived(self, source: MemberId, reply: BlocksReply, now_us: int) -> bool:
         """Process a reply. Return False if it is unsolicited or has no usable blocks."""
         if reply.first == PROBE.first:
-            self.reachable(source)
-            self._answered.add(source)
+            self._silent.pop(source, None)
         asked = self._take_request(source, reply.first)
         if asked is None:
             return False
+        self._silent.pop(source, None)
+        if now_us < asked.due_us + self._transit_us:
+            self._unreliable.discard(source)
         self._measure(sum(map(len, reply.blocks)), asked, now_us)
         self._answered.add(source)
         self.mark_alive(source)
@@ -173,8 +178,9 @@ class CatchUp:
         self._alive.add(member)
 
     def reachable(self, member: MemberId) -> None:
-        """Record that no reply of a member is queued, after a new connection or a probe."""
+        """Record a new connection to a member, on which no reply is queued."""
         self._silent.pop(member, None)
+        self._unreliable.discard(member)
         self.mark_alive(member)
 
     def unreachable(self, member: MemberId) -> None:
@@ -208,7 +214,7 @@ class CatchUp:
     def _measure(self, size_bytes: int, asked: _RangeRequest, now_us: int) -> None:
         """Estimate the link's speed, so that a range is not requested again while it is queued."""
         self._transit_us = self._transit_us * 3 // 4
-        if size_bytes > LARGE_REPLY_BYTES:
+        if size_bytes > LARGE_REPLY_BYTES or now_us >= asked.due_us:
             # The earlier copy may have been lost, so its wait counts for only one range.
             window_us = asked.earlier_wait_us + (now_us - asked.sent_us) * RANGES_IN_FLIGHT
             self._transit_us = min(max(self._transit_us, window_us), MAX_TRANSIT_US)
@@ -241,7 +247,8 @@ class CatchUp:
         for target in sorted({self._asked.pop(first).target for first in lost}):
             self._alive.discard(target)
             self._answered.discard(target)
-            self._silent.setdefault(target, now_us + PROBE_US)
+            self._unreliable.add(target)
+            self._silent.setdefault(target, now_us)
         for known in (self._asked, self._arrived):
             for first in [first for first in known if first <= commit_index]:
                 del known[first]
@@ -316,14 +323,15 @@ class CatchUp:
     ) -> MemberId | None:
         """Choose a member to ask: a live follower, else the leader, else any other member.
 
-        The leader is busy, but it is still a better source than members that have sent nothing,
-        which are probably down. Silent members and members in backoff are skipped. A member that
-        has not replied yet gets one request at a time, so that several are tried in parallel.
+        The leader is busy, but it is still a better source than members that have sent nothing
+        or are unreliable. Silent members and members in backoff are skipped. A member that has not
+        replied yet gets one request at a time, so that several are tried in parallel.
         """
         busy = {asked.target for asked in self._asked.values()} - self._answered
         idle = peers - busy - self._silent.keys()
         willing = sorted(peer for peer in idle if self._backoff_until.get(peer, 0) <= now_us)
-        alive = [peer for peer in willing if peer in self._alive and peer != leader]
+        reliable = self._alive - self._unreliable
+        alive = [peer for peer in willing if peer in reliable and peer != leader]
         leading = [peer for peer in willing if peer == leader]
         choice = alive or leading or willing
         return self._random.choice(choice) if choice else None

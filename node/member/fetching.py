@@ -11,6 +11,7 @@ from bitnexus.node.member.block_repair import BlockRepair
 from bitnexus.node.member.catchup import (
     MAX_BULK_BLOCKS,
     MAX_RANGE_BLOCKS,
+    PROBE,
     RANGES_IN_FLIGHT,
     CatchUp,
 )
@@ -31,7 +32,10 @@ if TYPE_CHECKING:
 MAX_UNSAVED_BLOCKS: Final = MAX_RANGE_BLOCKS * RANGES_IN_FLIGHT
 """Fetching pauses at this many unsaved blocks, because the disk is then the bottleneck."""
 MAX_SERVINGS: Final = RANGES_IN_FLIGHT
-"""The limit on concurrent reads per peer. Further requests are dropped, and the peer retries."""
+"""The limit on concurrent reads per peer. Further requests are dropped, and the peer retries.
+
+A probe is dropped during any read, so that probes never displace requests at a slow disk.
+"""
 SLICE_BYTES: Final = 256 << 10
 """The bytes of blocks appended per event-loop iteration. Verifying them takes about 10 ms."""
 MAX_FORMER: Final = 9
@@ -153,7 +157,7 @@ class BlockFetcher:
         if request.first < 1 or count < 1:
             reply = BlocksReply(term, request.first, through, ())
             self._envelopes.append(Envelope(source, Channel.CONTROL, reply))
-        elif self._reading[source] < MAX_SERVINGS:
+        elif self._reading[source] < (1 if request == PROBE else MAX_SERVINGS):
             self._reading[source] += 1
             count = min(count, MAX_BULK_BLOCKS if request.is_bulk else MAX_RANGE_BLOCKS)
             self._servings.append(ServeRequest(source, request.first, count, term, through))

@@ -3,7 +3,6 @@
 from bitnexus.consensus.block import decode_block, tip_after
 from bitnexus.consensus.membership.changes import ChangeError, is_membership_change
 from bitnexus.consensus.quorum import majority_index
-from bitnexus.node.member.backoff import MAX_BACKOFF_US
 
 # Changes
 
@@ -194,9 +193,9 @@ def keeps_lost_leader(right):
     return campaign
 
 
-def ignores_backoff(self, now_us, leader, peers):
+def ignores_backoff(self, _now_us, leader, peers):
     """Backoff is ignored, so unreachable peers are always asked before the leader."""
-    able = sorted(p for p in peers if self._backoff_until.get(p, 0) <= now_us + MAX_BACKOFF_US)
+    able = sorted(peers)
     others = [peer for peer in able if peer != leader]
     return self._random.choice(others or able) if able else None
 

@@ -56,7 +56,7 @@ def test_silent_peer_receives_only_probes(catch_up, is_sending):
             catch_up.mark_alive(ONE)
         sent += sole(catch_up, now_us, commit_index=7)
     assert 8 == sent[0].first
-    assert [PROBE] * 99 == sent[1:]
+    assert [PROBE] * 100 == sent[1:]
 
 
 @pytest.mark.parametrize("outage_s", [2, 20, 200])
@@ -69,17 +69,27 @@ def test_peer_is_asked_as_soon_as_it_responds_to_a_probe(catch_up, outage_s):
     assert [8] == [request.first for request in sole(catch_up, now_us, commit_index=7)]
 
 
-def test_late_reply_does_not_show_that_the_link_is_idle(catch_up):
-    """The peer's other replies may follow it."""
+def test_peer_is_asked_as_soon_as_its_late_reply_arrives(catch_up):
     sole(catch_up, 0, commit_index=7)
-    sole(catch_up, FIRST_TIMEOUT_US, commit_index=7)
-    assert catch_up.arrived(ONE, BlocksReply(1, 8, 1_000, (b"block",)), FIRST_TIMEOUT_US)
-    assert [] == sole(catch_up, FIRST_TIMEOUT_US, commit_index=7)
+    assert [PROBE] == sole(catch_up, FIRST_TIMEOUT_US, commit_index=7)
+    catch_up.arrived(ONE, BlocksReply(1, 8, 1_000, (b"block",)), ANSWER_TIMEOUT_US)
+    assert 9 == sole(catch_up, ANSWER_TIMEOUT_US, commit_index=7)[0].first
+    assert catch_up.wake_us(ANSWER_TIMEOUT_US) > 2 * ANSWER_TIMEOUT_US, "the timeouts grow"
+
+
+def test_leader_is_preferred_to_a_follower_that_responds_only_to_probes(catch_up):
+    catch_up.mark_alive(ONE)
+    assert [ONE] == asked(catch_up, 0)
+    assert [LEADER] == asked(catch_up, FIRST_TIMEOUT_US)
+    catch_up.arrived(ONE, BlocksReply(1, PROBE.first, 0, ()), FIRST_TIMEOUT_US)
+    catch_up.mark_alive(ONE)
+    catch_up.unreachable(LEADER)
+    assert [LEADER] == asked(catch_up, 10 * ANSWER_TIMEOUT_US)
 
 
 def test_peer_is_asked_as_soon_as_it_reconnects(catch_up):
     (request,) = sole(catch_up, 0)
-    assert [] == sole(catch_up, FIRST_TIMEOUT_US)
+    assert [PROBE] == sole(catch_up, FIRST_TIMEOUT_US)
     catch_up.reachable(ONE)
     assert [request] == sole(catch_up, FIRST_TIMEOUT_US)
 
@@ -134,7 +144,7 @@ def test_all_ranges_from_the_sender_of_a_bad_block_are_discarded(catch_up):
 def test_wait_for_a_lost_request_extends_later_timeouts_only_once(catch_up):
     now_us = 5_000_000
     (request,) = sole(catch_up, 0)
-    assert [] == sole(catch_up, FIRST_TIMEOUT_US)
+    assert [PROBE] == sole(catch_up, FIRST_TIMEOUT_US)
     catch_up.reachable(ONE)
     assert [request] == sole(catch_up, now_us)
     assert catch_up.arrived(ONE, BlocksReply(1, 1, 1_000, (bytes(MAX_RANGE_BYTES),)), now_us)

@@ -10,7 +10,7 @@ from bitnexus.consensus.membership.changes import Change, ChangeKind
 from bitnexus.consensus.membership.members import Member
 from bitnexus.consensus.messages import BlocksReply, BlocksRequest, Forward
 from bitnexus.consensus.ready import HardState
-from bitnexus.node.member.catchup import FIRST_RANGE_BLOCKS, RANGES_IN_FLIGHT, CatchUp
+from bitnexus.node.member.catchup import FIRST_RANGE_BLOCKS, PROBE, RANGES_IN_FLIGHT, CatchUp
 from bitnexus.node.member.fetching import MAX_UNSAVED_BLOCKS, SLICE_BYTES, BlockFetcher
 from tests.consensus.raft_network import Network
 from tests.node.replica_network import ReplicaNetwork, transaction
@@ -149,6 +149,15 @@ def test_block_reads_per_peer_are_bounded(network):
     fetching.served(one)
     fetching.on_request(one, BlocksRequest(1, 5))
     assert len(fetching.take_servings()) == 1
+
+
+def test_probes_do_not_displace_requests_at_a_slow_disk(network):
+    fetching = BlockFetcher(network.leader.raft, {}, 0)
+    peer = network.followers()[0].raft.member
+    for _ in range(RANGES_IN_FLIGHT):
+        fetching.on_request(peer, PROBE)
+    fetching.on_request(peer, BlocksRequest(2, 5))
+    assert [PROBE.first, 2] == [serving.first for serving in fetching.take_servings()]
 
 
 def test_an_alarmed_member_fetches_nothing(network):
