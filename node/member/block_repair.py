@@ -10,6 +10,7 @@ no I/O.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -85,7 +86,7 @@ class BlockRepair:
         self._expected_hash = expected_hash
         self._held = held
         self._random = random
-        self._damaged: dict[int, _Damage] = {}
+        self._damaged: OrderedDict[int, _Damage] = OrderedDict()
         """The damaged blocks in the order of their turns."""
         self._repairs: list[Block | Reread] = []
 
@@ -124,6 +125,7 @@ class BlockRepair:
         if index in self._damaged:
             return False
         self._damaged[index] = _Damage(what)
+        self._damaged.move_to_end(index, last=False)
         self.found += 1
         return True
 
@@ -132,23 +134,23 @@ class BlockRepair:
     ) -> list[tuple[MemberId, RepairRequest]]:
         """Return the repair requests that are due, each with its target.
 
-        The blocks take turns, so that blocks without a copy cannot use all requests. Damaged blocks
-        above `last_index` were truncated and need no repair.
+        A newly found block comes first, and a block comes last after a failed round. Blocks without
+        a copy therefore cannot use all requests. Damaged blocks above `last_index` were truncated
+        and need no repair.
         """
         for index, damage in list(self._damaged.items()):
             if index > last_index:
                 del self._damaged[index]
             elif damage.is_found or now_us >= damage.deadline_us:
                 damage.target = None
-        room = MAX_ASKED - sum(damage.target is not None for damage in self._damaged.values())
+        in_flight = sum(damage.target is not None for damage in self._damaged.values())
         requests: list[tuple[MemberId, RepairRequest]] = []
         for index, damage in list(self._damaged.items()):
-            if len(requests) == room:
+            if in_flight + len(requests) == MAX_ASKED:
                 break
             if damage.target is None and not damage.is_found and now_us >= damage.due_us:
                 wanted = self._wanted(index)
                 if wanted is not None:
-                    self._damaged[index] = self._damaged.pop(index)
                     requests += self._ask(index, wanted, now_us, peers)
         return requests
 
@@ -233,6 +235,7 @@ class BlockRepair:
         damage = self._damaged[index]
         others = sorted(peers - damage.asked)
         if not others:
+            self._damaged.move_to_end(index)
             damage.asked.clear()
             damage.backoff.extend(now_us, FIRST_PAUSE_US, LONGEST_PAUSE_US)
             damage.is_missed = True

@@ -181,10 +181,28 @@ def test_repaired_block_ends_the_pause_of_the_other_blocks(blocks):
 
 
 def test_blocks_without_a_copy_do_not_use_all_requests(blocks):
-    """Each block gets a request before any block gets its second request."""
+    """Each block gets a round before any block gets its second round, also after a reset."""
     repair = repair_of(blocks)
     for index in range(1, 2 * MAX_ASKED + 1):
         repair.note(index, "rot")
-    requests = repair.step(0, PEERS, last_index=LAST)
-    requests += repair.step(ANSWER_TIMEOUT_US, PEERS, last_index=LAST)
-    assert repair.damaged == [request.index for _, request in requests]
+    requests = []
+    for now_us in (0, ANSWER_TIMEOUT_US):
+        requests += repair.step(now_us, {ONE}, last_index=LAST)
+    for now_us in (2 * ANSWER_TIMEOUT_US, 3 * ANSWER_TIMEOUT_US):
+        repair.reset_backoff()
+        requests += repair.step(now_us, {ONE}, last_index=LAST)
+    indexes = [request.index for _, request in requests]
+    assert repair.damaged == sorted(indexes[: 2 * MAX_ASKED])
+    assert indexes[: 2 * MAX_ASKED] == indexes[2 * MAX_ASKED :]
+
+
+@pytest.mark.parametrize("index", [1, LAST])
+def test_newly_found_block_is_requested_before_the_waiting_blocks(blocks, index):
+    """A payment may be waiting for it."""
+    repair = repair_of(blocks)
+    for waiting in range(2, LAST):
+        repair.note(waiting, "rot")
+    repair.step(0, PEERS, last_index=LAST)
+    repair.note(index, "rot")
+    (_, first), *_ = repair.step(ANSWER_TIMEOUT_US, PEERS, last_index=LAST)
+    assert index == first.index
