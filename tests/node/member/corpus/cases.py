@@ -100,6 +100,21 @@ def catch_up(network, random):
     return partial(has_caught_up, late, leader.replica.applied_index)
 
 
+def bad_sources(network, random):
+    """A member catches up from peers with slow disks, or from followers that lose large replies."""
+    late = crash_follower(network, random)
+    write(network, await_leader(network), blocks=60, size_bytes=random.choice((100, RECORD_BYTES)))
+    restart_all(network)
+    leader = await_leader(network)
+    read_ms = random.choice((0, 700, 2_500))
+    for machine in random.choice((network.others(leader), network.running)):
+        machine.read_us += read_ms * MILLISECOND_US
+        machine.loses_large_replies = not read_ms and machine is not leader
+    start_faults(network, far=late)
+    late.start()
+    return partial(has_caught_up, late, leader.replica.applied_index)
+
+
 def partition(network, random):
     """A member is cut off while it catches up. It may have missed the leader's new address."""
     late = crash_follower(network, random)
@@ -154,6 +169,29 @@ def overload(network, random):
     return partial(has_applied, client, *writes)
 
 
+def refusals(network, random):
+    """A follower's write is lost, while the leader continues to refuse some of its other writes."""
+    leader = await_leader(network)
+    client = random.choice(network.others(leader))
+    start_faults(network, far=client)
+    period_us = random.randint(400, 2_000) * MILLISECOND_US
+
+    def refuse_write():
+        leader.pause_sealing(is_paused=True)
+        leader.submit(QUEUE_TRANSACTIONS - leader.replica.load.queued or 1)
+        client.submit(1)
+        network.after(period_us // 4, partial(leader.pause_sealing, is_paused=False))
+        network.after(period_us, refuse_write)
+
+    refuse_write()
+    network.run_for(random.randint(1_000, 5_000) * MILLISECOND_US)
+    network.cut(client, [leader], breaks_connections=False)
+    lost = client.submit(1, wait=Wait.ACCEPTED)
+    network.run_for(MILLISECOND_US)
+    network.heal(client, [leader], breaks_connections=False)
+    return partial(has_applied, client, lost)
+
+
 def repair(network, random):
     """A member has damaged blocks. A peer may be down, and some blocks may have no copy."""
     machine, damaged, lost = prepare_damage(network, random)
@@ -183,9 +221,11 @@ FAMILIES = {
         restart,
         failover,
         catch_up,
+        bad_sources,
         partition,
         bursts,
         overload,
+        refusals,
         repair,
         repair_after_outage,
     )

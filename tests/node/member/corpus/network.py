@@ -110,6 +110,9 @@ class Machine:
         self.driver = None
         self.lookup = None
         self.peers = {}
+        self.read_us = MILLISECOND_US
+        """The time that the disk needs for a peer's request."""
+        self.loses_large_replies = False
         self._network = network
         self._key = key
         self._random = random
@@ -190,7 +193,7 @@ class Machine:
         if effects.has_new_members:
             self.peers = self.replica.fetching.peers
         for serving in effects.servings:
-            self.call_later(MILLISECOND_US, partial(self._serve, serving))
+            self.call_later(self.read_us, partial(self._serve, serving))
         for repair in effects.repairs:
             if isinstance(repair, Block):
                 self.call_later(2 * MILLISECOND_US, partial(self._repair, repair))
@@ -208,7 +211,8 @@ class Machine:
     def _serve(self, serving):
         reply = serve(self.chain, serving, on_damage=partial(self.driver.quarantine, self.chain))
         self.replica.fetching.served(serving.target)
-        self.send(serving.target, Channel.BULK, reply)
+        if not self.loses_large_replies or sum(map(len, reply.blocks)) < CHUNK_BYTES:
+            self.send(serving.target, Channel.BULK, reply)
 
     def _repair(self, block):
         written = partial(self.replica.block_repair.written, is_repaired=self.chain.repair(block))
