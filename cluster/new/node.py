@@ -362,8 +362,10 @@ def rejoin(data_dir: Path, url: str) -> Introduction:
     members = cluster.invitation.members
     if bootstrap.identity.public_key not in {member.public_key for member in members}:
         detail = (
-            f"the node in {data_dir} is not a member of this cluster. Create a new node with "
-            f"`bitnexus cluster add` or `bitnexus node init --join {url}`, and add it"
+            f"the node in {data_dir} is not a member of this cluster, according to {url}. If the "
+            "node at that URL has missed a change, run this command for that node instead. "
+            "Otherwise create a new node with `bitnexus cluster add` or "
+            f"`bitnexus node init --join {url}`, and add it"
         )
         raise CommandError(detail, ExitCode.REFUSED)
     file = data_dir / JOIN_FILE

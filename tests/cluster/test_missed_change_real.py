@@ -42,7 +42,8 @@ async def test_alarms_lead_to_the_rejoin_that_resumes_the_majority(tmp_path, mon
         await until(lambda: all("LEADERLESS" in alarms_of(cluster, name) for name in cluster.nodes))
         await until(lambda: all(REJOIN in alarms_of(cluster, name) for name in cluster.nodes))
         await until(lambda: f"no response from {removed}" in alarms_of(cluster, stale))
-        assert "Start" not in alarms_of(cluster, stale)
+        assert "Start that node" not in alarms_of(cluster, stale)
+        assert f"If {removed} is still a member" in alarms_of(cluster, stale)
         assert f"`{REJOIN}` for {stale}" in alarms_of(cluster, "new")
         data_dir = cluster.configs[stale].data_dir
         settings = f'name = "{stale}"\nhttp_port = {cluster.servers[stale].port}\n'

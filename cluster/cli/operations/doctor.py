@@ -410,7 +410,9 @@ def _versions(cluster: Cluster) -> CheckResult:
         f"{name} runs {version}" if version else f"{name} reports no version (0.1, or not running)"
         for name, version in sorted(versions.items())
     )
-    text = f"{VERSION} is installed here, but {listed}: restart or upgrade the outdated nodes"
+    text = f"{VERSION} is installed here, but {listed}"
+    if set(versions.values()) - {VERSION, None}:
+        text += ": restart or upgrade the nodes that run another version"
     return CheckResult("versions", Severity.ADVICE, text)
 
 

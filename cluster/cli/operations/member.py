@@ -312,7 +312,7 @@ def _warn_of_silent_voters(view: Cluster | MemberList, name: str) -> None:
         if member.state == "silent" and member.role != _LEARNER and member.name != name:
             warn(
                 f"the voter {member.name} is down, and misses this change. Start it before you "
-                "stop another node. Otherwise it may not know the voters that still run, and the "
+                "stop another node. Otherwise it may refuse the voters that still run, and the "
                 f"cluster then stays down until you run `bitnexus node rejoin` for {member.name}"
             )
 

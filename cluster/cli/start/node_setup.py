@@ -35,6 +35,7 @@ from bitnexus.cluster.new.node import (
 )
 from bitnexus.cluster.offline.restore import open_source
 from bitnexus.cluster.output import print_result, warn
+from bitnexus.node.config import load_config
 from bitnexus.node.process.errors import CommandError, ExitCode
 from bitnexus.node.recovery.bootstrap import JOIN_FILE
 
@@ -151,8 +152,10 @@ def rejoin_command(
     node: OneNodeOption,
     as_json: JsonOption = False,
 ) -> None:
-    """Refresh a node's member list if the members or their addresses changed while it was down."""
+    """Refresh a node's member list if members were added or moved while it was down."""
     cluster = rejoin(data_dir, node_urls([node])[0])
+    if cluster.status is not None and cluster.status.node == load_config(data_dir).name:
+        warn("--node is this node's own URL. Pass the URL of a member that has the change")
     file, members = data_dir / JOIN_FILE, cluster.invitation.members
     listed = f"{file} now lists {', '.join(member.name for member in members)}"
     advice = "restart the node: it uses this list until its chain has caught up"

@@ -233,6 +233,7 @@ def test_members_that_report_no_version_are_named(folder):
         found = findings(folder, ExitCode.OK)["versions"]
     assert "advice" == found["state"]
     assert f"node1 runs {VERSION}, node2 reports no version" in found["text"]
+    assert "restart" not in found["text"], "a member that is down may have been removed"
 
 
 def test_another_node_on_the_port_is_not_taken_for_this_node(folder):

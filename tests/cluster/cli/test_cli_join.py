@@ -144,6 +144,16 @@ def test_rejoin_updates_the_members_of_a_node(tmp_path, node, url):
     assert expected == load_invitation(tmp_path / "n1" / "join.json")
 
 
+def test_rejoin_warns_about_the_nodes_own_url(tmp_path, node, url):
+    join(tmp_path / "n1", url)
+    own = load_bootstrap(load_config(tmp_path / "n1"))
+    node.membership = Membership((Member("n1", own.identity.public_key, "h:7009", "h:8009"),))
+    status = replace(node.status(), node=load_config(tmp_path / "n1").name)
+    node.status = lambda: status
+    result = run("node", "rejoin", "--data-dir", tmp_path / "n1", "--node", url)
+    assert "this node's own URL" in result.stderr
+
+
 def test_rejoin_refuses_a_non_member(tmp_path, url):
     """Nothing is changed, and the error suggests a remedy."""
     join(tmp_path / "n1", url)

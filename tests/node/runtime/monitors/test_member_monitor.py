@@ -296,3 +296,24 @@ def test_leaderless_node_advises_no_rejoin_without_a_refused_key():
     stage.pass_time(12)
     assert "Start a majority of the members" in stage.watch.alarms[-1].text
     assert "rejoin" not in f"{stage.watch.alarms} {stage.watch.leaderless_reason}"
+
+
+def test_new_node_that_waits_does_not_hide_the_advice_for_an_ordinary_outage():
+    stage = MonitorStage()
+    stage.raft.leader = None
+    stage.connected.clear()
+    stage.refusals = Refusals(has_unknown_key=True)
+    stage.pass_time(12)
+    assert "If node2 is still a member, start it" in stage.watch.alarms[0].text
+    assert "Otherwise start a majority of the members" in stage.watch.alarms[-1].text
+
+
+def test_node_that_is_refused_is_not_advised_to_rejoin_because_of_an_unknown_key():
+    """Its own list is the newer list."""
+    stage = MonitorStage()
+    stage.raft.leader = None
+    stage.connected.clear()
+    stage.refusals = Refusals(frozenset({C}), has_unknown_key=True)
+    stage.pass_time(12)
+    assert "`bitnexus node rejoin` for node3" in stage.watch.alarms[-1].text
+    assert "`bitnexus node rejoin` for node3" in stage.watch.leaderless_reason
