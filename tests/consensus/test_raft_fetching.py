@@ -127,6 +127,18 @@ def test_needed_follower_catches_up_at_any_round_trip(case):
         assert index == network.commit_index, f"at {round_trip_ms} ms"
 
 
+def test_follower_with_a_conflicting_tail_is_sent_no_blocks_until_it_has_fetched(monkeypatch):
+    """It would reject them once per round trip, and they would delay its fetch on a slow link."""
+    network = FarNetwork(TAILS["longer, and another one"])
+    monkeypatch.setattr(network, "look_around", lambda _name: False)
+    network.run(SECOND_US, lambda: progress_of(network, "c").fetching)
+    network.run(SECOND_US, lambda: not progress_of(network, "c").fetching)
+    network.run(SECOND_US, lambda: progress_of(network, "c").fetching)
+    network.run(SECOND_US, lambda: not progress_of(network, "c").fetching)
+    (probe,) = network.sent("a", "c", Append)
+    assert () == probe.blocks
+
+
 def test_far_follower_is_sent_no_blocks():
     """Instead, each heartbeat states how far to fetch until the follower has caught up."""
     network = FarNetwork()
