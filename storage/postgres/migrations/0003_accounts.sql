@@ -171,22 +171,17 @@ $$;
 SELECT bitnexus.attach_partition(parent, first_index, end_index)
 FROM bitnexus.partitions, unnest(ARRAY['decisions', 'entries']) AS parent;
 
--- A role that may read or insert transactions gets the same privilege for the new tables.
+-- A role that may insert transactions may also insert into the new tables.
 DO $$
 DECLARE
-    granted record;
+    role text;
 BEGIN
-    FOR granted IN
-        SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
+    FOR role IN
+        SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
         FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'bitnexus.transactions'::regclass AND privilege_type IN ('SELECT', 'INSERT')
+        WHERE oid = 'bitnexus.transactions'::regclass AND privilege_type = 'INSERT'
     LOOP
-        EXECUTE format('GRANT %s ON bitnexus.decisions, bitnexus.entries TO %s',
-            granted.privilege_type, granted.role);
-        IF granted.privilege_type = 'SELECT' THEN
-            EXECUTE format('GRANT SELECT ON bitnexus.accounts, bitnexus.balances, '
-                'bitnexus.transfers, bitnexus.declines TO %s', granted.role);
-        END IF;
+        EXECUTE format('GRANT INSERT ON bitnexus.decisions, bitnexus.entries TO %s', role);
     END LOOP;
 END
 $$;

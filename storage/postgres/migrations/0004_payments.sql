@@ -138,19 +138,4 @@ SELECT id, block_index, position, through, signers
 FROM bitnexus.decisions WHERE operation = 'lock_period' AND reason IS NULL;
 COMMENT ON VIEW bitnexus.period_locks IS 'Every accepted period lock; the last one is in force';
 
--- A role that may read the transfers may read the locks.
-DO $$
-DECLARE
-    role text;
-BEGIN
-    FOR role IN
-        SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-        FROM pg_class, aclexplode(relacl)
-        WHERE oid = 'bitnexus.transfers'::regclass AND privilege_type = 'SELECT'
-    LOOP
-        EXECUTE format('GRANT SELECT ON bitnexus.period_locks TO %s', role);
-    END LOOP;
-END
-$$;
-
 INSERT INTO bitnexus.schema_version (version) VALUES (4);

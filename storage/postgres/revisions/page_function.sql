@@ -98,24 +98,12 @@ COMMENT ON FUNCTION bitnexus.entries_page(text, integer, text) IS
 -- A role that may not read `checkpoint` must also be able to wait for a customer's payment.
 ALTER FUNCTION bitnexus.wait_for_block SECURITY DEFINER;
 
--- The new objects get the owner of the history, even if a superuser runs this file. A role that may read
--- all entries and transfers may also read the view.
+-- The new objects get the owner of the history, even if a superuser runs this file.
 DO $$
 DECLARE
     owner CONSTANT regrole := (SELECT relowner FROM pg_class WHERE oid = 'bitnexus.entries'::regclass);
-    reader text;
 BEGIN
     EXECUTE format('ALTER VIEW bitnexus.entry_details OWNER TO %s', owner);
     EXECUTE format('ALTER FUNCTION bitnexus.entries_page OWNER TO %s', owner);
-    FOR reader IN
-        SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-        FROM pg_class, aclexplode(relacl)
-        WHERE oid IN ('bitnexus.entries'::regclass, 'bitnexus.transfers'::regclass)
-            AND privilege_type = 'SELECT' AND NOT relrowsecurity
-            AND grantor = relowner  -- another grantor could not revoke the owner's grant
-        GROUP BY grantee HAVING count(DISTINCT oid) = 2
-    LOOP
-        EXECUTE format('GRANT SELECT ON bitnexus.entry_details TO %s', reader);
-    END LOOP;
 END
 $$;

@@ -97,31 +97,20 @@ $$;
 COMMENT ON FUNCTION bitnexus.rebuild_states() IS 'Refills account_states and hold_states from the history';
 SELECT bitnexus.rebuild_states();
 
--- The new objects get the owner of the history, even if a superuser runs this file. A role that may read
--- the source of a new table or view may also read that table or view.
+-- The new objects get the owner of the history, even if a superuser runs this file.
 DO $$
 DECLARE
     owner CONSTANT regrole := (SELECT relowner FROM pg_class WHERE oid = 'bitnexus.entries'::regclass);
     name text;
-    source text;
-    reader text;
 BEGIN
     FOREACH name IN ARRAY ARRAY['track_accounts', 'track_holds', 'rebuild_states'] LOOP
         EXECUTE format('REVOKE ALL ON FUNCTION bitnexus.%I FROM PUBLIC', name);
         EXECUTE format('ALTER FUNCTION bitnexus.%I OWNER TO %s', name, owner);
     END LOOP;
-    FOR name, source IN VALUES
-        ('account_states', 'entries'), ('expected_account_states', 'entries'),
-        ('hold_states', 'decisions'), ('expected_hold_states', 'decisions'), ('open_holds', 'transfers')
-    LOOP
+    FOREACH name IN ARRAY ARRAY[
+        'account_states', 'expected_account_states', 'hold_states', 'expected_hold_states', 'open_holds'
+    ] LOOP
         EXECUTE format('ALTER TABLE bitnexus.%I OWNER TO %s', name, owner);
-        FOR reader IN
-            SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-            FROM pg_class, aclexplode(relacl)
-            WHERE oid = ('bitnexus.' || source)::regclass AND privilege_type = 'SELECT'
-        LOOP
-            EXECUTE format('GRANT SELECT ON bitnexus.%I TO %s', name, reader);
-        END LOOP;
     END LOOP;
 END
 $$;

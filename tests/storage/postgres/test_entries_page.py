@@ -126,12 +126,14 @@ def test_read_only_role_from_0_10_waits_and_reads_pages(database, ledger, tables
         asyncio.run(copy_blocks(database, blocks))
     with as_reader(database, tables) as viewer:
         asyncio.run(prepare(database, role=None))
+        if tables == WITHOUT_AUTHORS:
+            execute(database, "GRANT SELECT ON bitnexus.entry_details TO viewer")
         execute(viewer, "SELECT bitnexus.wait_for_block(%s)", blocks[-1].index)
         assert_equal_pages(viewer, entries)
 
 
-@pytest.mark.parametrize("tables", ["bitnexus.balances", "bitnexus.entries", "bitnexus.transfers"])
-def test_role_without_entries_or_transfers_gets_no_page(database, tables):
+@pytest.mark.parametrize("tables", [WITHOUT_AUTHORS, "bitnexus.entries, bitnexus.decisions"])
+def test_role_without_all_sources_gets_no_page(database, tables):
     with like_0_10():
         asyncio.run(prepare(database, role=None, chain_format=4))
     with as_reader(database, tables) as viewer:

@@ -239,7 +239,7 @@ async def test_wait_ends_when_the_copy_has_the_block(dsn, blocks):
 
 
 def test_logical_replica_of_the_manual_receives_new_partitions(dsn, server, blocks):
-    publish, add_partition = examples("reference/spec/postgresql.md", "sql")
+    publish, add_partition = examples("reference/spec/postgresql.md", "sql", "Logical replication")
     primary, replica = (make_conninfo(server, dbname=name) for name in ("ledger", "replica"))
     asyncio.run(copy_blocks(dsn, blocks))
     sql(dsn, publish)
