@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
     from contextlib import AbstractAsyncContextManager
 
+    from bitnexus.node.client.resolver import FormerAddresses
     from bitnexus.node.client.trust import TrustStore
 
     Wait = AbstractAsyncContextManager[None]
@@ -155,38 +156,55 @@ class Stream(Protocol):
         """Close the connection immediately."""
 
 
-class _AsyncioStream(NamedTuple):
+class AsyncioStream(NamedTuple):
     """A `Stream` that works on every kind of event loop, but not in direct calls."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
     def write(self, data: bytes) -> None:
+        """See `Stream.write`."""
         self.writer.write(data)
 
     async def read(self, _block_until: float) -> bytes:
+        """See `Stream.read`."""
         return await self.reader.read(_PART_BYTES)
 
     def is_quiet(self) -> bool:
+        """See `Stream.is_quiet`."""
         # StreamReader has no public way to check for unread data.
         has_unread = bool(vars(self.reader)["_buffer"])
         return not (has_unread or self.reader.at_eof() or self.writer.is_closing())
 
     def close(self) -> None:
+        """See `Stream.close`."""
         self.writer.transport.abort()
 
 
 class _Connection:
     """One HTTP connection. `url` is used in error messages."""
 
-    def __init__(self, url: str, stream: Stream) -> None:
+    def __init__(self, url: str, stream: Stream, former: FormerAddresses | None) -> None:
+        """Raise OSError if the connection leads to a former address that is already outdated."""
         self._url = url
         self.stream = stream
+        self._former = former
         self._buffer = bytearray()
         self._block_until = 0.0
         self.idle_since = 0.0
         self._may_stay = True
         self._is_idle = True
+        if former is not None:
+            former.watch(stream.close)
+
+    def close(self) -> None:
+        if self._former is not None:
+            self._former.cancel()
+        self.stream.close()
+
+    def is_watched(self) -> bool:
+        """Return True if the loop may close the connection, so that no direct call can use it."""
+        return self._former is not None and self._former.is_watched()
 
     def is_reusable(self) -> bool:
         # Bytes after a complete response would be parsed as the next response.
@@ -309,7 +327,7 @@ class HttpClient:
         """Close all connections. A connection that is still opening is closed after its use."""
         self._is_closed = True
         for connection in list(self._busy):
-            connection.stream.close()
+            connection.close()
         for origin in list(self._idle):
             self._close_idle(origin)
         await asyncio.sleep(0)  # asyncio closes the sockets in its next iteration
@@ -362,7 +380,7 @@ class HttpClient:
                 self._release(origin, connection)
             elif is_superseded:
                 self._busy.discard(connection)
-                connection.stream.close()
+                connection.close()
             else:
                 self._discard(origin, connection)
         return response
@@ -404,7 +422,7 @@ class HttpClient:
         """Return a connection to the pool if its response was read completely, or close it."""
         self._busy.discard(connection)
         if not connection.is_reusable():
-            connection.stream.close()
+            connection.close()
             return
         connection.idle_since = monotonic()
         self._idle.setdefault(origin, []).append(connection)
@@ -414,7 +432,7 @@ class HttpClient:
     def _discard(self, origin: Origin, connection: _Connection) -> None:
         """Close a failed connection, and the idle ones, which a gateway may have forgotten too."""
         self._busy.discard(connection)
-        connection.stream.close()
+        connection.close()
         self._close_idle(origin)
 
     async def _take(self, origin: Origin) -> _Connection | None:
@@ -423,13 +441,15 @@ class HttpClient:
         while connection := self._pop_idle(origin):
             is_fit = False
             try:
-                if isinstance(connection.stream, _AsyncioStream):
+                if isinstance(connection.stream, AsyncioStream):
                     for _ in range(2):  # let the loop detect a close by the server
                         await asyncio.sleep(0)
+                elif connection.is_watched():
+                    await move_to_loop()
                 is_fit = connection.idle_since >= oldest and connection.stream.is_quiet()
             finally:  # the caller may be cancelled meanwhile
                 if not is_fit:
-                    connection.stream.close()
+                    connection.close()
             if is_fit:
                 return connection
         return None
@@ -442,16 +462,14 @@ class HttpClient:
 
     def _close_idle(self, origin: Origin) -> None:
         while connection := self._pop_idle(origin):
-            connection.stream.close()
+            connection.close()
 
     async def _connect(self, url: str, origin: Origin, connect_s: float) -> _Connection:
         if is_outside(self.direct_loop):
             await move_to_loop()
         try:
             async with asyncio.timeout(connect_s):
-                if self.direct_loop is None:
-                    return _Connection(url, _AsyncioStream(*await self._open(origin)))
-                return _Connection(url, await self._open_socket(origin))
+                return _Connection(url, *await self._open(origin))
         except TimeoutError as error:
             raise ConnectError(url, f"no connection within {round(connect_s, 3):g} s") from error
         except (OSError, ValueError) as error:
@@ -459,27 +477,22 @@ class HttpClient:
                 self._tls.reload()
             raise ConnectError(url, _describe(error)) from error
 
-    async def _open(self, origin: Origin) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        tls = self._context(origin)
-        name = origin.host if tls else None
-        return await asyncio.open_connection(ssl=tls, server_hostname=name, **await _peer(origin))
+    async def _open(self, origin: Origin) -> tuple[Stream, FormerAddresses | None]:
+        from bitnexus.node.client.resolver import connect_by_name, is_address
 
-    async def _open_socket(self, origin: Origin) -> Stream:
+        tls = self._tls.context if self._tls and origin.scheme == "https" else None
+        peer: dict[str, Any] = {"host": origin.host, "port": origin.port}
+        former = None
+        if not is_address(origin.host):
+            connected, former = await connect_by_name(origin.host, origin.port)
+            peer = {"sock": connected}
+        if self.direct_loop is None:
+            name = origin.host if tls else None
+            reader, writer = await asyncio.open_connection(ssl=tls, server_hostname=name, **peer)
+            return AsyncioStream(reader, writer), former
         from bitnexus.node.client.socket_stream import open_stream
 
-        return await open_stream(origin.host, self._context(origin), await _peer(origin))
-
-    def _context(self, origin: Origin) -> ssl.SSLContext | None:
-        return self._tls.context if self._tls and origin.scheme == "https" else None
-
-
-async def _peer(origin: Origin) -> dict[str, Any]:
-    """Return the arguments of asyncio's `create_connection`: an address or a connected socket."""
-    from bitnexus.node.client.resolver import connect_by_name, is_address
-
-    if is_address(origin.host):
-        return {"host": origin.host, "port": origin.port}
-    return {"sock": await connect_by_name(origin.host, origin.port)}
+        return await open_stream(origin.host, tls, peer), former
 
 
 def _describe(error: Exception) -> str:

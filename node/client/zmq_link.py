@@ -37,6 +37,7 @@ from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from bitnexus.node.client.resolver import FormerAddresses
     from bitnexus.node.protocol.port_messages import LookUp, PortOutcome
 
 CONNECT_S: Final = 2.0
@@ -139,6 +140,7 @@ class PortLink:
         self._waits = Waits()
         self._hosts: list[str] = []
         """The resolved addresses that have not been tried yet."""
+        self._former: FormerAddresses | None = None
 
     @property
     def connection(self) -> object | None:
@@ -187,11 +189,14 @@ class PortLink:
             async with self._waits.within(timeout_s), self._connecting:
                 if self._connection is not None:
                     return
-                found = await resolve(address.host, address.port)
+                found, former = await resolve(address.host, address.port)
                 if self._waits.is_closed:
                     raise LinkError(f"{address} was closed by this client", may_be_recorded=False)
                 self._hosts = list(dict.fromkeys(str(place[4][0]) for place in found))
                 self._open_next()
+                self._former = former
+                if former is not None:
+                    former.watch(lambda: self._break("is no longer at its last known address"))
         except (OSError, TimeoutError, UnicodeError) as error:
             detail = f"{address}: cannot resolve the host name: {type(error).__name__} {error}"
             raise LinkError(detail, may_be_recorded=False) from error
@@ -272,6 +277,8 @@ class PortLink:
         if connection is None:
             return
         connection.close()
+        if self._former is not None:
+            self._former.cancel()
         for call in self._calls.values():
             if not call.answer.done():
                 detail = f"{self.address} {words}"

@@ -17,7 +17,7 @@ from bitnexus.node.api.http.read_limiter import ReadLimiter
 from bitnexus.node.api.http.service import Service
 from bitnexus.node.api.messages.reply import Reply
 from bitnexus.node.api.streams.events import EventFeed
-from bitnexus.node.client.http import HttpClient
+from bitnexus.node.client.http import AsyncioStream, HttpClient
 from bitnexus.node.client.retrying import Failure, HttpNodes, OutOfTimeError
 from bitnexus.node.testing.node import HOST, MemoryNode
 
@@ -132,14 +132,15 @@ class _MemoryHttpClient(HttpClient):
         super().__init__(token=token, tls=None, keep_s=float("inf"))
         self._service = service
 
-    async def _open(self, _origin: Origin) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _open(self, _origin: Origin) -> tuple[AsyncioStream, None]:
         reader = asyncio.StreamReader()
         client, server = asyncio.StreamReaderProtocol(reader), HttpConnection(self._service)
         near, far = _PipeEnd(client), _PipeEnd(server)
         near.other, far.other = far, near
         client.connection_made(near)
         server.connection_made(far)
-        return reader, asyncio.StreamWriter(near, client, reader, asyncio.get_running_loop())
+        writer = asyncio.StreamWriter(near, client, reader, asyncio.get_running_loop())
+        return AsyncioStream(reader, writer), None
 
 
 class _PipeEnd(asyncio.Transport):

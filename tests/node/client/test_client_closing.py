@@ -12,6 +12,7 @@ from bitnexus.node.client.ledger import (
     UnknownOutcomeError,
     UsageError,
 )
+from bitnexus.node.client.resolver import Resolution
 from bitnexus.node.protocol.outcomes import Refusal, RefusalReason
 from tests.node.nowhere import NOWHERE
 from tests.node.port_stage import IDENTITY, port_stage
@@ -70,7 +71,7 @@ class FakeResolver:
     async def _look_up(self, _host, port, **_):
         self.asked.set()
         await self.told.wait()
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
+        return Resolution([(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))])
 
 
 async def test_closing_ends_a_call_over_http():

@@ -1,17 +1,20 @@
-"""While DNS is down, the client connects to the last known addresses of its nodes."""
+"""The client uses its nodes' last known addresses while DNS is down, and at no other time."""
 
 import asyncio
 import socket
 import ssl
 import threading
-from contextlib import ExitStack, aclosing
+import time
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, suppress
+from functools import partial
+from urllib.parse import urlsplit
 
 import pytest
 
-from bitnexus import Ledger
+from bitnexus import Ledger, LedgerClient
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.node.client import resolver, retrying
-from bitnexus.node.client.http import ConnectError, HttpClient
+from bitnexus.node.client.http import ConnectError, HttpClient, ReadError
 from bitnexus.node.client.trust import TrustStore
 from tests.node.cli_stage import serving
 from tests.node.fake_ledger import FakeNode
@@ -29,11 +32,14 @@ class Dns:
     def __init__(self):
         self.address, self.outage, self.now = "127.0.0.1", None, 0
         self.asked, self.resumed = [], threading.Event()
+        self.deleted = set()
 
     def getaddrinfo(self, host, port, *_, **__):
         self.asked.append(host)
         if self.outage == "fails":
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
+        if host in self.deleted:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         if self.outage == "hangs":
             self.resumed.wait(2 * DEADLINE_S)
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (self.address, port))]
@@ -43,19 +49,16 @@ class Dns:
 def dns(monkeypatch):
     dns = Dns()
     monkeypatch.setattr(socket, "getaddrinfo", dns.getaddrinfo)
-    monkeypatch.setattr(resolver, "monotonic", lambda: dns.now)
-    for table in ("_known", "_failures", "_lookups"):
-        monkeypatch.setattr(resolver, table, {})
+    monkeypatch.setattr(resolver, "monotonic", lambda: time.monotonic() + dns.now)
+    monkeypatch.setattr(resolver, "_names", {})
+    monkeypatch.setattr(resolver, "_LATE_S", 0.1)
+    monkeypatch.setattr(resolver, "_SHARE_S", 0.05)
     yield dns
     dns.resumed.set()
 
 
-async def address_of(host):
-    return (await asyncio.wait_for(resolver.resolve(host, 1), DEADLINE_S))[0][4][0]
-
-
 def are_lookups_done():
-    return all(lookup.is_done() for _, lookup in list(resolver._lookups.values()))
+    return not any(name._pending for name in list(resolver._names.values()))
 
 
 @OUTAGES
@@ -78,28 +81,107 @@ async def test_the_other_names_are_refreshed_once_a_minute(dns):
     client = HttpClient(token=None, tls=None, keep_s=60, urls=["http://b.test"])
     async with aclosing(client), stream_server(respond) as server:
         url = f"http://a.test:{server.sockets[0].getsockname()[1]}"
-        for dns.now, count in ((0, 1), (59, 1), (60, 2)):
+        for dns.now, count in ((0, 1), (30, 1), (60, 2)):
             await client.request("GET", url, "/", parameters={}, connect_s=DEADLINE_S)
             await until(are_lookups_done)
             assert count == dns.asked.count("b.test")
 
 
-@pytest.mark.asyncio
-async def test_a_new_address_replaces_the_last_known_address(dns):
-    assert "127.0.0.1" == await address_of("a.test")
-    dns.address, dns.outage = "127.0.0.2", "hangs"
-    assert "127.0.0.1" == await address_of("a.test")
-    dns.resumed.set()
-    await until(are_lookups_done)
-    dns.outage = "fails"
-    assert "127.0.0.2" == await address_of("a.test"), "the late result is kept"
-
-
-@pytest.mark.asyncio
-async def test_a_working_lookup_is_preferred(dns, monkeypatch):
+def test_a_call_leaves_a_node_whose_name_was_deleted(dns, monkeypatch):
     monkeypatch.setattr(resolver, "_LATE_S", DEADLINE_S)
-    for dns.address in ("127.0.0.1", "127.0.0.2"):
-        assert dns.address == await address_of("a.test")
+    monkeypatch.setattr(retrying, "SILENCE_S", DEADLINE_S)
+    with serving(FakeNode()) as (first,), serving(FakeNode()) as (second,):
+        urls = [first.replace("127.0.0.1", "localhost"), second]
+        for expected in (1, 2):
+            with Ledger(urls, timeout_s=DEADLINE_S) as ledger:
+                assert expected == ledger.record_transaction(**RECORD).index
+        dns.deleted.add("localhost")
+        for expected, dns.outage in enumerate((None, "fails"), 1):
+            with Ledger(urls, timeout_s=DEADLINE_S) as ledger:
+                assert expected == ledger.record_transaction(**RECORD).index, "at the second node"
+
+
+@asynccontextmanager
+async def recording(kind, url):
+    """Yield a function that records a transaction through a client of this kind."""
+    if kind == "Ledger":
+        with Ledger(url, timeout_s=DEADLINE_S) as ledger:
+            yield lambda: asyncio.to_thread(ledger.record_transaction, **RECORD)
+    else:
+        async with LedgerClient(url, timeout_s=DEADLINE_S) as client:
+            yield lambda: client.record_transaction(**RECORD)
+
+
+@asynccontextmanager
+async def two_sites(old_url, new_url):
+    """Forward one port of 127.0.0.2 and 127.0.0.3 to two nodes. Yield a URL with a name.
+
+    Also yield the set of the old site's open connections.
+    """
+    at_old_site = set()
+
+    async def pump(reader, writer):
+        with suppress(OSError), closing(writer):
+            while data := await reader.read(1 << 16):
+                writer.write(data)
+
+    async def forward(url, connections, reader, writer):
+        connections.add(writer)
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
+        await asyncio.gather(pump(reader, far_writer), pump(far_reader, writer))
+        connections.remove(writer)
+
+    at_new_site = set()
+    old = await asyncio.start_server(partial(forward, old_url, at_old_site), "127.0.0.2", 0)
+    port = old.sockets[0].getsockname()[1]
+    new = await asyncio.start_server(partial(forward, new_url, at_new_site), "127.0.0.3", port)
+    with closing(old), closing(new):
+        yield urlsplit(old_url)._replace(netloc=f"localhost:{port}").geturl(), at_old_site
+        await until(lambda: not at_old_site and not at_new_site)
+
+
+@OUTAGES
+@pytest.mark.parametrize("kind", ["Ledger", "LedgerClient", "ports"])
+@pytest.mark.asyncio
+async def test_an_idle_client_leaves_the_former_address_after_the_outage(dns, kind, outage):
+    by_ports = kind == "ports"
+    with (
+        serving(FakeNode(), by_ports=by_ports) as (old_url,),
+        serving(FakeNode(), by_ports=by_ports) as (new_url,),
+    ):
+        async with two_sites(old_url, new_url) as (url, at_old_site):
+            dns.address = "127.0.0.2"
+            async with recording(kind, url) as record:
+                assert 1 == (await record()).index
+            await until(lambda: not at_old_site)
+            dns.address, dns.outage = "127.0.0.3", outage
+            async with recording(kind, url) as record:
+                assert 2 == (await record()).index
+                assert 3 == (await record()).index
+                assert at_old_site
+                dns.outage = None
+                await until(lambda: not at_old_site)
+                assert 1 == (await record()).index, "the new site's first block"
+            assert not any(name.listeners for name in resolver._names.values())
+
+
+@pytest.mark.parametrize("is_direct", [False, True], ids=["LedgerClient", "Ledger"])
+@pytest.mark.asyncio
+async def test_an_answer_interrupts_a_request_to_the_former_address(dns, is_direct):
+    async def move_the_name(reader, _writer):
+        await reader.readuntil(b"\r\n\r\n")
+        dns.address, dns.outage = "127.0.0.2", None
+        await reader.read()
+
+    client = HttpClient(token=None, tls=None, keep_s=60)
+    client.direct_loop = asyncio.get_running_loop() if is_direct else None
+    async with aclosing(client), stream_server(move_the_name) as server:
+        port = server.sockets[0].getsockname()[1]
+        await resolver.resolve("a.test", port)
+        dns.outage = "fails"
+        url = f"http://a.test:{port}"
+        with pytest.raises(ReadError):
+            await client.request("GET", url, "/", parameters={}, connect_s=DEADLINE_S)
 
 
 @pytest.mark.asyncio

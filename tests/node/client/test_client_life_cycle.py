@@ -47,6 +47,7 @@ def names(monkeypatch):
     names = Names()
     monkeypatch.setattr(socket, "getaddrinfo", names.getaddrinfo)
     monkeypatch.setattr(resolver, "monotonic", lambda: names.now)
+    monkeypatch.setattr(resolver, "_names", {})
     yield names
     names.ended.set()
     for thread in names.hanging:
@@ -78,7 +79,7 @@ async def test_a_retry_does_not_wait_for_an_old_lookup(names):
     await until(lambda: names.hanging)
     names.dead, names.now = None, 2
     assert await resolver.resolve("dead.test", 1)
-    assert first.cancel()
+    assert await asyncio.wait_for(first, DEADLINE_S / 2)
 
 
 @LOOPS
@@ -89,8 +90,9 @@ def test_a_refusing_and_a_silent_address_of_a_name_are_skipped(names, run):
         with socket.create_server(("127.0.0.3", port), backlog=0) as silent, socket.socket() as own:
             own.connect(silent.getsockname())  # fills the accept queue
             names.hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.1"]
-            with run(asyncio.wait_for(resolver.connect_by_name("a.test", port), DEADLINE_S)) as one:
-                assert server.getsockname() == one.getpeername()
+            found, _ = run(asyncio.wait_for(resolver.connect_by_name("a.test", port), DEADLINE_S))
+            with found:
+                assert server.getsockname() == found.getpeername()
 
 
 LATE_THREAD = """
