@@ -26,7 +26,7 @@ from bitnexus.consensus.accounts.operations import (
 from bitnexus.consensus.payload import InvalidTransactionError
 from bitnexus.consensus.transaction import transaction_id
 from bitnexus.node.protocol.input import account_requests as requests
-from bitnexus.node.protocol.input.hints import MethodHints, check_keywords
+from bitnexus.node.protocol.input.hints import check_keywords
 from bitnexus.node.protocol.input.identifiers import IdSource
 from bitnexus.node.protocol.input.references import uuid8
 from bitnexus.node.protocol.input.signing import attach_signatures
@@ -230,7 +230,7 @@ def _adding(
     return add
 
 
-class OperationList(MethodHints):
+class OperationList:
     """The operations of `atomic()` or `batch()`. Each method validates and adds one operation.
 
     The list is submitted when its `with` block ends without an exception. `results` then has one

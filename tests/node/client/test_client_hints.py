@@ -1,10 +1,11 @@
-"""The error for a guessed method, keyword argument or import names the right one."""
+"""The error for a guessed keyword or attribute names the right one, and changes nothing else."""
 
 import inspect
+import pkgutil
+import pydoc
 import re
-import subprocess
-import sys
 import traceback
+from importlib import import_module
 from importlib.util import find_spec
 
 import pytest
@@ -12,24 +13,9 @@ import pytest
 import bitnexus
 from bitnexus import Ledger, LedgerClient
 from bitnexus.node.protocol.input import hints
+from bitnexus.node.protocol.input.operation_lists import Operations
 from bitnexus.node.protocol.input.operations import Details
 from bitnexus.testing import MemoryLedger
-from tests.node.nowhere import NOWHERE
-
-GUESSES = {
-    "account": "balance get_balance getBalance get_account balance_of",
-    "accounts": "balances list_accounts",
-    "open_account": "create_account add_account openAccount",
-    "update_account": "close_account freeze freeze_account set_limit",
-    "transfer": "pay send deposit withdraw create_transfer create_transaction hold authorize",
-    "reverse": "refund refund_transfer create_refund cancel undo",
-    "void": "release cancel_hold",
-    "capture": "settle capture_hold",
-    "entries": "history get_history get_transactions list_entries",
-    "activity": "list_transfers get_transfers payments search",
-    "get_transfer": "find_transfer get_transaction get_payment",
-    "atomic": "begin",
-}
 
 
 @pytest.fixture(scope="module")
@@ -45,25 +31,30 @@ def shown(kind, code, **names):
     return traceback.format_exception_only(caught.value)[-1].strip()
 
 
-@pytest.mark.parametrize("method", GUESSES)
-def test_a_guessed_method_names_the_right_method_first(ledger, method):
-    for client in (ledger, LedgerClient(f"http://{NOWHERE}")):
-        for guess in GUESSES[method].split():
-            line = shown(AttributeError, f"client.{guess}", client=client)
-            assert method == re.search(r"(?:[Cc]all|of) `(\w+)`", line)[1], line
-            assert not hasattr(client, guess)
+@pytest.mark.parametrize("base", [Ledger, LedgerClient, MemoryLedger, Operations])
+def test_a_subclass_keeps_the_attributes_of_a_mixin_and_the_errors_of_its_properties(base):
+    class Settings:
+        def __getattr__(self, name):
+            return f"setting {name}"
+
+    class WithMixin(base, Settings):
+        pass
+
+    class WithProperty(base):
+        @property
+        def wallet(self):
+            return self.customer_id
+
+    assert "setting refund" == object.__new__(WithMixin).refund
+    with pytest.raises(AttributeError, match="'customer_id'"):
+        _ = object.__new__(WithProperty).wallet
 
 
-def test_a_group_recommends_only_its_own_methods(ledger):
-    group = ledger.atomic()
-    assert "call `reverse`" in shown(AttributeError, "group.refund", group=group)
-    assert "call" not in shown(AttributeError, "group.balance", group=group)
-
-
-def test_the_interpreter_adds_no_misleading_suggestion():
-    program = f"import bitnexus; bitnexus.Ledger('http://{NOWHERE}').get_transfers"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
-    assert done.stderr.rstrip().endswith(b"call `activity`")
+def test_tools_resolve_every_public_name_from_its_dotted_path():
+    for name in bitnexus.__all__:
+        assert find_spec(f"bitnexus.{name}") is None
+        assert getattr(bitnexus, name) is pydoc.locate(f"bitnexus.{name}")
+        assert getattr(bitnexus, name) is pkgutil.resolve_name(f"bitnexus.{name}")
 
 
 def test_python_can_still_suggest_the_correction_of_a_typo(ledger):
@@ -79,8 +70,6 @@ def test_every_recommended_name_exists():
         for name in inspect.signature(method).parameters
     }
     assert set(hints._KEYWORDS) <= {*parameters, *Details.__annotations__}
-    for advice in hints._METHODS.values():
-        assert set(re.findall(r"`(\w+)`", advice)) <= {*dir(Ledger), *parameters, "with", "balance"}
     for statement in re.findall("`(from .*?)`", str(hints._IMPORTS)):
         exec(statement, {})  # noqa: S102 - our own advice
 
@@ -132,14 +121,9 @@ def test_an_invalid_value_keeps_its_error(ledger):
         ("exceptions", "import LedgerClientError`"),
     ],
 )
-def test_a_guessed_import_names_the_right_import(guess, advice):
-    assert advice in shown(ImportError, f"from bitnexus import {guess}")
-    assert advice in shown(ImportError, f"from bitnexus.{guess} import anything")
+def test_a_guessed_attribute_of_the_package_names_the_right_import(guess, advice):
     assert advice in shown(AttributeError, f"bitnexus.{guess}", bitnexus=bitnexus)
     assert not hasattr(bitnexus, guess)
-
-
-def test_other_unknown_imports_fail_as_usual():
-    assert find_spec("bitnexus.unknown") is None
-    assert find_spec("json.client") is None
-    assert "Use" not in shown(ImportError, "from bitnexus import Unknown")
+    assert find_spec(f"bitnexus.{guess}") is None
+    with pytest.raises(ModuleNotFoundError):
+        import_module(f"bitnexus.{guess}")
