@@ -174,7 +174,7 @@ class AccountCalls(HttpCalls, WriteMethods):
 
         For a day, pass `by="date"`, which makes `at` a booking date. By default, `at` is a
         recording time, which omits backdated transfers that were recorded later. The client logs a
-        warning if the two may differ.
+        warning the first time that the two may differ.
 
         The result reflects at least block `min_index`, such as a transfer's `index`.
         """
@@ -196,7 +196,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         ):
             return await reads.call(read, read.size_bytes, attempts)
         found = await self._read_one(read, attempts)
-        self._log_notice(f"balance of {account!r} was", found.notice)
+        self._log_notice("A balance", found.notice)
         return found
 
     async def get_accounts(
@@ -308,7 +308,7 @@ class AccountCalls(HttpCalls, WriteMethods):
 
         `since` and `until` are inclusive. With `by="date"`, they are booking dates, and the entries
         and their balances are in booking order. Otherwise they are recording times, and the client
-        logs a warning if the same days as booking dates may give other balances.
+        logs a warning the first time that the same days as booking dates may give other balances.
         """
         read = partial(
             self.entries_page,
@@ -349,7 +349,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         )
         path = f"{_ACCOUNTS}/{path_segment(account)}/entries"
         page = await self._get(path, EntryPage, query, is_timed=True)
-        self._log_notice(f"entries of {account!r} were", page.notice)
+        self._log_notice("A list of entries", page.notice)
         return page
 
     async def statement(
@@ -382,7 +382,7 @@ class AccountCalls(HttpCalls, WriteMethods):
         )
         path = f"{_ACCOUNTS}/{path_segment(account)}/statement"
         async for page in self._pages("statement", path, Statement, query, account):
-            self._log_notice(f"statement of {account!r} was", page.notice)
+            self._log_notice("A statement", page.notice)
             yield page
 
     async def get_transfer(
@@ -679,7 +679,7 @@ class AccountCalls(HttpCalls, WriteMethods):
             min_index=min_index,
         )
         page = await self._get(f"{LEDGER_PATH}trial-balance", TrialBalance, query, is_timed=True)
-        self._log_notice("trial balance was", page.notice)
+        self._log_notice("A trial balance", page.notice)
         return page
 
     async def account_tree(

@@ -195,7 +195,7 @@ class ProofCalls(HttpCalls):
         size = None if at_index is None else at_index + 1
         parameters |= query_of(size=size) | policy_parameters(policy)
         response = await self._fetch(path, parameters, is_timed=True)
-        self._log_notice(f"proof of {account!r} was", response.headers.get("bitnexus-notice"))
+        self._log_notice("A proof", response.headers.get("bitnexus-notice"))
         verifier = StatementVerifier(expected or self._pin.cluster_id, policy, on_entry)
         document = BytesIO()
         try:

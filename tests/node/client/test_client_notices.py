@@ -1,4 +1,6 @@
-"""A call warns once if it selects a day by recording time, and the booking dates differ."""
+"""A client warns once if it selects a day by recording time, and the booking dates differ."""
+
+import re
 
 import pytest
 
@@ -19,7 +21,7 @@ READS = {
 
 
 @pytest.fixture(scope="module")
-def ledger():
+def books():
     """Three loans of 1.00 are recorded today, and are booked on 2999-12-31."""
     with MemoryLedger() as ledger:
         ledger.open_account("bank", currency="EUR")
@@ -29,13 +31,23 @@ def ledger():
         yield ledger
 
 
+@pytest.fixture
+def ledger(books):
+    with books.client(may=["read"]) as client:
+        yield client
+
+
 @pytest.mark.parametrize("name", READS)
-def test_a_call_warns_once_for_all_of_its_pages(ledger, caplog, name):
+def test_a_client_warns_once_and_logs_no_account_or_figure(ledger, caplog, name):
     READS[name](ledger, "2999-01-01")
     (record,) = caplog.records
+    for read in READS.values():
+        read(ledger, "2999-01-01")
+    assert [record] == caplog.records
     assert ("bitnexus", "WARNING") == (record.name, record.levelname)
-    assert "selected by recording time. By booking date" in record.message
-    assert "at the end of 2999-01-01 is 0.00 EUR" in record.message
+    assert re.fullmatch(r'\D*selected by recording time\D*by="date"\D*', record.message)
+    assert "loan" not in record.message
+    assert "at the end of 2999-01-01 is 0.00 EUR" in ledger.account("loan", at="2999-01-01").notice
 
 
 @pytest.mark.parametrize("name", READS)

@@ -305,7 +305,7 @@ export class Ledger {
 
   async #get<T>(path: string, shape: string, query: object, options: CallOptions | undefined, isMatch: (result: T) => unknown): Promise<T> {
     const result = await this.#nodes.send({ path: BASE + path, query: checked(query, shape, "query"), read: matching(isMatch) }, this.#begin(options));
-    warnOfNotice(BASE + path, (result as { notice?: string }).notice);
+    warnOfNotice(this.#nodes, (result as { notice?: string }).notice);
     return result;
   }
 }

@@ -46,7 +46,7 @@ export async function proveAccount(
   let document = "";
   const read = (page: Page, text: string, headers: Record<string, unknown>) => {
     expectMatch(page.account === account && page.balance_only === period.balance_only);
-    warnOfNotice(path, headers["bitnexus-notice"]);
+    warnOfNotice(nodes, headers["bitnexus-notice"]);
     document += `${text.replaceAll("\n", "")}\n`;
     return page;
   };
