@@ -311,6 +311,35 @@ async def test_the_guide_traces_and_bundles_a_program(project, tmp_path):
     assert int(await run("node", "--eval", COMPARE_COPIES, cwd=project)) >= 17
 
 
+FAILING_HANDLERS = """
+import { Webhook } from "standardwebhooks";
+
+console.error = () => {};
+const handled: number[] = [];
+await new Promise<void>((done) => void follow(async (block) => {
+  if (handled.push(block.index) === 2) throw new Error("the database is down");
+  if (handled.length === 3) done();
+}));
+const secret = (process.env.BITNEXUS_WEBHOOK_SECRET = `whsec_${btoa("s".repeat(32))}`);
+async function deliver(event: object, isSigned = true): Promise<number> {
+  const [body, now] = [JSON.stringify(event), new Date()];
+  const headers = {
+    "webhook-id": "1",
+    "webhook-timestamp": `${Math.floor(now.getTime() / 1000)}`,
+    "webhook-signature": new Webhook(secret).sign("1", now, isSigned ? body : ""),
+  };
+  return (await POST(new Request("http://127.0.0.1/", { method: "POST", body, headers }))).status;
+}
+const unknown = { type: "transfer.posted", truncated: true, data: { id: "unknown" } };
+console.log(handled[0] < handled[1] && handled[1] === handled[2]); // true
+console.log(await deliver({ type: "period.locked" })); // 204
+console.log(await deliver(unknown)); // 500
+console.log(await deliver(unknown, false)); // 400
+process.exit();
+"""
+"""Makes the guide's follower and webhook receiver fail."""
+
+
 @pytest.mark.parametrize("release", [None, thorough(COMMITS["0.6.0"])], ids=["current", "0.6.0"])
 @pytest.mark.asyncio
 async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_path, release):
@@ -323,6 +352,8 @@ async def test_the_guide_runs_from_the_tarball_in_an_empty_project(project, tmp_
         "".join(examples_in(guide, "ts")),
         examples_in(GUIDE, "sh")[2].partition("\n")[2],
     )
+    if not release:
+        program += FAILING_HANDLERS
     async with served_books(tmp_path) as books:
         url = str(books.http.base_url.join("/"))
         (project / "shop.mts").write_text(re.sub(r"http://127.0.0.1:800\d", url, program))

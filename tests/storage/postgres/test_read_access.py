@@ -161,8 +161,10 @@ async def test_a_role_with_all_tables_gets_every_new_table_and_view(owner, relea
     [
         "ALTER TABLE bitnexus.transactions ENABLE ROW LEVEL SECURITY",
         "REVOKE SELECT ON bitnexus.blocks FROM tenant",
-        "REVOKE SELECT ON bitnexus.transactions FROM tenant;"
-        " GRANT SELECT (id) ON bitnexus.transactions TO tenant",
+        (
+            "REVOKE SELECT ON bitnexus.transactions FROM tenant;"
+            " GRANT SELECT (id) ON bitnexus.transactions TO tenant"
+        ),
     ],
     ids=["policies", "revoked", "columns"],
 )
