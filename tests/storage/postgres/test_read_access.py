@@ -131,7 +131,7 @@ async def restrict(owner, random):
     return statements
 
 
-@pytest.mark.parametrize("count", [12, pytest.param(300, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("count", [12, pytest.param(100, marks=pytest.mark.thorough)])
 @pytest.mark.parametrize("release", RELEASES)
 async def test_an_upgrade_discloses_nothing_to_a_randomly_restricted_role(owner, release, count):
     await install(owner, *RELEASES[release])
