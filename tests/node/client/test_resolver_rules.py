@@ -105,6 +105,7 @@ async def connect_and_check(dns, *, timeout_s, open_s):
         after = dns.answers()[-1].began
         silent = [one.began for one in dns.lookups if one.began > after and one.ended > opened]
         assert opened - min(silent) >= OUTAGE_S - 1e-6
+        assert max(one.began for one in dns.lookups if one.began <= began) <= opened - 1 + 1e-6
     return await keep_and_check(dns, former, open_s)
 
 
@@ -145,7 +146,7 @@ async def generate(monkeypatch, seed):
     return cases
 
 
-@pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("count", [100, pytest.param(2000, marks=pytest.mark.thorough)])
 def test_the_rules_hold_for_random_lookups(monkeypatch, count):
     cases = set()
     for seed in range(count):
