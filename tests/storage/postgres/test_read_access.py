@@ -210,3 +210,33 @@ async def test_the_query_of_the_manual_revokes_the_grants_of_earlier_releases(ow
             for revoke in await column(owner, AUDIT):
                 await owner.execute(revoke)
             assert set() == await visible_secrets(owner) - before, (seed, statements)
+
+
+ALL_ROWS = "CREATE POLICY whole ON bitnexus.decisions TO staff USING (true)"
+
+
+@pytest.mark.parametrize(
+    ("change", "is_listed"),
+    [
+        ("ALTER ROLE staff BYPASSRLS", True),
+        ("ALTER ROLE staff BYPASSRLS; REVOKE staff FROM tenant", False),
+        (ALL_ROWS, False),
+        (ALL_ROWS.replace("staff", "PUBLIC"), False),
+        (ALL_ROWS.replace("staff", "tenant"), True),
+        (ALL_ROWS.replace("TO", "FOR DELETE TO"), True),
+        (f"{ALL_ROWS}; CREATE POLICY few ON bitnexus.decisions AS RESTRICTIVE USING (false)", True),
+        ("SET ROLE staff; GRANT SELECT ON bitnexus.entry_details TO tenant; RESET ROLE", True),
+    ],
+)
+async def test_the_query_of_the_manual_omits_only_roles_that_see_all_rows(owner, change, is_listed):
+    await install(owner, 4)
+    await owner.execute(
+        f"{ROLES}; GRANT SELECT ON bitnexus.blocks, bitnexus.decisions, bitnexus.entries,"
+        " bitnexus.entry_details TO staff WITH GRANT OPTION;"
+        f"ALTER TABLE bitnexus.decisions ENABLE ROW LEVEL SECURITY; {change}"
+    )
+    statements = await column(owner, AUDIT)
+    assert is_listed == bool(statements)
+    for revoke in statements:
+        await owner.execute(revoke)
+    assert [] == await column(owner, AUDIT)
