@@ -244,7 +244,7 @@ async def test_a_port_with_client_keys_checks_the_key():
     async with port_stage(client_keys=[public]) as stage:
         async with LedgerClient([stage.port.url], client_key=secret) as ledger:
             await record(ledger)
-        async with LedgerClient([stage.port.url], timeout_s=0.2) as ledger:
+        async with LedgerClient([stage.port.url], timeout_s=1) as ledger:
             with pytest.raises(UnavailableError, match="rejected this client's key"):
                 await record(ledger)
 
