@@ -176,7 +176,7 @@ class BlockStream(Generic[EventShape]):
             began, before = clock.time(), self._last_hash
             is_first_chance = False
             try:
-                async with self._connection(url, min(self._head_s, attempts.left_s())) as parts:
+                async with self._connection(url, attempts) as parts:
                     is_first_chance = url not in accepted_by
                     accepted_by.add(url)
                     reader = EventReader()
@@ -203,7 +203,9 @@ class BlockStream(Generic[EventShape]):
             await attempts.prepare_retry(failure)
 
     @asynccontextmanager
-    async def _connection(self, url: str, head_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
+    async def _connection(
+        self, url: str, attempts: Attempts
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Open the stream at the current position. Raises _FailoverError or RejectedError."""
         parameters = dict(self._parameters)
         headers = {}
@@ -216,10 +218,10 @@ class BlockStream(Generic[EventShape]):
             headers["last-event-id"] = str(self._next - 1)
         elif self._next is not None:
             parameters["from"] = "0"
-        async with self._nodes.open_stream(url, _EVENTS, parameters, headers, head_s=head_s) as (
-            response,
-            parts,
-        ):
+        head_s = min(self._head_s, attempts.left_s())
+        async with self._nodes.open_stream(
+            url, _EVENTS, parameters, headers, head_s=head_s, lookups=attempts.lookups
+        ) as (response, parts):
             if response.status_code != _OK:
                 content = b"".join([part async for part in _with_idle_timeout(url, parts)])
                 problem = problem_of(replace(response, content=content))

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
     from contextlib import AbstractAsyncContextManager
 
-    from bitnexus.node.client.resolver import FormerAddresses
+    from bitnexus.node.client.resolver import LastKnownAddresses, OwnLookups
     from bitnexus.node.client.trust import TrustStore
 
     Wait = AbstractAsyncContextManager[None]
@@ -184,27 +184,27 @@ class AsyncioStream(NamedTuple):
 class _Connection:
     """One HTTP connection. `url` is used in error messages."""
 
-    def __init__(self, url: str, stream: Stream, former: FormerAddresses | None) -> None:
-        """Raise OSError if the connection leads to a former address that is already outdated."""
+    def __init__(self, url: str, stream: Stream, last_known: LastKnownAddresses | None) -> None:
+        """Raise OSError if the connection leads to an address that is already outdated."""
         self._url = url
         self.stream = stream
-        self._former = former
+        self._last_known = last_known
         self._buffer = bytearray()
         self._block_until = 0.0
         self.idle_since = 0.0
         self._may_stay = True
         self._is_idle = True
-        if former is not None:
-            former.watch(stream.close)
+        if last_known is not None:
+            last_known.watch(stream.close)
 
     def close(self) -> None:
-        if self._former is not None:
-            self._former.cancel()
+        if self._last_known is not None:
+            self._last_known.cancel()
         self.stream.close()
 
     def is_watched(self) -> bool:
         """Return True if the loop may close the connection, so that no direct call can use it."""
-        return self._former is not None and self._former.is_watched()
+        return self._last_known is not None and self._last_known.is_watched()
 
     def is_reusable(self) -> bool:
         # Bytes after a complete response would be parsed as the next response.
@@ -343,6 +343,7 @@ class HttpClient:
         body: bytes | None = None,
         pool: str = "",
         connect_s: float,
+        lookups: OwnLookups | None = None,
         block_s: float = 0.0,
         on_connected: Callable[[], None] = lambda: None,
         is_expected: Callable[[Response], bool] = lambda _: True,
@@ -351,14 +352,15 @@ class HttpClient:
         """Send a request and return the complete response. Raises RequestError.
 
         `on_connected` runs directly before the request is sent, and may raise to prevent that.
-        A direct call moves to the loop if the response takes longer than `block_s`.
+        A direct call moves to the loop if the response takes longer than `block_s`. The attempts
+        of one call pass the same `lookups`.
 
         The connection is reused only if `is_expected` accepts the response. `on_received` gets the
         size of each part of a body that arrives after its head.
         """
         origin, target = origin_of(url, pool), _target(path, parameters)
         head = _head(method, origin, target, {**self._rights, **(headers or {})}, body)
-        connection = await self._acquire(url, origin, connect_s)
+        connection = await self._acquire(url, origin, connect_s, lookups)
         is_sound = is_superseded = False
         try:
             on_connected()
@@ -394,6 +396,7 @@ class HttpClient:
         parameters: Mapping[str, str],
         headers: Mapping[str, str],
         connect_s: float,
+        lookups: OwnLookups | None = None,
         wait: Wait,
     ) -> AsyncIterator[tuple[Response, AsyncGenerator[bytes, None]]]:
         """Yield a response and an iterator over its body. `wait` is the header timeout."""
@@ -401,7 +404,7 @@ class HttpClient:
         head = _head("GET", origin, target, {**self._rights, **headers}, None)
         async with AsyncExitStack() as stack:
             async with wait:
-                connection = await self._acquire(url, origin, connect_s)
+                connection = await self._acquire(url, origin, connect_s, lookups)
                 try:
                     status, found = await connection.send(head)
                 except BaseException:
@@ -411,8 +414,13 @@ class HttpClient:
             parts = await stack.enter_async_context(aclosing(connection.parts(status, found)))
             yield Response(hide_passwords(url) + target, status, found), parts
 
-    async def _acquire(self, url: str, origin: Origin, connect_s: float) -> _Connection:
-        connection = await self._take(origin) or await self._connect(url, origin, connect_s)
+    async def _acquire(
+        self, url: str, origin: Origin, connect_s: float, lookups: OwnLookups | None
+    ) -> _Connection:
+        connection = await self._take(origin)
+        if connection is None:
+            lookups = {} if lookups is None else lookups
+            connection = await self._connect(url, origin, connect_s, lookups)
         if not is_outside(self.direct_loop):
             self._busy.add(connection)
         self._standby.refresh((origin.host, origin.port))
@@ -464,35 +472,40 @@ class HttpClient:
         while connection := self._pop_idle(origin):
             connection.close()
 
-    async def _connect(self, url: str, origin: Origin, connect_s: float) -> _Connection:
+    async def _connect(
+        self, url: str, origin: Origin, connect_s: float, lookups: OwnLookups
+    ) -> _Connection:
         if is_outside(self.direct_loop):
             await move_to_loop()
         try:
             async with asyncio.timeout(connect_s):
-                return _Connection(url, *await self._open(origin))
+                return _Connection(url, *await self._open(origin, lookups))
         except TimeoutError as error:
-            raise ConnectError(url, f"no connection within {round(connect_s, 3):g} s") from error
+            missing = "DNS answer" if (origin.host, origin.port) in lookups else "connection"
+            raise ConnectError(url, f"no {missing} within {round(connect_s, 3):g} s") from error
         except (OSError, ValueError) as error:
             if self._tls is not None and isinstance(error, ssl.SSLCertVerificationError):
                 self._tls.reload()
             raise ConnectError(url, _describe(error)) from error
 
-    async def _open(self, origin: Origin) -> tuple[Stream, FormerAddresses | None]:
+    async def _open(
+        self, origin: Origin, lookups: OwnLookups
+    ) -> tuple[Stream, LastKnownAddresses | None]:
         from bitnexus.node.client.resolver import connect_by_name, is_address
 
         tls = self._tls.context if self._tls and origin.scheme == "https" else None
         peer: dict[str, Any] = {"host": origin.host, "port": origin.port}
-        former = None
+        last_known = None
         if not is_address(origin.host):
-            connected, former = await connect_by_name(origin.host, origin.port)
+            connected, last_known = await connect_by_name(origin.host, origin.port, lookups)
             peer = {"sock": connected}
         if self.direct_loop is None:
             name = origin.host if tls else None
             reader, writer = await asyncio.open_connection(ssl=tls, server_hostname=name, **peer)
-            return AsyncioStream(reader, writer), former
+            return AsyncioStream(reader, writer), last_known
         from bitnexus.node.client.socket_stream import open_stream
 
-        return await open_stream(origin.host, tls, peer), former
+        return await open_stream(origin.host, tls, peer), last_known
 
 
 def _describe(error: Exception) -> str:

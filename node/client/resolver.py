@@ -5,11 +5,12 @@ the other nodes' names and the application's own work.
 
 A lookup *answers* if it returns addresses, or reports that the name does not exist. The rules are:
 
-1. Each new connection waits for a lookup, and an answer decides where it connects.
-2. A connection uses the *former* addresses, from the last answer, only after a temporary failure or
-   after `_LATE_S` without an answer. A name that does not exist has no former addresses.
-3. The name is looked up every second while such a connection is open. The next answer closes the
-   connection, unless that answer contains all former addresses.
+1. A call that needs a connection waits for the next lookup that starts, which is its *own* lookup.
+   An answer to that lookup or to a later lookup decides. An earlier lookup never ends the wait.
+2. Without such an answer, the call uses the *last known* addresses only if its own lookup has
+   failed temporarily or has run for `_LATE_S`. A name that does not exist has no such addresses.
+3. Such a connection stays open only while the name is looked up every second, until an answer
+   confirms its addresses. An answer that lacks one of these addresses closes the connection.
 
 Only the address is reused, so TLS still checks the certificate against the name.
 """
@@ -32,20 +33,24 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 AddressInfo: TypeAlias = tuple[int, int, int, str, tuple[Any, ...]]
+OwnLookups: TypeAlias = "dict[tuple[str, int], _Lookup]"
+"""The lookups for which one call waits, by host and port. A lookup can outlast an attempt."""
 _Outcome: TypeAlias = list[AddressInfo] | Exception
 
-_SHARE_S: Final = 1.0
-"""How long callers join a lookup in flight. An older lookup may be waiting for a lost packet."""
+_INTERVAL_S: Final = 1.0
+"""The time between the lookups of a name that has no answer yet. A packet may have been lost."""
 _NEXT_ADDRESS_S: Final = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried (RFC 8305)."""
 _LATE_S: Final = 6.0
 """The silence that counts as an outage. glibc waits 5 s before it asks the second name server."""
 _REFRESH_S: Final = 60.0
-_MAX_BACKGROUND_LOOKUPS: Final = 32
+_TIMER_RESOLUTION_S: Final = 0.001
+_MAX_BACKGROUND_LOOKUPS: Final = 64
 """Limits the threads that wait for one name. A hanging lookup usually fails within 30 s."""
 _NO_SUCH_NAME: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
 
 _names: Final[dict[tuple[str, int], _Name]] = {}
+_numbers: Final = count()
 
 
 class StandbyNames:
@@ -65,24 +70,26 @@ class StandbyNames:
                 _name_of(*node).refresh()
 
 
-class FormerAddresses:
-    """Closes one connection to a name's former addresses when a lookup contradicts them."""
+class LastKnownAddresses:
+    """Applies rule 3 to one connection."""
 
-    def __init__(self, name: _Name, cause: str) -> None:
+    def __init__(self, name: _Name, own: _Lookup) -> None:
         self._name = name
+        self._own = own
         self.addresses = name.addresses
+        cause = own.outcome or f"no answer within {_LATE_S:g} s"
         self.description = f"at the last known address of {name.host}, whose lookup failed: {cause}"
         self._close: Callable[[], None] | None = None
 
     def watch(self, close: Callable[[], None]) -> None:
-        """Apply rule 3 on the running loop. Raises OSError if the name has already moved."""
+        """Start to watch on the running loop. Raises OSError if the name has already moved."""
         self._close = close
         self._name.listeners[self._check] = asyncio.get_running_loop()
         if self._have_moved():
-            self.cancel()
-            close()
+            self._end()
             raise OSError(f"the addresses of {self._name.host} changed during the connection setup")
-        self._poll()
+        self._name.refresh()
+        asyncio.get_running_loop().call_later(_INTERVAL_S, self._poll, monotonic())
 
     def is_watched(self) -> bool:
         """Return True if the loop may still close the connection."""
@@ -93,26 +100,33 @@ class FormerAddresses:
         self._close = None
         self._name.listeners.pop(self._check, None)
 
-    def _poll(self) -> None:
-        if self.is_watched():
-            self._name.refresh()
-            asyncio.get_running_loop().call_later(_SHARE_S, self._poll)
+    def _poll(self, previous_at: float) -> None:
+        has_paused = monotonic() - previous_at > 2 * _INTERVAL_S  # the loop was not running
+        if self.is_watched() and not has_paused and self._name.refresh():
+            asyncio.get_running_loop().call_later(_INTERVAL_S, self._poll, monotonic())
+        else:
+            self._end()
 
-    def _check(self, outcome: _Outcome) -> None:
-        if _is_answer(outcome):
-            if (close := self._close) and self._have_moved():
-                close()
+    def _check(self) -> None:
+        if self._have_moved():
+            self._end()
+        elif self._name.answer.number >= self._own.number:
             self.cancel()
 
     def _have_moved(self) -> bool:
         return any(address not in self._name.addresses for address in self.addresses)
 
+    def _end(self) -> None:
+        if close := self._close:
+            self.cancel()
+            close()
+
 
 class Resolution(NamedTuple):
-    """The addresses for one connection. If `former` is set, the caller must call its `watch`."""
+    """The addresses for one connection. The caller must watch `last_known` if it is set."""
 
     addresses: list[AddressInfo]
-    former: FormerAddresses | None = None
+    last_known: LastKnownAddresses | None = None
 
 
 def is_address(host: str) -> bool:
@@ -120,25 +134,34 @@ def is_address(host: str) -> bool:
     return ":" in host or host.replace(".", "").isdigit()
 
 
-async def resolve(host: str, port: int) -> Resolution:
-    """Return a host's TCP addresses. Raises OSError, or ValueError if the name is invalid."""
+async def resolve(host: str, port: int, lookups: OwnLookups) -> Resolution:
+    """Return a host's TCP addresses. Raises OSError, or ValueError if the name is invalid.
+
+    If the wait is cancelled, its lookup stays in `lookups` for the call's next attempt.
+    """
     name = _name_of(host, port)
-    outcome = await name.next_outcome()
-    if not isinstance(outcome, Exception):
+    own = lookups.setdefault((host, port), name.upcoming)
+    await name.wait_for(own)
+    lookups.pop((host, port), None)
+    outcome = name.answer.outcome if name.answer.number >= own.number else own.outcome
+    if isinstance(outcome, list):
         return Resolution(outcome)
-    if _has_code(outcome, socket.EAI_AGAIN):
-        former = FormerAddresses(name, str(outcome))
-        if former.addresses:
-            return Resolution(former.addresses, former)
-    raise copy(outcome)  # the callers of one lookup must not share a traceback
+    if outcome is None or _has_code(outcome, socket.EAI_AGAIN):
+        last_known = LastKnownAddresses(name, own)
+        if last_known.addresses:
+            return Resolution(last_known.addresses, last_known)
+    # The callers of one lookup must not share a traceback.
+    raise copy(outcome or OSError(f"{host} no longer exists"))
 
 
-async def connect_by_name(host: str, port: int) -> tuple[socket.socket, FormerAddresses | None]:
+async def connect_by_name(
+    host: str, port: int, lookups: OwnLookups
+) -> tuple[socket.socket, LastKnownAddresses | None]:
     """Connect to the first address of a host that accepts. Raises OSError or ValueError.
 
-    Returns the socket and `Resolution.former`.
+    Returns the socket and `Resolution.last_known`.
     """
-    addresses, former = await resolve(host, port)
+    addresses, last_known = await resolve(host, port, lookups)
     waiting = _alternate_families(addresses)
     started: set[asyncio.Task[socket.socket]] = set()
     errors = []
@@ -154,16 +177,25 @@ async def connect_by_name(host: str, port: int) -> tuple[socket.socket, FormerAd
             for task in done:
                 started.remove(task)
                 try:
-                    return task.result(), former
+                    return task.result(), last_known
                 except OSError as error:
                     errors.append(str(error))
     finally:
         for task in started:
             if not task.cancel() and not task.cancelled() and task.exception() is None:
                 task.result().close()
-    if former is not None:
-        errors.append(former.description)
+    if last_known is not None:
+        errors.append(last_known.description)
     raise OSError(", ".join(errors))
+
+
+class _Lookup:
+    """One call of `getaddrinfo`. `number` orders the starts, and is infinite before the start."""
+
+    def __init__(self, number: float = math.inf) -> None:
+        self.number = number
+        self.began = number
+        self.outcome: _Outcome | None = None
 
 
 class _Name:
@@ -172,94 +204,96 @@ class _Name:
     All threads and loops share it. It takes no lock, so it is safe under gevent and during a fork.
     """
 
-    def __init__(self, host: str, port: int, addresses: list[AddressInfo]) -> None:
+    def __init__(self, host: str, port: int, answer: _Lookup) -> None:
         self.host = host
         self._port = port
         self.pid = os.getpid()
-        self.addresses = addresses
-        """The addresses of the last answer."""
-        self.listeners: dict[Callable[[_Outcome], None], asyncio.AbstractEventLoop] = {}
-        """The functions that receive each outcome, and the loops on which they run."""
-        self._pending: dict[int, float] = {}
-        """The start times of the lookups in flight that began after the last answered lookup."""
-        self._numbers = count()
-        self._started_at = -math.inf
+        self.answer = answer
+        """The lookup that started last among the lookups that have answered."""
+        self.upcoming = _Lookup()
+        """The lookup that starts next. All calls that arrive before its start share it."""
+        self.listeners: dict[Callable[[], None], asyncio.AbstractEventLoop] = {}
+        """The functions to call when a lookup ends, and the loops on which they run."""
+        self._newest = _Lookup(-math.inf)
+        self._pending: set[_Lookup] = set()
 
-    async def next_outcome(self) -> _Outcome:
-        """Wait until any lookup ends. Silence is a temporary failure if addresses are known.
+    @property
+    def addresses(self) -> list[AddressInfo]:
+        """The last known addresses."""
+        outcome = self.answer.outcome
+        return outcome if isinstance(outcome, list) else []
 
-        A connect timeout can be shorter than a lookup, so the lookups of earlier attempts count.
-        """
-        outcomes: asyncio.Queue[_Outcome] = asyncio.Queue()
-        self.listeners[outcomes.put_nowait] = asyncio.get_running_loop()
+    async def wait_for(self, own: _Lookup) -> None:
+        """Wait until `own` ends, a later lookup answers, or rule 2 permits a known address."""
+        ended = asyncio.Event()
+        self.listeners[ended.set] = asyncio.get_running_loop()
         try:
-            starts = list(self._pending.values())
-            if not starts or monotonic() - max(starts) >= _SHARE_S:
-                self._start()
-                starts.append(self._started_at)
-            # DNS may have recovered since the oldest lookup began, so the newest gets time too.
-            late_at = max(min(starts) + _LATE_S, max(starts) + _SHARE_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(late_at - monotonic() if self.addresses else None):
-                    return await outcomes.get()
-            if not outcomes.empty():  # a stalled loop runs the timer before it resumes this task
-                return outcomes.get_nowait()
-            return socket.gaierror(socket.EAI_AGAIN, f"no answer within {_LATE_S:g} s")
+            while own.outcome is None and self.answer.number < own.number:
+                late_at = own.began + _LATE_S if self.addresses else math.inf
+                if monotonic() >= late_at:
+                    return
+                if own.number == math.inf and (self._is_due() or self._newest not in self._pending):
+                    self._start(own)
+                elif self._is_due():
+                    self._start(self.upcoming)
+                wake_at = min(late_at, self._newest.began + _INTERVAL_S)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(max(wake_at - monotonic(), _TIMER_RESOLUTION_S)):
+                        await ended.wait()
+                ended.clear()
         finally:
-            self.listeners.pop(outcomes.put_nowait, None)
+            self.listeners.pop(ended.set, None)
 
-    def refresh(self) -> None:
-        """Start a lookup in the background, unless a lookup has started within the last second."""
-        is_due = monotonic() - self._started_at >= _SHARE_S
-        if is_due and len(self._pending) < _MAX_BACKGROUND_LOOKUPS:
-            with suppress(OSError):
-                self._start()
+    def refresh(self) -> bool:
+        """Start a lookup in the background if one is due. Return False if too many are pending."""
+        has_capacity = len(self._pending) < _MAX_BACKGROUND_LOOKUPS
+        if has_capacity and self._is_due():
+            self._start(self.upcoming)
+        return has_capacity
 
-    def _start(self) -> None:
-        """Start a lookup in a new thread. Raises OSError."""
+    def _is_due(self) -> bool:
+        return monotonic() >= self._newest.began + _INTERVAL_S
+
+    def _start(self, lookup: _Lookup) -> None:
         getaddrinfo = unpatched("socket", "getaddrinfo")
-        number = next(self._numbers)
-        self._pending[number] = self._started_at = monotonic()
+        if self.upcoming is lookup:
+            self.upcoming = _Lookup()
+        lookup.began = monotonic()
+        lookup.number = next(_numbers)
+        self._newest = lookup
+        self._pending.add(lookup)
         try:
-            ThreadCall(lambda: self._look_up(getaddrinfo, number))
+            ThreadCall(lambda: self._look_up(getaddrinfo, lookup))
         except RuntimeError as error:
-            self._pending.pop(number, None)
-            raise OSError(f"cannot resolve {self.host}: {error}") from error
+            self._finish(lookup, OSError(f"cannot resolve {self.host}: {error}"))
 
-    def _look_up(self, getaddrinfo: Callable[..., list[AddressInfo]], number: int) -> None:
+    def _look_up(self, getaddrinfo: Callable[..., list[AddressInfo]], lookup: _Lookup) -> None:
         try:
             addresses = getaddrinfo(self.host, self._port, type=socket.SOCK_STREAM)
         except Exception as error:
-            self._finish(number, error)
+            self._finish(lookup, error)
             raise
-        self._finish(number, addresses)
+        self._finish(lookup, addresses)
 
-    def _finish(self, number: int, outcome: _Outcome) -> None:
-        """Store and deliver the outcome of a lookup, unless a later lookup has answered."""
-        if self._pending.pop(number, None) is None:
-            return
-        if _is_answer(outcome):
-            self.addresses = [] if isinstance(outcome, Exception) else outcome
-            for other in list(self._pending):
-                if other < number:
-                    self._pending.pop(other, None)
+    def _finish(self, lookup: _Lookup, outcome: _Outcome) -> None:
+        lookup.outcome = outcome
+        is_answer = isinstance(outcome, list) or _has_code(outcome, *_NO_SUCH_NAME)
+        if is_answer and lookup.number > self.answer.number:
+            self.answer = lookup
+        self._pending.discard(lookup)
         for listener, loop in self.listeners.copy().items():
             try:
-                loop.call_soon_threadsafe(listener, outcome)
+                loop.call_soon_threadsafe(listener)
             except RuntimeError:  # the loop is closed
                 self.listeners.pop(listener, None)
 
 
 def _name_of(host: str, port: int) -> _Name:
-    """Return the state of a name. A forked process inherits the addresses, but not the threads."""
-    name = _names.setdefault((host, port), _Name(host, port, []))
+    """Return the state of a name. A forked process inherits the answer, but not the threads."""
+    name = _names.setdefault((host, port), _Name(host, port, _Lookup(-math.inf)))
     if name.pid != os.getpid():
-        name = _names[host, port] = _Name(host, port, name.addresses)
+        name = _names[host, port] = _Name(host, port, name.answer)
     return name
-
-
-def _is_answer(outcome: _Outcome) -> bool:
-    return not isinstance(outcome, Exception) or _has_code(outcome, *_NO_SUCH_NAME)
 
 
 def _has_code(error: Exception, *codes: int) -> bool:

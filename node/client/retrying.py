@@ -62,6 +62,8 @@ if TYPE_CHECKING:
         Iterable,
     )
 
+    from bitnexus.node.client.resolver import OwnLookups  # noqa: TC004 - never decoded
+
 Answer = TypeVar("Answer")
 
 RETRIED: Final = frozenset({408, 429, *range(500, 1000)})
@@ -131,6 +133,7 @@ class Request(msgspec.Struct, frozen=True):
     """The factor for the connect timeout."""
     pool: str = ""
     """See `Origin.pool`."""
+    lookups: OwnLookups | None = None
 
 
 _READ_CLUSTER: Final = Request("GET", "/api/v1/cluster")
@@ -302,7 +305,9 @@ class HttpNodes(NodePicker):
             await attempts.acquire(slots)
         size_bytes = len(request.body or b"")
         progress = Progress(traffic, size_bytes, clock=attempts.now, left_s=attempts.left_s())
-        request = msgspec.structs.replace(request, calls=attempts.calls, progress=progress)
+        request = msgspec.structs.replace(
+            request, calls=attempts.calls, progress=progress, lookups=attempts.lookups
+        )
         ask = partial(self._ask, request, attempts, is_final)
         try:
             with progress:
@@ -392,13 +397,14 @@ class HttpNodes(NodePicker):
         headers: Mapping[str, str],
         *,
         head_s: float,
+        lookups: OwnLookups | None = None,
     ) -> AsyncIterator[tuple[Response, AsyncGenerator[bytes, None]]]:
         """Yield a streaming response and an iterator over its body. Raises RequestError.
 
         The response headers must arrive within `head_s`.
         """
         if url not in self._pin.checked:
-            await self._check_cluster(url, head_s)
+            await self._check_cluster(url, head_s, lookups)
         incarnation = self._pin.incarnation
 
         async def while_current(parts: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
@@ -412,6 +418,7 @@ class HttpNodes(NodePicker):
             parameters=parameters,
             headers={**headers, **self._pin_header()},
             connect_s=min(_CONNECT_TIMEOUT_S, head_s),
+            lookups=lookups,
             wait=self._answered(url, head_s, "timed out waiting for the response headers"),
         ) as (response, parts):
             self._check_incarnation(url, response)
@@ -422,7 +429,7 @@ class HttpNodes(NodePicker):
         """Send a request to one node, once. Raises RequestError or ClusterMismatchError."""
         with begin_attempt(request.calls, url) as attempt:
             if url not in self._pin.checked:
-                await self._check_cluster(url, attempt_s, request.backoff)
+                await self._check_cluster(url, attempt_s, request.lookups, request.backoff)
                 attempt_s = max(_SHORTEST_ATTEMPT_S, attempt.began_s + attempt_s - monotonic())
             response = await self._send(url, request, attempt_s)
             attempt.outcome = response.status_code
@@ -439,10 +446,12 @@ class HttpNodes(NodePicker):
         request = _POLL_CLUSTER if is_poll else _READ_CLUSTER
         return await self.attempt(self.urls[node], request, _STATUS_TIMEOUT_S)
 
-    async def _check_cluster(self, url: str, attempt_s: float, backoff: int = 1) -> None:
+    async def _check_cluster(
+        self, url: str, attempt_s: float, lookups: OwnLookups | None, backoff: int = 1
+    ) -> None:
         """Compare a node's identity with the pin. Raises ConnectError to skip the node."""
         await self.enter_loop()
-        request = msgspec.structs.replace(_READ_CLUSTER, backoff=backoff)
+        request = msgspec.structs.replace(_READ_CLUSTER, backoff=backoff, lookups=lookups)
         try:
             response = await self._send(url, request, attempt_s)
         except ReadError as error:  # the caller's own request was not sent
@@ -506,6 +515,7 @@ class HttpNodes(NodePicker):
             body=request.body,
             pool=request.pool,
             connect_s=_connect_s(request, attempt_s),
+            lookups=request.lookups,
             block_s=min(MAX_BLOCKING_S, self.silence_s, attempt_s),
             on_connected=lambda: self._require_current(url, incarnation, ConnectError),
             is_expected=lambda response: _check_response(url, request, request_id, response),
@@ -582,6 +592,7 @@ class Attempts:
         self._queued_s = 0.0
         self.backoffs: Mapping[int, int] = {}
         """For each node, a factor for its timeouts. A timeout doubles it, as in RFC 6298 §5.5."""
+        self.lookups: OwnLookups = {}
         self.has_abandoned = False
         """True once the call has cancelled an attempt at a slow follower."""
         self._moves = 0
@@ -606,6 +617,7 @@ class Attempts:
         """Return the state of a shared request with this call's deadline, to continue alone."""
         own = copy(shared)
         own.is_shared, own.timeout_s, own.calls = False, self.timeout_s, self.calls
+        own.lookups = dict(shared.lookups)
         own._deadline = self._deadline  # noqa: SLF001 - our own copy
         return own
 

@@ -159,10 +159,11 @@ class Ports(NodePicker):
             try:
                 with begin_attempt(attempts.calls, self._names[node]):
                     if not self._is_checked(node):
-                        await self._check_cluster(node, attempts.attempt_s())
+                        await self._check_cluster(node, attempts)
                     incarnation = self._pin.incarnation
                     attempt_s = attempts.attempt_s()
-                    outcomes = await link.ask(make, attempt_s, progress.extensions_s(attempt_s))
+                    extensions_s = progress.extensions_s(attempt_s)
+                    outcomes = await link.ask(make, attempt_s, extensions_s, attempts.lookups)
             except LinkError as error:
                 is_sent = error.may_be_recorded
                 return Failure(str(error), may_be_recorded=is_sent, is_unreachable=not is_sent)
@@ -180,13 +181,13 @@ class Ports(NodePicker):
         is_same = connection is not None and connection is self._checked.get(node)
         return is_same and self._names[node] in self._pin.checked
 
-    async def _check_cluster(self, node: int, timeout_s: float) -> None:
+    async def _check_cluster(self, node: int, attempts: Attempts) -> None:
         """Compare a node's identity with the pin. Raises LinkError to skip the node."""
         name = self._names[node]
-        if incarnations := await self._look_up_hashes(node, INCARNATIONS_LOOK_UP, timeout_s):
+        if incarnations := await self._look_up_hashes(node, INCARNATIONS_LOOK_UP, attempts):
             is_admitted = self._pin.admit(name, incarnations)
         else:
-            found = await self._look_up_hashes(node, CLUSTER_ID_LOOK_UP, timeout_s)
+            found = await self._look_up_hashes(node, CLUSTER_ID_LOOK_UP, attempts)
             is_admitted = self._pin.admit_cluster(name, next(iter(found), None))
         if not is_admitted:
             reason = self._pin.exclude(name, incarnations, among=self._names)
@@ -195,12 +196,13 @@ class Ports(NodePicker):
             raise LinkError(f"{name} closed the connection", may_be_recorded=False)
         self._checked[node] = connection
 
-    async def _look_up_hashes(self, node: int, reserved_id: bytes, timeout_s: float) -> list[str]:
+    async def _look_up_hashes(self, node: int, reserved_id: bytes, attempts: Attempts) -> list[str]:
         """Return the hashes that a node reports for a reserved id. Raises LinkError."""
+        timeout_s = attempts.attempt_s()
         timeout_ms = node_timeout_ms(timeout_s)
         look_up = partial(LookUp, id=reserved_id, is_linearizable=False, timeout_ms=timeout_ms)
         try:
-            outcomes = await self._links[node].ask(look_up, timeout_s)
+            outcomes = await self._links[node].ask(look_up, timeout_s, lookups=attempts.lookups)
         except LinkError as error:  # the caller's own request was not sent
             raise LinkError(str(error), may_be_recorded=False) from error
         receipts = (one for one in outcomes if isinstance(one, ReceiptResult))

@@ -37,7 +37,7 @@ from bitnexus.node.system.aio.zmq_loop import Monitor, Reader, SocketHub
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from bitnexus.node.client.resolver import FormerAddresses
+    from bitnexus.node.client.resolver import LastKnownAddresses, OwnLookups
     from bitnexus.node.protocol.port_messages import LookUp, PortOutcome
 
 CONNECT_S: Final = 2.0
@@ -136,11 +136,10 @@ class PortLink:
         self.received_at = float("-inf")
         """The loop's time of the last message from the node."""
         self._connection: _Connection | None = None
-        self._connecting = asyncio.Lock()
         self._waits = Waits()
         self._hosts: list[str] = []
         """The resolved addresses that have not been tried yet."""
-        self._former: FormerAddresses | None = None
+        self._last_known: LastKnownAddresses | None = None
 
     @property
     def connection(self) -> object | None:
@@ -152,15 +151,17 @@ class PortLink:
         make: Callable[[int], Submit | LookUp],
         timeout_s: float,
         extensions_s: Iterable[float] = (),
+        lookups: OwnLookups | None = None,
     ) -> tuple[PortOutcome, ...]:
         """Send the request `make(number)` and return its outcomes. Raises LinkError.
 
-        Each time that the timeout would expire, the next item of `extensions_s` extends it.
+        Each time that the timeout would expire, the next item of `extensions_s` extends it. The
+        attempts of one call pass the same `lookups`.
         """
         loop = asyncio.get_running_loop()
         if self._connection is None:
             began = loop.time()
-            await self._connect(min(CONNECT_S, timeout_s))
+            await self._connect(min(CONNECT_S, timeout_s), {} if lookups is None else lookups)
             timeout_s -= loop.time() - began
         self._last_number += 1
         number = self._last_number
@@ -181,22 +182,21 @@ class PortLink:
         self._waits.close()
         self._break("was closed by this client")
 
-    async def _connect(self, timeout_s: float) -> None:
+    async def _connect(self, timeout_s: float, lookups: OwnLookups) -> None:
         """Resolve the host name without blocking the event loop, and open the socket."""
         address = self.address
         try:
-            # The timeout includes waiting for another caller's DNS lookup.
-            async with self._waits.within(timeout_s), self._connecting:
-                if self._connection is not None:
+            async with self._waits.within(timeout_s):
+                found, last_known = await resolve(address.host, address.port, lookups)
+                if self._connection is not None:  # a concurrent call has connected
                     return
-                found, former = await resolve(address.host, address.port)
                 if self._waits.is_closed:
                     raise LinkError(f"{address} was closed by this client", may_be_recorded=False)
                 self._hosts = list(dict.fromkeys(str(place[4][0]) for place in found))
                 self._open_next()
-                self._former = former
-                if former is not None:
-                    former.watch(lambda: self._break("is no longer at its last known address"))
+                self._last_known = last_known
+                if last_known is not None:
+                    last_known.watch(lambda: self._break("may have left its last known address"))
         except (OSError, TimeoutError, UnicodeError) as error:
             detail = f"{address}: cannot resolve the host name: {type(error).__name__} {error}"
             raise LinkError(detail, may_be_recorded=False) from error
@@ -277,8 +277,8 @@ class PortLink:
         if connection is None:
             return
         connection.close()
-        if self._former is not None:
-            self._former.cancel()
+        if self._last_known is not None:
+            self._last_known.cancel()
         for call in self._calls.values():
             if not call.answer.done():
                 detail = f"{self.address} {words}"

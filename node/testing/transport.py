@@ -132,7 +132,7 @@ class _MemoryHttpClient(HttpClient):
         super().__init__(token=token, tls=None, keep_s=float("inf"))
         self._service = service
 
-    async def _open(self, _origin: Origin) -> tuple[AsyncioStream, None]:
+    async def _open(self, _origin: Origin, _lookups: object) -> tuple[AsyncioStream, None]:
         reader = asyncio.StreamReader()
         client, server = asyncio.StreamReaderProtocol(reader), HttpConnection(self._service)
         near, far = _PipeEnd(client), _PipeEnd(server)

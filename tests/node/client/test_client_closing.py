@@ -68,7 +68,7 @@ class FakeResolver:
         for module in ("zmq_link", "resolver"):
             monkeypatch.setattr(f"bitnexus.node.client.{module}.resolve", self._look_up)
 
-    async def _look_up(self, _host, port, **_):
+    async def _look_up(self, _host, port, _lookups):
         self.asked.set()
         await self.told.wait()
         return Resolution([(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))])

@@ -13,7 +13,7 @@ import pytest
 
 from bitnexus import Ledger, LedgerClient
 from bitnexus.cluster.new.authority import Authority
-from bitnexus.node.client import resolver, retrying
+from bitnexus.node.client import resolver, retrying, zmq_link
 from bitnexus.node.client.http import ConnectError, HttpClient, ReadError
 from bitnexus.node.client.trust import TrustStore
 from tests.node.cli_stage import serving
@@ -52,7 +52,7 @@ def dns(monkeypatch):
     monkeypatch.setattr(resolver, "monotonic", lambda: time.monotonic() + dns.now)
     monkeypatch.setattr(resolver, "_names", {})
     monkeypatch.setattr(resolver, "_LATE_S", 0.1)
-    monkeypatch.setattr(resolver, "_SHARE_S", 0.05)
+    monkeypatch.setattr(resolver, "_INTERVAL_S", 0.05)
     yield dns
     dns.resumed.set()
 
@@ -74,6 +74,34 @@ def test_a_call_fails_over_to_a_node_that_it_has_never_used(dns, monkeypatch, ou
             dns.outage = outage
             first.close()
             assert 1 == ledger.record_transaction(**RECORD).index, "the second node's first block"
+
+
+@pytest.mark.parametrize("kind", ["http", "ports", "events"])
+@pytest.mark.asyncio
+async def test_the_wait_for_a_hanging_lookup_continues_across_attempts(dns, monkeypatch, kind):
+    monkeypatch.setattr(retrying, "_MAX_BACKOFF", 1)
+    with serving(FakeNode(), by_ports=kind == "ports") as (node_url,):
+        url = node_url.replace("127.0.0.1", "localhost")
+        async with LedgerClient(url) as client:
+            await client.record_transaction(**RECORD)
+        dns.outage = "hangs"
+        monkeypatch.setattr(resolver, "_LATE_S", 0.3)
+        monkeypatch.setattr(retrying, "_CONNECT_TIMEOUT_S", 0.2)
+        monkeypatch.setattr(zmq_link, "CONNECT_S", 0.2)
+        async with LedgerClient(url) as client:
+            if kind == "events":
+                async with aclosing(client.events(0)) as blocks:
+                    assert 0 == (await anext(blocks)).index
+            else:
+                assert 2 == (await client.record_transaction(**RECORD)).index
+
+
+@pytest.mark.asyncio
+async def test_a_timeout_names_the_hanging_lookup(dns):
+    dns.outage = "hangs"
+    async with aclosing(HttpClient(token=None, tls=None, keep_s=60)) as client:
+        with pytest.raises(ConnectError, match="no DNS answer within"):
+            await client.request("GET", "http://a.test", "/", parameters={}, connect_s=0.01)
 
 
 @pytest.mark.asyncio
@@ -143,7 +171,7 @@ async def two_sites(old_url, new_url):
 @OUTAGES
 @pytest.mark.parametrize("kind", ["Ledger", "LedgerClient", "ports"])
 @pytest.mark.asyncio
-async def test_an_idle_client_leaves_the_former_address_after_the_outage(dns, kind, outage):
+async def test_an_idle_client_leaves_the_last_known_address_after_the_outage(dns, kind, outage):
     by_ports = kind == "ports"
     with (
         serving(FakeNode(), by_ports=by_ports) as (old_url,),
@@ -158,7 +186,6 @@ async def test_an_idle_client_leaves_the_former_address_after_the_outage(dns, ki
             async with recording(kind, url) as record:
                 assert 2 == (await record()).index
                 assert 3 == (await record()).index
-                assert at_old_site
                 dns.outage = None
                 await until(lambda: not at_old_site)
                 assert 1 == (await record()).index, "the new site's first block"
@@ -167,7 +194,7 @@ async def test_an_idle_client_leaves_the_former_address_after_the_outage(dns, ki
 
 @pytest.mark.parametrize("is_direct", [False, True], ids=["LedgerClient", "Ledger"])
 @pytest.mark.asyncio
-async def test_an_answer_interrupts_a_request_to_the_former_address(dns, is_direct):
+async def test_an_answer_interrupts_a_request_to_the_last_known_address(dns, is_direct):
     async def move_the_name(reader, _writer):
         await reader.readuntil(b"\r\n\r\n")
         dns.address, dns.outage = "127.0.0.2", None
@@ -177,7 +204,7 @@ async def test_an_answer_interrupts_a_request_to_the_former_address(dns, is_dire
     client.direct_loop = asyncio.get_running_loop() if is_direct else None
     async with aclosing(client), stream_server(move_the_name) as server:
         port = server.sockets[0].getsockname()[1]
-        await resolver.resolve("a.test", port)
+        await resolver.resolve("a.test", port, {})
         dns.outage = "fails"
         url = f"http://a.test:{port}"
         with pytest.raises(ReadError):
@@ -190,12 +217,12 @@ async def test_errors_name_the_failed_lookup(dns, monkeypatch):
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         port = refusing.getsockname()[1]
-        await resolver.resolve("a.test", port)
+        await resolver.resolve("a.test", port, {})
         dns.outage = "fails"
         with pytest.raises(OSError, match=r"last known address of a\.test.*Temporary failure"):
-            await resolver.connect_by_name("a.test", port)
+            await resolver.connect_by_name("a.test", port, {})
         with pytest.raises(socket.gaierror):
-            await resolver.connect_by_name("b.test", port)
+            await resolver.connect_by_name("b.test", port, {})
 
 
 async def respond(reader, writer):

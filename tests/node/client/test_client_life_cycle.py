@@ -75,10 +75,10 @@ def test_a_hanging_name_blocks_neither_calls_nor_the_application(names, monkeypa
 
 @pytest.mark.asyncio
 async def test_a_retry_does_not_wait_for_an_old_lookup(names):
-    first = asyncio.create_task(resolver.resolve("dead.test", 1))
+    first = asyncio.create_task(resolver.resolve("dead.test", 1, {}))
     await until(lambda: names.hanging)
     names.dead, names.now = None, 2
-    assert await resolver.resolve("dead.test", 1)
+    assert await resolver.resolve("dead.test", 1, {})
     assert await asyncio.wait_for(first, DEADLINE_S / 2)
 
 
@@ -90,7 +90,8 @@ def test_a_refusing_and_a_silent_address_of_a_name_are_skipped(names, run):
         with socket.create_server(("127.0.0.3", port), backlog=0) as silent, socket.socket() as own:
             own.connect(silent.getsockname())  # fills the accept queue
             names.hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.1"]
-            found, _ = run(asyncio.wait_for(resolver.connect_by_name("a.test", port), DEADLINE_S))
+            connecting = resolver.connect_by_name("a.test", port, {})
+            found, _ = run(asyncio.wait_for(connecting, DEADLINE_S))
             with found:
                 assert server.getsockname() == found.getpeername()
 

@@ -109,7 +109,7 @@ def test_the_request_id_of_the_node_precedes_the_id_of_a_proxy(cluster):
 def test_a_client_port_that_works_through_a_backlog_gets_each_request_once(cluster, monkeypatch):
     sent = []
 
-    async def connect(link, _timeout_s):
+    async def connect(link, _timeout_s, _lookups):
         def send(calls):
             for call in calls:
                 sent.append(call)

@@ -87,7 +87,7 @@ class Cluster:
         await asyncio.gather(*(caller() for _ in range(calls)))
         return result | {"took_s": self.loop.time() - began, "open": len(self.open)}
 
-    async def _connect(self, url, origin, connect_s):
+    async def _connect(self, url, origin, connect_s, _lookups):
         await asyncio.sleep(min(self.handshake_s, connect_s))
         state = self.state_of(int(origin.host))
         if state.get("is_cut_off"):

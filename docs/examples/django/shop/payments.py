@@ -7,7 +7,7 @@ from django.conf import settings
 from bitnexus import DeclinedError, Ledger, LedgerClientError
 from shop.models import Order
 
-ledger = Ledger(settings.LEDGER_NODES, timeout_s=5)
+ledger = Ledger(settings.LEDGER_NODES, timeout_s=9)
 
 
 def pay(order: Order) -> None:
