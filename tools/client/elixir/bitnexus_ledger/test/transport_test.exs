@@ -6,6 +6,7 @@ defmodule BitNexusLedger.TransportTest do
 
   @record [user_id: 1, kind: :login, payload: %{}, key: 1]
   @page ~s({"next": null})
+  @first ~s({"next": "first"})
 
   test "a response is complete exactly at its last byte, in every framing and fragmentation" do
     :rand.seed(:exsss, 1)
@@ -44,6 +45,89 @@ defmodule BitNexusLedger.TransportTest do
         assert {bytes, BitNexusLedger.read(["users"], [], options)} == {bytes, {:ok, expected}}
       end
     end
+  end
+
+  test "headers select the framing and the reuse as RFC 9112 specifies, in every spelling" do
+    :rand.seed(:exsss, 1)
+    size = byte_size(@first)
+    chunked = &"#{&1}\r\n#{@first}\r\n0\r\n\r\n"
+    hex = Integer.to_string(size, 16)
+
+    for _ <- 1..5,
+        {version, headers, body, expected} <- [
+          {"1.1", ["content-length": [size]], @first, :reused},
+          {"1.1", ["content-length": [size, size, "0#{size}"]], @first, :reused},
+          {"1.1", ["content-length": [3, size]], @first, :invalid},
+          {"1.1", ["content-length": ["+#{size}"]], @first, :invalid},
+          {"1.1", ["content-length": ["#{size} #{size}"]], @first, :invalid},
+          {"1.1", ["content-length": [""]], @first, :invalid},
+          {"1.1", ["content-length": [size], connection: ~w(close x)], @first, :closed},
+          {"1.1", ["content-length": [size], connection: ~w(x-close x)], @first, :reused},
+          {"1.1", ["content-length": [size], "x-request-id": ~w(bx-1 x)], @first, :invalid},
+          {"1.0", ["content-length": [size]], @first, :closed},
+          {"1.1", ["transfer-encoding": ["chunked"]], chunked.("#{hex} ;a"), :reused},
+          {"1.1", ["transfer-encoding": ["chunked"]], chunked.("#{hex}x"), :invalid},
+          {"1.1", ["transfer-encoding": ["chunked"]], chunked.("+#{hex}"), :invalid},
+          {"1.1", ["transfer-encoding": ["chunked"], "content-length": [3]], chunked.(hex),
+           :closed},
+          {"1.0", ["transfer-encoding": ["chunked"]], chunked.(hex), :invalid},
+          {"1.1", ["transfer-encoding": ["identity"], "content-length": [3]], @first,
+           :until_close},
+          {"1.1", [], @first, :until_close}
+        ] do
+      bytes = "HTTP/#{version} 200 OK\r\n#{spell(headers)}\r\n#{body}"
+
+      first = fn socket ->
+        :gen_tcp.send(socket, bytes)
+
+        if expected != :until_close and match?({:ok, _}, :gen_tcp.recv(socket, 0)),
+          do: :gen_tcp.send(socket, response(200, ~s({"next": "reused"})))
+      end
+
+      url = serve([first, response(200, @page), response(200, @page)])
+      read = fn -> BitNexusLedger.read(["users"], [], urls: [url], attempt_timeout_ms: 30_000) end
+      pages = for {:ok, page} <- [read.(), read.()], do: page["next"]
+      outcomes = %{reused: ["first", "reused"], invalid: [nil, nil]}
+      assert {bytes, pages} == {bytes, Map.get(outcomes, expected, ["first", nil])}
+    end
+  end
+
+  test "a gateway can add its request id to the client's" do
+    echo = fn request ->
+      [own] = Regex.run(~r/x-request-id: .*\n/, request)
+      response(200, @page, own <> "x-request-id: gateway-1\r\n")
+    end
+
+    serve = fn socket -> :ssl.send(socket, echo.(elem(:ssl.recv(socket, 0), 1))) end
+    {url, ca_file} = serve_tls(certificate(), serve: &(serve.(&1) && :ssl.recv(&1, 0)))
+    assert {:ok, _} = BitNexusLedger.read(["users"], [], urls: [url], ca_file: ca_file)
+  end
+
+  test "a body without a length is incomplete after a reset" do
+    reset = fn socket ->
+      :gen_tcp.send(socket, "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\n\r\nhalf a he")
+      :inet.setopts(socket, linger: {true, 0})
+    end
+
+    url = serve([reset, response(200, "a head", "content-type: text/plain\r\n")])
+    assert {:ok, "a head"} = BitNexusLedger.read(["head"], [], urls: [url])
+  end
+
+  test "over TLS, a body without a length is complete only if it is valid JSON" do
+    requests = :atomics.new(1, [])
+
+    serve = fn socket ->
+      with {:ok, _request} <- :ssl.recv(socket, 0) do
+        body = if :atomics.add_get(requests, 1, 1) == 1, do: ~s({"next"), else: @page
+        :ssl.send(socket, "HTTP/1.1 200 OK\r\n\r\n" <> body)
+        :ssl.close(socket)
+      end
+    end
+
+    {url, ca_file} = serve_tls(certificate(), serve: serve)
+
+    assert {:ok, %{"next" => nil}} =
+             BitNexusLedger.read(["users"], [], urls: [url], ca_file: ca_file)
   end
 
   @tag timeout: 30_000
@@ -196,6 +280,15 @@ defmodule BitNexusLedger.TransportTest do
     for _ <- 1..64, do: assert_receive(:waiting)
     Enum.each(callers, &Process.exit(&1, :kill))
     assert {:ok, _} = BitNexusLedger.read(["users"], [], options)
+  end
+
+  # Writes each list in a random order and letter case, on one line or on several lines.
+  defp spell(headers) do
+    for {name, values} <- Enum.shuffle(headers), into: "" do
+      separator = Enum.random([",", " , ", ",,\t", "\r\n#{name}: "])
+      line = "#{name}: #{Enum.join(Enum.shuffle(values), separator)}\r\n"
+      Enum.random([line, String.upcase(line)])
+    end
   end
 
   defp fragments(""), do: []

@@ -107,9 +107,17 @@ defmodule BitNexusLedger.HTTP do
 
       _json ->
         with {:ok, response} <- Response.read_body(response, deadline),
-             do: {:ok, %{response | body: decode(response.body, config)}}
+             do: require_complete(%{response | body: decode(response.body, config)})
     end
   end
+
+  # Over TLS, only a closure alert completes a body without a length (RFC 9112, section 9.8).
+  # OTP reports that alert like a reset, so only valid JSON shows that a result is complete.
+  defp require_complete(%{socket: {:ssl, _}, framing: :until_close, body: nil, status: status})
+       when status in 200..299,
+       do: {:error, :incomplete_response}
+
+  defp require_complete(response), do: {:ok, response}
 
   defp decode(text, config) do
     case config.json_library.decode(text) do
@@ -118,9 +126,11 @@ defmodule BitNexusLedger.HTTP do
     end
   end
 
-  # A gateway may replace the request id.
-  defp own_id?(%{headers: %{"x-request-id" => "bx-" <> _ = id}}, own), do: id == own
-  defp own_id?(_response, _own), do: true
+  # A gateway may replace the request id, or add its own.
+  defp own_id?(response, own) do
+    ids = Response.values(response, "x-request-id")
+    Enum.all?(ids, &(&1 == own or not String.starts_with?(&1, "bx-")))
+  end
 
   defp now, do: System.monotonic_time(:millisecond)
 end

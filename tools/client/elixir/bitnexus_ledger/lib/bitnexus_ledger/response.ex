@@ -53,7 +53,15 @@ defmodule BitNexusLedger.Response do
   @spec reusable?(t()) :: boolean()
   def reusable?(response) do
     match?(%{version: {1, 1}, framing: {:length, 0}, buffer: ""}, response) and
-      not (String.downcase(response.headers["connection"] || "") =~ "close")
+      "close" not in values(response, "connection") and
+      not match?(%{"transfer-encoding" => _, "content-length" => _}, response.headers)
+  end
+
+  @doc "Returns the elements of a header's comma-separated list, in lower case."
+  @spec values(t(), String.t()) :: [String.t()]
+  def values(response, name) do
+    elements = String.split(String.downcase(response.headers[name] || "", :ascii), ",")
+    elements |> Enum.map(&String.trim/1) |> Enum.reject(&(&1 == ""))
   end
 
   defp head(response, type, deadline) do
@@ -62,8 +70,10 @@ defmodule BitNexusLedger.Response do
         {:http_response, version, status, _phrase} ->
           head(%{response | version: version, status: status, headers: %{}}, :httph_bin, deadline)
 
+        # Several lines with one name are one list (RFC 9110, section 5.3).
         {:http_header, _, _, name, value} ->
-          head(put_in(response.headers[String.downcase(name)], value), :httph_bin, deadline)
+          headers = Map.update(response.headers, String.downcase(name), value, &"#{&1}, #{value}")
+          head(%{response | headers: headers}, :httph_bin, deadline)
 
         :http_eoh when response.status < 200 ->
           head(response, :http_bin, deadline)
@@ -77,23 +87,44 @@ defmodule BitNexusLedger.Response do
     end
   end
 
+  # The clauses follow the order of RFC 9112, section 6.3. HTTP/1.0 has no codings (section 6.1).
   defp framing(%{status: status}) when status in [204, 304], do: {:ok, {:length, 0}}
-  defp framing(%{headers: %{"transfer-encoding" => _chunked}}), do: {:ok, :chunk_size}
 
-  defp framing(%{headers: %{"content-length" => text}}) do
-    case Integer.parse(String.trim(text)) do
-      {size, ""} when size >= 0 -> {:ok, {:length, size}}
-      _invalid -> {:error, :invalid_response}
+  defp framing(%{version: {1, 0}, headers: %{"transfer-encoding" => _}}),
+    do: {:error, :invalid_response}
+
+  defp framing(%{headers: %{"transfer-encoding" => _}} = response) do
+    case List.last(values(response, "transfer-encoding")) do
+      "chunked" -> {:ok, :chunk_size}
+      _other -> {:ok, :until_close}
+    end
+  end
+
+  defp framing(%{headers: %{"content-length" => _}} = response) do
+    case response |> values("content-length") |> Enum.map(&size(&1, 10)) |> Enum.uniq() do
+      [size] when size != nil -> {:ok, {:length, size}}
+      _invalid_or_different -> {:error, :invalid_response}
     end
   end
 
   defp framing(_response), do: {:ok, :until_close}
 
+  defp size(<<sign, _::binary>>, _base) when sign in ~c"+-", do: nil
+
+  defp size(text, base) do
+    case Integer.parse(text, base) do
+      {size, ""} -> size
+      _invalid -> nil
+    end
+  end
+
   defp after_line(:chunk_size, line) do
-    case Integer.parse(line, 16) do
-      {0, _extensions} -> {:ok, :trailers}
-      {size, _extensions} when size > 0 -> {:ok, {:chunk, size}}
-      _invalid -> {:error, :invalid_response}
+    [digits | _extensions] = String.split(line, ";")
+
+    case size(String.trim_trailing(digits), 16) do
+      nil -> {:error, :invalid_response}
+      0 -> {:ok, :trailers}
+      size -> {:ok, {:chunk, size}}
     end
   end
 

@@ -8,7 +8,15 @@ defmodule BitNexusLedger.Socket do
   @type failure :: {:error, atom() | {:tls_alert, term()}}
 
   # Without lingering, closing never waits for a frozen node, and cancels the node's work on a read.
-  @options [:binary, active: false, nodelay: true, buffer: 65_536, linger: {true, 0}]
+  # A reset must differ from a close, because only a close completes a body without a length.
+  @options [
+    :binary,
+    active: false,
+    nodelay: true,
+    buffer: 65_536,
+    linger: {true, 0},
+    show_econnreset: true
+  ]
 
   @spec connect(endpoint(), timeout()) :: {:ok, t()} | failure()
   def connect(endpoint, timeout_ms) do
