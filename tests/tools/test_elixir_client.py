@@ -19,9 +19,16 @@ import pytest_asyncio
 from bitnexus.cluster.new.authority import Authority
 from bitnexus.cluster.relay.webhooks import Webhook, parse_secrets, signed_headers
 from bitnexus.node import VERSION
-from tests.cluster.client_faults.generator import OUTCOMES, search_at
-from tests.cluster.client_faults.nodes import running_nodes
-from tests.cluster.client_faults.progress import burst, hanging_node
+from tests.cluster.client_faults.generator import (
+    IDLE_CONNECTIONS,
+    OUTCOMES,
+    Run,
+    running_driver,
+    search_at,
+)
+from tests.cluster.client_faults.nodes import PATIENCE_S, running_nodes
+from tests.cluster.client_faults.oracle import Chain, false_answers
+from tests.cluster.client_faults.progress import burst, hanging_node, write
 from tests.cluster.client_faults.proxy import FAULTS, Proxy
 from tests.cluster.up_stage import up
 from tests.house_rules import ROOT
@@ -148,22 +155,54 @@ def script_in(package, script):
     return ["elixir", *options, script]
 
 
-def driver_of(package):
-    return script_in(package, package / "test/fault_driver_helper.exs")
+def driver_of(package, max_connections):
+    script = package / "test/fault_driver_helper.exs"
+    return [*script_in(package, script), str(max_connections)]
 
 
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_fault_generator_finds_no_false_answer(repository, nodes):
-    driver, profiles = driver_of(repository / PACKAGE), [("swap", "duplicate"), FAULTS]
+    driver = driver_of(repository / PACKAGE, IDLE_CONNECTIONS)  # fewer than the driver's callers
+    profiles = [("swap", "duplicate"), FAULTS]
     outcomes = await search_at(nodes, driver, [0], profiles=profiles, kills=False, progress=())
     assert outcomes["posted"]
+
+
+async def overload(run, timeout_s):
+    """Start more writes than two connections can serve in time, and return the calls.
+
+    A response that takes a twentieth of the timeout may be late for good reason, so a busy machine
+    repeats the round with more time.
+    """
+    await run.connect("processes", 3, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
+    run.proxy.delays = dict.fromkeys(run.nodes.ports, lambda took_s: timeout_s / 50 - took_s)
+    run.proxy.slowest_s = 0
+    requests = [write(run) | {"timeout_s": timeout_s} for _ in range(200)]
+    calls = await asyncio.gather(*(run.call(request, timeout_s) for request in requests))
+    if run.proxy.slowest_s > timeout_s / 20 and timeout_s < PATIENCE_S:
+        return await overload(run, 2 * timeout_s)
+    return calls
+
+
+@pytest.mark.asyncio(loop_scope="module")
+async def test_an_overload_leaves_no_outcome_unknown(repository, nodes):
+    async with running_driver(driver_of(repository / PACKAGE, 2)) as driver:
+        run = Run(nodes, driver, ["processes"])
+        async with run.proxy.listening():
+            calls = await overload(run, timeout_s=3)
+    chain = Chain()
+    await chain.read(nodes.ledger)
+    assert [] == list(false_answers(chain, calls))
+    assert {"posted", "unavailable"} == {call.results[0]["outcome"] for call in calls} - {
+        "declined"
+    }
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(1, 4))
 @pytest.mark.asyncio(loop_scope="module")
 async def test_all_rounds_of_the_fault_generator(repository, nodes, seed):
-    driver = driver_of(repository / PACKAGE)
+    driver = driver_of(repository / PACKAGE, 64)
     outcomes = await search_at(nodes, driver, [seed], progress=[hanging_node, burst])
     assert set(outcomes) >= OUTCOMES
 

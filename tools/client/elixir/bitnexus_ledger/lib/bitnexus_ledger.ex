@@ -22,7 +22,7 @@ defmodule BitNexusLedger do
   @type option ::
           {:urls, [String.t()]}
           | {:token | :ca_file | :cluster_id | :incarnation, String.t() | nil}
-          | {:timeout_ms | :attempt_timeout_ms, pos_integer()}
+          | {:timeout_ms | :attempt_timeout_ms | :max_connections, pos_integer()}
           | {:json_library, module()}
 
   @doc "Records an event that moves no money, with `user_id`, `kind`, `payload` and `key`."

@@ -1,4 +1,5 @@
 # Connects the client to the fault generator in tests/cluster/client_faults, through its line protocol.
+# The argument is the setting max_connections.
 defmodule FaultDriver do
   def run(%{"op" => "connect"} = command) do
     # A new client has no connections, and the proxy may have forgotten those of the last round.
@@ -10,6 +11,7 @@ defmodule FaultDriver do
         urls: command["urls"],
         token: command["token"],
         ca_file: command["ca_file"],
+        max_connections: String.to_integer(hd(System.argv())),
         timeout_ms: ceil(command["timeout_s"] * 1000),
         attempt_timeout_ms: ceil(command["attempt_timeout_s"] * 1000)
       ]

@@ -85,6 +85,7 @@ defmodule BitNexusLedger.ScriptedTest do
           urls: "secret",
           ca_file: "secret.pem",
           timeout_ms: 0,
+          max_connections: 0,
           json_library: Missing
         ] do
       error =

@@ -4,15 +4,17 @@ defmodule BitNexusLedger.Call do
   #
   # Once an attempt may have recorded a write, only a result, a decline or a conflict settles the
   # outcome. Every other ending is `:unknown`, because a rejection describes only its own attempt.
+  #
+  # No request is sent in the last tenth of a call's time, because a write would probably end as
+  # `:unknown`.
 
-  require Logger
-  alias BitNexusLedger.{Config, Error, HTTP, Request}
+  alias BitNexusLedger.{Config, Error, HTTP, Notice, Request}
 
   defstruct [
     :request,
     :config,
     :urls,
-    :deadline,
+    :started_at,
     :explanation,
     failures: 0,
     timeouts: 0,
@@ -25,6 +27,8 @@ defmodule BitNexusLedger.Call do
   @not_processed [400, 401, 405, 407, 411, 413, 414, 415, 421, 426, 431]
   @not_recorded ~w(queue-full no-space unavailable too-slow)
   @settling_problems ~w(urn:bitnexus:problem:conflict urn:bitnexus:problem:declined)
+  @queue_timeout "the call timed out in the client's queue. " <>
+                   "Start fewer calls at once, or raise max_connections or timeout_ms"
 
   defguardp is_temporary(status) when status >= 500 or status in [408, 429]
 
@@ -34,8 +38,7 @@ defmodule BitNexusLedger.Call do
   def run(request, options) do
     config = Config.load!(with_timeout(options, request.timeout_ms))
     {last, first} = Enum.split(config.urls, preferred_index(config.urls))
-    deadline = now() + config.timeout_ms
-    call = %__MODULE__{request: request, config: config, urls: first ++ last, deadline: deadline}
+    call = %__MODULE__{request: request, config: config, urls: first ++ last, started_at: now()}
 
     if telemetry?() do
       :telemetry.span([:bitnexus_ledger, :call], metadata(call), fn ->
@@ -64,7 +67,15 @@ defmodule BitNexusLedger.Call do
   defp attempt(%{urls: [url | others]} = call) do
     timeout_ms = attempt_timeout_ms(call)
     slow_from = now() + HTTP.node_timeout_ms(timeout_ms)
-    response = HTTP.request(url, call.request, call.config, timeout_ms, call.deadline)
+
+    limits = %{
+      timeout_ms: timeout_ms,
+      started_at: call.started_at,
+      send_by: send_by(call),
+      deadline: deadline(call)
+    }
+
+    response = HTTP.request(url, call.request, call.config, limits)
 
     case classify(response, call) do
       {:ok, %{body: :open} = response} ->
@@ -97,7 +108,7 @@ defmodule BitNexusLedger.Call do
   end
 
   defp retry(call, delay_ms, error) do
-    if call.urls != [] and now() + delay_ms < call.deadline do
+    if call.urls != [] and now() + delay_ms < send_by(call) do
       Process.sleep(delay_ms)
       attempt(call)
     else
@@ -128,6 +139,9 @@ defmodule BitNexusLedger.Call do
 
   defp classify({:error, effect, :not_running}, _call),
     do: {:skip, effect, error(:unavailable, "the application :bitnexus_ledger is not running")}
+
+  defp classify({:error, effect, :queue_timeout}, _call),
+    do: {:skip, effect, error(:unavailable, @queue_timeout)}
 
   defp classify({:error, effect, reason}, _call),
     do: {:retry, effect, error(:unavailable, "request failed (#{reason})")}
@@ -207,10 +221,13 @@ defmodule BitNexusLedger.Call do
 
   defp preferred_index(urls), do: :persistent_term.get({__MODULE__, urls}, 0)
 
+  defp deadline(call), do: call.started_at + call.config.timeout_ms
+  defp send_by(call), do: deadline(call) - div(call.config.timeout_ms, 10)
+
   # The timeout doubles once all nodes have timed out, so that a slow request can complete.
   defp attempt_timeout_ms(call) do
     factor = 2 ** min(div(call.timeouts, length(call.urls)), 3)
-    (call.config.attempt_timeout_ms * factor) |> min(call.deadline - now()) |> max(1)
+    (call.config.attempt_timeout_ms * factor) |> min(deadline(call) - now()) |> max(1)
   end
 
   # All nodes share the leader's queue, so the Retry-After of a 429 applies to the next node too.

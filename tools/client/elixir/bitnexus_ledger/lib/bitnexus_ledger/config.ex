@@ -12,6 +12,7 @@ defmodule BitNexusLedger.Config do
             incarnation: nil,
             timeout_ms: 30_000,
             attempt_timeout_ms: 2_000,
+            max_connections: 64,
             json_library: JSON
 
   @type t :: %__MODULE__{}
@@ -41,7 +42,7 @@ defmodule BitNexusLedger.Config do
      "must be nil, or a non-empty ASCII string without spaces or line breaks"}
   end
 
-  defp check(name, value) when name in [:timeout_ms, :attempt_timeout_ms],
+  defp check(name, value) when name in [:timeout_ms, :attempt_timeout_ms, :max_connections],
     do: {is_integer(value) and value > 0, "must be a positive integer"}
 
   defp check(:ca_file, path),

@@ -4,22 +4,42 @@ defmodule BitNexusLedger.HTTP do
 
   alias BitNexusLedger.{Config, Fields, Id, Pool, Request, Response, Socket}
 
+  @typedoc """
+  `timeout_ms` limits the attempt, and starts when the attempt has a connection. The other fields
+  are monotonic times: the call's start, the latest time to send the request, and the call's end.
+  """
+  @type limits :: %{
+          timeout_ms: pos_integer(),
+          started_at: integer(),
+          send_by: integer(),
+          deadline: integer()
+        }
+
   @doc """
   Returns a response whose body is decoded JSON, or nil. The body of an event stream is `:open`,
-  and the caller must close its socket. The attempt's time starts when it has a connection.
+  and the caller must close its socket.
   """
-  @spec request(String.t(), Request.t(), Config.t(), pos_integer(), integer()) ::
+  @spec request(String.t(), Request.t(), Config.t(), limits()) ::
           {:ok, Response.t()} | {:error, :not_recorded | :maybe_recorded, term()}
-  def request(url, request, config, timeout_ms, deadline) do
+  def request(url, request, config, limits) do
     uri = URI.new!(String.trim_trailing(url, "/"))
     tls? = uri.scheme == "https"
     endpoint = %{tls?: tls?, host: uri.host, port: uri.port, ca_file: config.ca_file}
     body = request.body && config.json_library.encode!(Fields.with_nulls(request.body))
-    exchange = &exchange(&1, uri, request, body, config, min(timeout_ms, deadline - now()))
+
+    # The pool's timer is not enough, because a busy VM can run the caller long after the pool.
+    exchange = fn socket ->
+      now = now()
+      timeout_ms = min(limits.timeout_ms, limits.deadline - now)
+
+      if now < limits.send_by,
+        do: exchange(socket, uri, request, body, config, timeout_ms),
+        else: {:error, :not_recorded, :queue_timeout}
+    end
 
     if request.stream?,
-      do: on_own_connection(endpoint, timeout_ms, exchange),
-      else: on_pooled_connection(endpoint, timeout_ms, deadline, exchange)
+      do: on_own_connection(endpoint, limits.timeout_ms, exchange),
+      else: on_pooled_connection({endpoint, config.max_connections}, limits, exchange)
   end
 
   @doc "Returns the time for the node, whose explanation of a timeout must still arrive."
@@ -39,13 +59,13 @@ defmodule BitNexusLedger.HTTP do
   end
 
   # A gateway closes idle connections routinely, so the first such connection is not a failure.
-  defp on_pooled_connection(endpoint, timeout_ms, deadline, exchange) do
-    with {:error, :not_recorded, :closed} <- borrow(endpoint, timeout_ms, deadline, exchange),
-         do: borrow(endpoint, timeout_ms, deadline, exchange)
+  defp on_pooled_connection(pool, limits, exchange) do
+    with {:error, :not_recorded, :closed} <- borrow(pool, limits, exchange),
+         do: borrow(pool, limits, exchange)
   end
 
-  defp borrow(endpoint, timeout_ms, deadline, exchange) do
-    case Pool.checkout(endpoint, timeout_ms, deadline) do
+  defp borrow(pool, limits, exchange) do
+    case Pool.checkout(pool, limits.started_at, limits.timeout_ms, limits.send_by) do
       {:ok, lease, socket} ->
         # An idle connection has nothing to read, unless the server closed it or sent stray bytes.
         open? = Socket.read(socket, 0) == {:error, :timeout}
@@ -61,10 +81,8 @@ defmodule BitNexusLedger.HTTP do
   defp condition({:ok, response}),
     do: if(Response.reusable?(response), do: :reusable, else: :finished)
 
+  defp condition({:error, :not_recorded, :queue_timeout}), do: :reusable
   defp condition({:error, _effect, _reason}), do: :failed
-
-  defp exchange(_socket, _uri, _request, _body, _config, timeout_ms) when timeout_ms <= 0,
-    do: {:error, :not_recorded, :timeout}
 
   defp exchange(socket, uri, request, body, config, timeout_ms) do
     deadline = now() + timeout_ms

@@ -1,6 +1,7 @@
 defmodule BitNexusLedger.Pool do
   @moduledoc false
-  # Lends the connections to one node, in the order of the calls. It never receives a request.
+  # Lends the connections to one node. It never receives a request. The oldest call is served
+  # first, so the retry of an unknown write does not wait behind newer calls.
   #
   # A handshake does not belong to a call: it continues after the call has left, and a waiting call
   # takes whichever connection is free first. Otherwise the retries of a burst would spend all CPU
@@ -10,19 +11,20 @@ defmodule BitNexusLedger.Pool do
   use GenServer, restart: :temporary
   alias BitNexusLedger.Socket
 
-  @max_connections 64
   @max_handshakes 8
   @connect_timeout_ms 10_000
   # An idle connection closes within twice this time, and so before the node's limit of 75 s.
   @idle_ms 15_000
 
+  @typedoc "A node, and the maximum number of connections to it."
+  @type key :: {Socket.endpoint(), pos_integer()}
   @type lease :: {pid(), reference()}
 
   @doc "Waits for a connection until `deadline`, or until the node is silent for `patience_ms`."
-  @spec checkout(Socket.endpoint(), pos_integer(), integer()) ::
+  @spec checkout(key(), integer(), pos_integer(), integer()) ::
           {:ok, lease(), Socket.t()} | Socket.failure()
-  def checkout(endpoint, patience_ms, deadline) do
-    GenServer.call(find_or_start(endpoint), {:checkout, patience_ms, deadline}, :infinity)
+  def checkout(key, started_at, patience_ms, deadline) do
+    GenServer.call(find_or_start(key), {:checkout, started_at, patience_ms, deadline}, :infinity)
   rescue
     ArgumentError -> {:error, :not_running}
   catch
@@ -34,30 +36,39 @@ defmodule BitNexusLedger.Pool do
   def checkin({pool, monitor}, condition),
     do: GenServer.cast(pool, {:checkin, monitor, condition})
 
-  @spec start_link(Socket.endpoint()) :: GenServer.on_start()
-  def start_link(endpoint), do: GenServer.start_link(__MODULE__, endpoint, name: name(endpoint))
+  @spec start_link(key()) :: GenServer.on_start()
+  def start_link(key), do: GenServer.start_link(__MODULE__, key, name: name(key))
 
-  defp find_or_start(endpoint) do
-    with nil <- GenServer.whereis(name(endpoint)) do
-      case DynamicSupervisor.start_child(BitNexusLedger.Pools, {__MODULE__, endpoint}) do
+  defp find_or_start(key) do
+    with nil <- GenServer.whereis(name(key)) do
+      case DynamicSupervisor.start_child(BitNexusLedger.Pools, {__MODULE__, key}) do
         {:ok, pool} -> pool
         {:error, {:already_started, pool}} -> pool
       end
     end
   end
 
-  defp name(endpoint), do: {:via, Registry, {BitNexusLedger.Registry, endpoint}}
+  defp name(key), do: {:via, Registry, {BitNexusLedger.Registry, key}}
 
   @impl true
-  def init(endpoint) do
+  def init({endpoint, max_connections}) do
     :timer.send_interval(@idle_ms, :close_unused)
-    pool = %{endpoint: endpoint, handshakes: 0, idle: [], leased: %{}, responded_at: now()}
-    {:ok, Map.put(pool, :waiting, :gb_trees.empty())}
+
+    {:ok,
+     %{
+       endpoint: endpoint,
+       max_connections: max_connections,
+       handshakes: 0,
+       idle: [],
+       leased: %{},
+       waiting: :gb_trees.empty(),
+       responded_at: now()
+     }}
   end
 
   @impl true
-  def handle_call({:checkout, patience_ms, deadline}, from, pool) do
-    ticket = System.unique_integer([:monotonic])
+  def handle_call({:checkout, started_at, patience_ms, deadline}, from, pool) do
+    ticket = {started_at, System.unique_integer([:monotonic])}
     call = %{from: from, patience_ms: patience_ms, deadline: deadline}
     Process.send_after(self(), {:expire, ticket}, min(now() + patience_ms, deadline), abs: true)
     # Earlier handshakes may hang at a frozen node behind a load balancer, so each call adds one.
@@ -116,7 +127,8 @@ defmodule BitNexusLedger.Pool do
       Process.send_after(self(), {:expire, ticket}, limit, abs: true)
       pool
     else
-      GenServer.reply(call.from, {:error, :timeout})
+      queued? = now() >= call.deadline and pool.leased != %{}
+      GenServer.reply(call.from, {:error, if(queued?, do: :queue_timeout, else: :timeout)})
       %{pool | waiting: :gb_trees.delete(ticket, pool.waiting)}
     end
   end
@@ -153,7 +165,7 @@ defmodule BitNexusLedger.Pool do
 
   defp connect(pool)
        when pool.handshakes >= @max_handshakes or
-              pool.handshakes + map_size(pool.leased) >= @max_connections,
+              pool.handshakes + map_size(pool.leased) >= pool.max_connections,
        do: pool
 
   defp connect(%{endpoint: endpoint} = pool) do
