@@ -272,7 +272,8 @@ def test_a_program_for_the_earlier_package_name_keeps_working(repository, nodes,
     files = {"config/runtime.exs": re.sub(r"urls: \[.*\]", cluster, config)}
     install(tmp_path, "shop", dependency, repository, files)
     script = SCRIPTS / "earlier_name.exs"
-    run("mix", "run", script, cwd=tmp_path, BITNEXUS_TOKEN=nodes.operator_token)
+    for options in [], ["--no-start"]:  # a release's `eval` starts no application either
+        run("mix", "run", *options, script, cwd=tmp_path, BITNEXUS_TOKEN=nodes.operator_token)
 
 
 @pytest.mark.thorough

@@ -13,5 +13,5 @@ defmodule BitNexus.MixProject do
   end
 
   # Programs that use :httpc may rely on this package to start :inets.
-  def application, do: [mod: {BitNexus.Application, []}, extra_applications: [:inets]]
+  def application, do: [extra_applications: [:inets]]
 end

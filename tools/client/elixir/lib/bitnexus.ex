@@ -4,6 +4,8 @@ defmodule BitNexus do
   of `:bitnexus`, and return a `BitNexus.Error`.
   """
 
+  import BitNexusLedger.EarlierName, only: [adapt: 2]
+
   @type fields :: BitNexusLedger.fields()
   @type name :: BitNexusLedger.name()
   @type option :: BitNexusLedger.option()
@@ -49,13 +51,4 @@ defmodule BitNexus do
   @spec activity(fields(), [option()]) :: read_result()
   def activity(query \\ [], options \\ []),
     do: adapt(&BitNexusLedger.activity(query, &1), options)
-
-  @doc false
-  @spec adapt(([option()] -> BitNexusLedger.write_result()), [option()]) :: write_result()
-  def adapt(call, options \\ []) do
-    case call.(Enum.concat(Application.get_all_env(:bitnexus), options)) do
-      {:ok, result} -> {:ok, result}
-      {tag, error} -> {tag, struct!(BitNexus.Error, Map.from_struct(error))}
-    end
-  end
 end

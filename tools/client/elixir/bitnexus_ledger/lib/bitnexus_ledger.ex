@@ -103,7 +103,7 @@ defmodule BitNexusLedger do
       request ->
         case Error.unwrap!(Call.run(request, options)) do
           %{"next" => nil} = page -> {page, :done}
-          %{"next" => next} = page -> {page, put_in(request.query["after"], next)}
+          %{"next" => _} = page -> {page, Request.next_page(request, page)}
           _other -> raise Error, type: :rejected, message: "#{request.path} returned no page"
         end
     end)

@@ -3,6 +3,9 @@ defmodule :ledger_server do
   Replaces an Erlang ledger service that has the same call. New code should use `BitNexusLedger`.
   """
 
+  # Only the package :bitnexus has this module.
+  @compile {:no_warn_undefined, BitNexusLedger.EarlierName}
+
   @fields ~w(user_id kind key)
 
   @doc """
@@ -11,9 +14,18 @@ defmodule :ledger_server do
   """
   @spec record_transaction(BitNexusLedger.fields()) :: BitNexusLedger.write_result()
   def record_transaction(data) do
-    # The package :bitnexus installs an adapter that applies its configuration and its error type.
-    adapter = :persistent_term.get({__MODULE__, :adapter}, & &1.([]))
-    adapter.(&record(data, &1))
+    if earlier_name?(),
+      do: BitNexusLedger.EarlierName.adapt(&record(data, &1), []),
+      else: record(data, [])
+  end
+
+  # The result is cached, because the search for a missing module reads the whole code path.
+  defp earlier_name? do
+    with nil <- :persistent_term.get(__MODULE__, nil) do
+      installed? = Code.ensure_loaded?(BitNexusLedger.EarlierName)
+      :persistent_term.put(__MODULE__, installed?)
+      installed?
+    end
   end
 
   defp record(data, options) do

@@ -8,8 +8,9 @@ defmodule BitNexusLedger.ClusterTest do
 
   defmodule Sale do
     @moduledoc "Stands in for an Ecto schema."
-    defstruct [:user_id, :key, :items, :customer, __meta__: {:not, :json}]
-    def __schema__(:fields), do: [:user_id, :key, :items]
+    defstruct [:user_id, :key, :items, :card, :customer, __meta__: {:not, :json}]
+    def __schema__(:fields), do: [:user_id, :key, :items, :card]
+    def __schema__(:redact_fields), do: [:card]
   end
 
   setup do
@@ -59,8 +60,8 @@ defmodule BitNexusLedger.ClusterTest do
     assert record["payload"] == %{"id" => "undefined", "list" => ["null", nil]}
   end
 
-  test "a struct is recorded without its associations", %{user: user} do
-    sale = %Sale{user_id: user, key: 1, items: [%Item{name: :tea}]}
+  test "a struct is recorded without its associations and redacted fields", %{user: user} do
+    sale = %Sale{user_id: user, key: 1, items: [%Item{name: :tea}], card: "4242"}
     assert {:ok, receipt} = :ledger_server.record_transaction(sale)
     assert {:ok, ^receipt} = :ledger_server.record_transaction(%{sale | customer: %Item{}})
     assert [%{"payload" => payload}] = records(user)
@@ -86,6 +87,66 @@ defmodule BitNexusLedger.ClusterTest do
       query = if rest == [] or first != "transfers", do: queries[first]
       result = BitNexusLedger.read(Enum.map(route, &Map.get(values, &1, &1)), query || [])
       assert {^route, {:ok, _}} = {route, result}
+    end
+  end
+
+  test "pages follows every paged route to its end, while the chain grows", context do
+    %{user: user, deposit: deposit} = context
+    {:ok, %{"id" => hold}} = BitNexusLedger.transfer([hold_s: 600, reference: user] ++ deposit)
+
+    for _ <- 1..3 do
+      {:ok, _} = BitNexusLedger.transfer([hold_s: 600, reference: user] ++ deposit)
+      {:ok, _} = BitNexusLedger.transfer(deposit)
+      {:ok, _} = BitNexusLedger.write(["transfers", hold, "increase"], amount: "1")
+      {:ok, _} = :ledger_server.record_transaction(user_id: user, amount: "1")
+    end
+
+    values = %{"{id}" => hold, "{index}" => 1, "{account}" => user, "{user_id}" => user}
+    filters = %{["transfers"] => [reference: user], ["activity"] => [under: user]}
+    proof = ["accounts", user, "proof"]
+
+    routes =
+      for route <- context.setup["read_routes"],
+          path = Enum.map(route, &Map.get(values, &1, &1)),
+          do: {path, filters[route] || []}
+
+    paged =
+      for {path, query} <- routes ++ [{proof, by: :date}, {proof, by: :date, short: true}],
+          {:ok, %{"next" => next}} when next != nil <- [
+            BitNexusLedger.read(path, [limit: 1] ++ query)
+          ] do
+        # Each new block changes the default `size` of a proof.
+        grow = fn _page -> if path == proof, do: {:ok, _} = BitNexusLedger.transfer(deposit) end
+        pages = path |> BitNexusLedger.pages([limit: 1] ++ query) |> Stream.each(grow)
+        assert [_, _ | _] = pages = Enum.to_list(pages)
+        assert pages == Enum.uniq(pages)
+        assert [_one_size] = Enum.uniq_by(pages, & &1["size"])
+        path
+      end
+
+    assert Enum.count(paged, &(&1 == proof)) == 3
+    assert length(paged) > 12
+  end
+
+  test "the receipt of each kind of decline is that decline", %{user: user, deposit: deposit} do
+    payout = [from: user, to: :bank, amount: "5", currency: :EUR]
+    group = &[atomic: true, operations: [%{transfer: [id: &1] ++ deposit}, %{transfer: payout}]]
+    uuid = &BitNexusLedger.Id.generate/0
+    record = [user_id: user, kind: :login, payload: %{}, if_last: uuid.()]
+
+    for {id, write, reason} <- [
+          {"#{user}-a", &BitNexusLedger.transfer([id: &1] ++ payout), "insufficient_funds"},
+          {uuid.(), &BitNexusLedger.transfer([id: &1] ++ payout), "insufficient_funds"},
+          {"#{user}-b", &BitNexusLedger.void("missing", id: &1), "unknown_transfer"},
+          {"#{user}-c", &BitNexusLedger.write(["operations"], group.(&1)), "group_declined"},
+          {"#{user}-d", &BitNexusLedger.open_account(id: &1, account: user, currency: :USD),
+           "account_exists"},
+          {uuid.(), &BitNexusLedger.record_transaction([id: &1] ++ record), "condition_failed"}
+        ] do
+      assert {:error, %{type: :declined}} = write.(id)
+
+      assert {:error, %{type: :declined, problem: %{"reason" => ^reason}}} =
+               BitNexusLedger.read(["receipts", id])
     end
   end
 
@@ -131,9 +192,13 @@ defmodule BitNexusLedger.ClusterTest do
           {["trial-balance"], at: day}
         ] do
       log = &capture_log(fn -> assert {:ok, _} = BitNexusLedger.read(path, &1) end)
-      assert log.([by: :time] ++ query) =~ "by=date"
+      BitNexusLedger.Notice.reset()
       assert log.([by: :date] ++ query) == ""
+      assert log.([by: :time] ++ query) =~ "by: :date"
+      assert log.([by: :time] ++ query) == ""
     end
+
+    BitNexusLedger.Notice.reset()
 
     assert capture_log(fn ->
              assert {:ok, %{"notice" => _}} = BitNexusLedger.transactions(user)

@@ -4,6 +4,21 @@ defmodule BitNexusLedger.ScriptedTest do
   import ExUnit.CaptureLog
   import ScriptedServer
 
+  defmodule User do
+    @moduledoc "Stands in for an Ecto schema."
+    defstruct [:id, :password, :profile]
+    def __schema__(:fields), do: [:id, :password, :profile]
+    def __schema__(:redact_fields), do: [:password, :virtual_password]
+  end
+
+  defmodule Refund do
+    @moduledoc "Stands in for an Ecto schema that redacts a field of the request."
+    defstruct [:key]
+    def __schema__(_fields_or_redacted), do: [:key]
+  end
+
+  defmodule Box, do: defstruct([:content])
+
   @record [user_id: 1, kind: :login, payload: %{}, key: 1]
   @receipt ~s({"block_hash": "00"})
 
@@ -116,6 +131,11 @@ defmodule BitNexusLedger.ScriptedTest do
           {:ledger_server.record_transaction(a: [b: {1, 2}]), "fields.a.b has no JSON form"},
           {:ledger_server.record_transaction(hash: <<255>>), "fields.hash is not UTF-8"},
           {:ledger_server.record_transaction(at: {{2026, 2, 30}, {0, 0, 0}}), "not a valid date"},
+          {:ledger_server.record_transaction(a: %{__struct__: Ecto.Changeset}), "Changeset"},
+          {:ledger_server.record_transaction(%Refund{key: 1}), "key is redacted"},
+          {BitNexusLedger.reverse("order-1", %Refund{key: 1}), "key is redacted"},
+          {BitNexusLedger.write(["operations"], operations: [%{void: %Refund{}}]), "redacted"},
+          {BitNexusLedger.activity(%Refund{}), "key is redacted"},
           {:ledger_server.record_transaction(span: 1..2), "is a Range"},
           {:ledger_server.record_transaction(%{"a" => 1, a: 2}), ~s("a" twice)}
         ] do
@@ -145,6 +165,60 @@ defmodule BitNexusLedger.ScriptedTest do
       options = [urls: [serve([:close, problem(403, "forbidden")])]]
       assert {:unknown, %{fields: sent}} = BitNexusLedger.transfer(fields, options)
       assert %{"memo" => nil, "metadata" => nil, "postings" => [%{"account" => nil}]} = sent
+    end
+  end
+
+  test "a redacted field is never sent, at any depth, and all other data is sent" do
+    :rand.seed(:exsss, 1)
+
+    for _ <- 1..25 do
+      {profile, plain} = nested(4)
+      user = %User{id: 1, password: "secret", profile: profile}
+      expected = %{"id" => 1, "profile" => plain}
+      write = &BitNexusLedger.write(["operations"], [operations: [%{transfer: &1}]], &2)
+
+      for {call, path} <- [
+            {&BitNexusLedger.record_transaction([payload: user], &1), ["payload"]},
+            {&BitNexusLedger.transfer([metadata: user], &1), ["metadata"]},
+            {&write.([metadata: user], &1), ["operations", Access.at(0), "transfer", "metadata"]}
+          ] do
+        assert {:unknown, error} = call.(urls: [serve([response(302, "")])])
+        assert_received {:request, request}
+        [_head, body] = String.split(request, "\r\n\r\n")
+        assert get_in(JSON.decode!(body), path) == expected
+        refute inspect(error, limit: :infinity) =~ "secret"
+      end
+    end
+  end
+
+  test "the warning about recording time has no figures, and is logged once" do
+    :ok = Application.stop(:bitnexus_ledger)
+    account = response(200, ~s({"account": "ada", "balance": "1", "notice": "It is 12.34 EUR"}))
+    proof = response(200, ~s({"next": null}), "bitnexus-notice: It is 12.34 EUR\r\n")
+    reads = List.duplicate({~w(accounts ada), account}, 9) ++ [{~w(accounts ada proof), proof}]
+    read = fn {path, response} -> BitNexusLedger.read(path, [], urls: [serve([response])]) end
+
+    log =
+      capture_log(fn ->
+        results = Task.async_stream(reads, read, max_concurrency: 10, timeout: :infinity)
+        for result <- results, do: assert({:ok, {:ok, _}} = result)
+      end)
+
+    assert [_before, _after] = String.split(log, "by: :date")
+    refute log =~ "12.34"
+  end
+
+  test "a receipt is declined only by the decline of its own id" do
+    [own, other] = for _ <- 1..2, do: BitNexusLedger.Id.generate()
+    decline = &response(409, JSON.encode!(%{type: "urn:bitnexus:problem:declined", id: &1}))
+
+    for {path, id, expected} <- [
+          {["receipts", own], own, :declined},
+          {["receipts", own], other, :rejected},
+          {["transfers", own], own, :rejected}
+        ] do
+      url = serve([decline.(id), problem(403, "forbidden")])
+      assert {:error, %{type: ^expected}} = BitNexusLedger.read(path, [], urls: [url])
     end
   end
 
@@ -326,6 +400,22 @@ defmodule BitNexusLedger.ScriptedTest do
         BitNexusLedger.verify_webhook("{}", signed.(0), secret)
       end
     end
+  end
+
+  # Returns a random term, and the JSON value that it must become.
+  defp nested(0), do: {"text", "text"}
+
+  defp nested(depth) do
+    {term, plain} = nested(depth - 1)
+    secret = Enum.random(["secret", <<255, "secret">>, {:secret}, %{secret: 1}])
+
+    Enum.random([
+      {%User{id: 2, password: secret, profile: term}, %{"id" => 2, "profile" => plain}},
+      {%Box{content: term}, %{"content" => plain}},
+      {%{password: term}, %{"password" => plain}},
+      {[payload: term], %{"payload" => plain}},
+      {[1, term], [1, plain]}
+    ])
   end
 
   defp failed(status, type),

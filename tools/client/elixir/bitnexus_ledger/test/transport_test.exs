@@ -211,6 +211,14 @@ defmodule BitNexusLedger.TransportTest do
     end
   end
 
+  test "concurrent calls start the application if it is not running" do
+    :ok = Application.stop(:bitnexus_ledger)
+    {url, ca_file} = serve_tls(certificate())
+    read = fn _ -> BitNexusLedger.read(["users"], [], urls: [url], ca_file: ca_file) end
+    results = Task.async_stream(1..20, read, max_concurrency: 20, timeout: :infinity)
+    assert Enum.uniq(results) == [ok: {:ok, %{"next" => nil}}]
+  end
+
   test "a self-signed certificate must be in the CA file, be valid now and have the host's name" do
     own = certificate()
     expired = certificate(validity: {{2020, 1, 1}, {2020, 1, 2}})

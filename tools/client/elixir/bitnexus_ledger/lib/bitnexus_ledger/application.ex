@@ -4,8 +4,15 @@ defmodule BitNexusLedger.Application do
 
   use Application
 
+  @doc "Starts the application unless it is running. If the start fails, the pools report that."
+  @spec ensure_started() :: term()
+  def ensure_started,
+    do: Process.whereis(BitNexusLedger.Pools) || Application.ensure_all_started(:bitnexus_ledger)
+
   @impl true
   def start(_type, _arguments) do
+    BitNexusLedger.Notice.reset()
+
     children = [
       {Registry, keys: :unique, name: BitNexusLedger.Registry},
       {DynamicSupervisor, name: BitNexusLedger.Pools}

@@ -82,7 +82,7 @@ defmodule BitNexusLedger.Call do
         {:ok, {url, response}}
 
       {:ok, response} ->
-        log_notice(call.request, response)
+        Notice.log_once(call.request, response)
         {:ok, response.body}
 
       {:error, error} ->
@@ -197,17 +197,6 @@ defmodule BitNexusLedger.Call do
   end
 
   defp error(type, message), do: %Error{type: type, message: message}
-
-  # The notice of these two routes is not about booking dates.
-  defp log_notice(%{segments: [route | _]}, _response) when route in ~w(transactions totals),
-    do: nil
-
-  defp log_notice(request, response) do
-    notice = if is_map(response.body), do: response.body["notice"]
-
-    if notice = notice || response.headers["bitnexus-notice"],
-      do: Logger.warning("#{request.path} was read by recording time. #{notice}")
-  end
 
   defp report_failure(call, url, error) do
     if telemetry?() do

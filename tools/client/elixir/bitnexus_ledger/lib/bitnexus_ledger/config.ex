@@ -19,6 +19,9 @@ defmodule BitNexusLedger.Config do
 
   @spec load!([BitNexusLedger.option()]) :: t()
   def load!(options) do
+    # A release's one-off task starts no application, and has no configuration before the start.
+    BitNexusLedger.Application.ensure_started()
+
     config =
       for {name, value} <- Enum.concat(Application.get_all_env(:bitnexus_ledger), options),
           into: %{},

@@ -4,12 +4,18 @@ defmodule BitNexusLedger.Fields do
 
   alias BitNexusLedger.Error
 
+  # Replaces the value of an Ecto field with `redact: true`. No other tuple survives `plain/2`.
+  @redacted {:redacted}
+
   @doc "Is true for Elixir's and Erlang's spellings of a missing value."
   defguard is_missing(value) when value in [nil, :undefined, :null]
 
   @doc """
   Returns a map with string keys. A missing value becomes nil, except inside the application's
   data: a payload, metadata, and the top-level fields for which `data?` returns true.
+
+  A redacted field of an Ecto schema is omitted from that data. Elsewhere it is an error, because
+  a request without its `key` or its `amount` has another meaning.
   """
   @spec normalize(term(), (String.t() -> boolean())) :: {:ok, map()} | {:error, Error.t()}
   def normalize(fields, data? \\ fn _name -> false end)
@@ -18,7 +24,8 @@ defmodule BitNexusLedger.Fields do
   def normalize(fields, data?) do
     case plain(fields, "fields") do
       %{} = object ->
-        {:ok, Map.new(object, &if(data?.(elem(&1, 0)), do: data(&1), else: field(&1)))}
+        {data, fields} = Map.split_with(object, fn {name, _value} -> data?.(name) end)
+        {:ok, Map.merge(data(data), field(fields))}
 
       _other ->
         reject("fields", "must be a map, a struct or a keyword list")
@@ -37,6 +44,9 @@ defmodule BitNexusLedger.Fields do
   def with_nulls(list) when is_list(list), do: Enum.map(list, &with_nulls/1)
   def with_nulls(value), do: value
 
+  defp field({name, @redacted}),
+    do: reject(name, "is redacted in its Ecto schema. To record it, pass the fields as a map")
+
   defp field({name, value})
        when name in ~w(payload metadata) and not is_missing(value) and value != :json_null,
        do: {name, data(value)}
@@ -49,8 +59,9 @@ defmodule BitNexusLedger.Fields do
   defp field(value), do: data(value)
 
   # `undefined` and `null` stay text in data, or a retry of a write from 0.10.0 would conflict.
-  defp data({name, value}), do: {name, data(value)}
-  defp data(%{} = object), do: Map.new(object, &data/1)
+  defp data(%{} = object),
+    do: for({name, value} <- object, value != @redacted, into: %{}, do: {name, data(value)})
+
   defp data(list) when is_list(list), do: Enum.map(list, &data/1)
   defp data(atom) when is_atom(atom) and atom not in [nil, true, false], do: Atom.to_string(atom)
   defp data(value), do: value
@@ -71,15 +82,17 @@ defmodule BitNexusLedger.Fields do
     end
   end
 
-  # The fields of a Range or a MapSet are internal. An Ecto schema's associations depend on what
-  # was preloaded, so they would make a retry conflict.
+  defp plain(value, path) when is_struct(value, Ecto.Changeset),
+    do: reject(path, "is an Ecto.Changeset, whose params can contain secrets. Pass its struct")
+
+  # The fields of a Range or a MapSet are internal.
   defp plain(%type{} = struct, path) do
     cond do
       Application.get_application(type) == :elixir ->
         reject(path, "is a #{inspect(type)}. Convert it to a map or a string")
 
       Code.ensure_loaded?(type) and function_exported?(type, :__schema__, 1) ->
-        object(Map.take(struct, type.__schema__(:fields)), path)
+        schema(struct, path)
 
       true ->
         object(Map.from_struct(struct), path)
@@ -96,6 +109,13 @@ defmodule BitNexusLedger.Fields do
   end
 
   defp plain(value, path), do: reject(path, "has no JSON form: #{inspect(value)}")
+
+  # Associations depend on what was preloaded, so they would make a retry conflict.
+  defp schema(%type{} = struct, path) do
+    stored = Map.take(struct, type.__schema__(:fields))
+    {redacted, others} = Map.split(stored, type.__schema__(:redact_fields))
+    for {name, _value} <- redacted, into: object(others, path), do: {"#{name}", @redacted}
+  end
 
   defp object(pairs, path) do
     Enum.reduce(pairs, %{}, fn

@@ -79,6 +79,13 @@ defmodule BitNexusLedger.Request do
     error in Error -> {:error, error}
   end
 
+  @doc "Returns the request for the page after `page`. All pages of a proof need the same `size`."
+  @spec next_page(t(), map()) :: t()
+  def next_page(request, page) do
+    position = page |> Map.take(["size"]) |> Map.put("after", page["next"])
+    %{request | query: Map.merge(request.query, position)}
+  end
+
   @doc "Returns the path and the query, with the node's timeout if the route takes a timeout."
   @spec target(t(), pos_integer()) :: String.t()
   def target(%{segments: [first | _]} = request, timeout_ms) do
@@ -89,9 +96,12 @@ defmodule BitNexusLedger.Request do
   @doc "Returns false if a result, a decline or a conflict is not about this request."
   @spec own_response?(t(), Response.t()) :: boolean()
   def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:declined"} = problem}) do
-    # A node declines a whole list only if it lists the decline of each record.
-    declines = if list?(request), do: problem["receipts"], else: [problem]
-    request.body != nil and own_ids?(request, declines)
+    case request do
+      %{method: "GET", segments: ["receipts", id]} -> Id.same?(id, problem["id"])
+      %{method: "GET"} -> false
+      # A node declines a whole list only if it lists the decline of each record.
+      _write -> own_ids?(request, if(list?(request), do: problem["receipts"], else: [problem]))
+    end
   end
 
   def own_response?(request, %{body: %{"type" => "urn:bitnexus:problem:conflict"} = problem}) do
