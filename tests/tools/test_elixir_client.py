@@ -297,8 +297,6 @@ def guide_files(url):
     test_config, suite = examples("develop/elixir.md", "elixir", "Test with a local node")
     modules = [one for one in programs if one.startswith("defmodule") and one != suite]
     steps = [one for one in programs if one not in (test_config, suite, *modules)]
-    old_import = examples_in(released(RELEASED_GUIDE), "elixir")[-2]
-    modules.append(old_import.replace("Shop.", "Released.").replace("BitNexus.", "BitNexusLedger."))
     return dependency, {
         "config/runtime.exs": config + test_config.replace("http://127.0.0.1:8101", url),
         "lib/guide.ex": "\n".join([(SCRIPTS / "stand_ins.ex").read_text(), *modules]),

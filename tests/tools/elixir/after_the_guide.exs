@@ -1,6 +1,6 @@
 # Uses the modules of docs/develop/elixir.md, in the state that the page's examples leave.
 defmodule GuideTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
   import ExUnit.CaptureLog
 
   test "the application keeps its own name" do
@@ -35,9 +35,25 @@ defmodule GuideTest do
     assert {:ok, %{"balance" => "43.00"}} = BitNexusLedger.account("users:1")
   end
 
+  test "the history controller lists only the user's own records, page by page" do
+    for n <- 1..3, do: {:ok, _} = :ledger_server.record_transaction(user_id: 50, n: n)
+    conn = &%{assigns: %{current_user: %{id: 50}}, query_string: &1}
+    get = &ShopWeb.TransactionController.index(conn.(&2), %{"user_id" => &1})
+    numbers = fn {200, page} -> Enum.map(page["transactions"], & &1["payload"]["n"]) end
+
+    assert {200, %{"next" => next}} = first = get.("50", "limit=2&token=x&timeout_ms=0")
+    assert numbers.(first) == [3, 2]
+    assert {200, %{"next" => nil}} = last = get.("50", URI.encode_query(after: next))
+    assert numbers.(last) == [1]
+    assert numbers.(get.("50", "kind=other")) == []
+    for other <- ["42", "050", "50/../42"], do: assert({403, _} = get.(other, ""))
+    for query <- ~w(limit=0 limit after=x from=soon), do: assert({400, _} = get.("50", query))
+  end
+
   test "the follower resumes at its position, and stops if the position is lost" do
     test = self()
-    child = {Shop.LedgerFollower, {"position.json", &send(test, {:posted, &1["reference"]})}}
+    handle = &{:ok, send(test, {:posted, &1["reference"]})}
+    child = {Shop.LedgerFollower, {"position.json", handle}}
 
     pay =
       &BitNexusLedger.transfer(
@@ -70,22 +86,59 @@ defmodule GuideTest do
            end) =~ "follower has stopped"
   end
 
-  test "the follower outlasts an outage without a restart" do
-    test = self()
-    outage = %BitNexusLedger.Error{type: :unavailable, message: "no majority"}
+  test "the follower repeats only the transfer whose handler failed, however it failed" do
+    failures = [
+      fn -> raise "no such order" end,
+      fn -> raise BitNexusLedger.Error, type: :conflict, message: "of the handler" end,
+      fn -> throw(:thrown) end,
+      fn -> GenServer.call(:missing, :request) end,
+      fn -> Task.await(Task.async(fn -> exit(:linked) end)) end,
+      fn -> Process.exit(self(), :kill) end,
+      fn -> {:error, :rollback} end,
+      fn -> {:error, :step, :reason, %{}} end,
+      fn -> nil end
+    ]
 
-    handle = fn _transfer ->
-      if Process.put(:failed, true), do: send(test, {:handled, self()}), else: raise(outage)
-    end
+    pay = &%{transfer: [from: "bank", to: "shop", amount: "1", currency: :EUR, reference: &1]}
+    group = [atomic: true, operations: Enum.map(~w(before bad after), pay)]
+    {:ok, %{"results" => [%{"index" => index} | _]}} = BitNexusLedger.write(["operations"], group)
 
-    assert capture_log(fn ->
-             follower = start_supervised!({Shop.LedgerFollower, {"outage.json", handle}})
-             assert_receive {:handled, process}
-             assert process == follower
-           end) =~ "no majority"
+    capture_log(fn ->
+      tasks = for failure <- failures, do: Task.async(fn -> follow_through(failure, index) end)
+      for seen <- Task.await_many(tasks, :infinity), do: assert(seen == ~w(before bad bad after))
+    end)
   end
 
-  test "the plug accepts only the relay's signature" do
+  test "the follower stops without a crash if its position file is unusable" do
+    File.write!("damaged.json", "{")
+
+    for file <- ["damaged.json", "missing/position.json"] do
+      assert capture_log(fn ->
+               {:ok, follower} = Shop.LedgerFollower.start_link({file, fn _ -> :ok end})
+               monitor = Process.monitor(follower)
+               assert_receive {:DOWN, ^monitor, _, _, reason} when reason in [:normal, :noproc]
+             end) =~ "follower has stopped"
+    end
+  end
+
+  test "the follower outlasts an outage without a restart" do
+    test = self()
+    {:ok, listener} = :gen_tcp.listen(0, ip: :loopback)
+    {:ok, port} = :inet.port(listener)
+    urls = Application.fetch_env!(:bitnexus_ledger, :urls)
+    Application.put_all_env(bitnexus_ledger: [urls: ["http://127.0.0.1:#{port}"], timeout_ms: 50])
+
+    assert capture_log(fn ->
+             handle = fn _transfer -> {:ok, send(test, :handled)} end
+             follower = start_supervised!({Shop.LedgerFollower, {"outage.json", handle}})
+             {:ok, _silent} = :gen_tcp.accept(listener)
+             Application.put_all_env(bitnexus_ledger: [urls: urls, timeout_ms: 30_000])
+             assert_receive :handled
+             assert Process.alive?(follower)
+           end) =~ "follower will retry"
+  end
+
+  test "the plug accepts only the relay's signature, and acknowledges only a handled event" do
     %{"body" => body, "headers" => headers} = JSON.decode!(System.fetch_env!("WEBHOOK"))
 
     conn = %{
@@ -95,13 +148,18 @@ defmodule GuideTest do
       body: body
     }
 
-    call = &ShopWeb.LedgerWebhook.call(&1, fn event -> send(self(), event) end)
+    call = &ShopWeb.LedgerWebhook.call(&1, fn event -> {:ok, send(self(), event)} end)
     assert %{status: 401, halted: true} = call.(%{conn | body: body <> " "})
     assert %{status: 413} = call.(%{conn | body: String.duplicate(" ", 1_000_001)})
     refute call.(%{conn | path_info: []})[:status]
     refute_received _
     assert %{status: 204} = call.(conn)
     assert_received %{"type" => "transfer.posted", "data" => "Zoë"}
+    assert %{status: 204} = ShopWeb.LedgerWebhook.call(conn, fn _event -> :ok end)
+
+    for result <- [{:error, :rollback}, {:error, :step, :reason, %{}}, :error, nil, false] do
+      assert_raise RuntimeError, fn -> ShopWeb.LedgerWebhook.call(conn, fn _ -> result end) end
+    end
   end
 
   test "the import checks the whole chain before its first write" do
@@ -123,52 +181,56 @@ defmodule GuideTest do
     assert counts(["a10", "b10", "c10"]) == [1, 1, 1]
   end
 
-  test "an import that the module of 0.10.0 began resumes after its rejected user id is corrected" do
-    assert %{type: :rejected} =
-             catch_error(Released.OldChain.import!(blocks(20, ["a20", "b20 ", "c20"])))
-
-    assert %{type: :conflict} =
-             catch_error(Shop.OldChain.import!(blocks(20, ["moved", "b20", "c20"])))
-
-    corrected = blocks(20, ["a20", "b20", "c20"])
-    for _ <- 1..2, do: Shop.OldChain.import!(corrected)
+  test "the import resumes, and stops if a recorded block has changed" do
+    chain = blocks(20, ["a20", "b20", "c20"])
+    Shop.OldChain.import!(Enum.take(chain, 1))
+    for _ <- 1..2, do: Shop.OldChain.import!(chain)
 
     for change <- [
           &%{&1 | nonce: 1},
           &%{&1 | transactions: []},
-          &%{&1 | transactions: [%{user_id: "moved"}]}
+          &%{&1 | transactions: [%{user_id: "moved"}]},
+          &%{&1 | transactions: &1.transactions ++ [%{user_id: "moved"}]},
+          &%{&1 | transactions: Enum.map(&1.transactions, fn item -> %{item | note: 1} end)}
         ],
         position <- 0..1 do
       assert %{type: :conflict} =
-               catch_error(Shop.OldChain.import!(List.update_at(corrected, position, change)))
+               catch_error(Shop.OldChain.import!(List.update_at(chain, position, change)))
     end
-
-    append = &%{&1 | transactions: &1.transactions ++ [%{user_id: "moved"}]}
-
-    assert %{type: :conflict} =
-             catch_error(Shop.OldChain.import!(List.update_at(corrected, 1, append)))
 
     assert counts(["a20", "b20", "c20", "moved"]) == [1, 1, 1, 0]
   end
 
-  test "the import uses the default for a missing kind, and resumes after 0.10.0 stored it as text" do
+  test "the import uses the default for a missing kind" do
     transactions = for kind <- [:undefined, :null, nil], do: %{user_id: "a30", kind: kind}
-    chain = for block <- blocks(30, [1, 2, 3]), do: %{block | transactions: transactions}
+    Shop.OldChain.import!([%{hd(blocks(30, [1, 2, 3])) | transactions: transactions}])
+    {:ok, %{"transactions" => records}} = BitNexusLedger.transactions("a30")
+    assert Enum.map(records, & &1["kind"]) == List.duplicate("transaction", 3)
+  end
 
-    for {item, position} <- Enum.with_index(Enum.take(transactions, 2)) do
-      payload = Map.put(item, :old_block, %{index: 30, position: position, timestamp: 0})
-      record = [user_id: "a30", kind: "#{item.kind}", key: "old-30-#{position}", payload: payload]
-      {:ok, _} = BitNexusLedger.record_transaction(record)
+  # Returns the references that a follower's handler receives if it fails once at "bad".
+  defp follow_through(failure, index) do
+    test = self()
+    failures = :atomics.new(1, [])
+    file = "position-#{System.unique_integer()}.json"
+    File.write!(file, JSON.encode!(%{from: index}))
+
+    handle = fn %{"reference" => reference} ->
+      send(test, {:seen, reference})
+      if reference == "bad" and :atomics.add_get(failures, 1, 1) == 1, do: failure.(), else: :ok
     end
 
-    for _ <- 1..2, do: Shop.OldChain.import!(chain)
-    {:ok, %{"transactions" => records}} = BitNexusLedger.transactions("a30", order: :asc)
+    {:ok, follower} = Shop.LedgerFollower.start_link({file, handle})
 
-    assert Enum.map(records, & &1["kind"]) ==
-             ~w(undefined null) ++ List.duplicate("transaction", 4)
+    seen =
+      for _ <- 1..4 do
+        assert_receive {:seen, reference}
+        reference
+      end
 
-    changed = [%{hd(chain) | transactions: Enum.map(transactions, &Map.put(&1, :note, 1))}]
-    assert %{type: :conflict} = catch_error(Shop.OldChain.import!(changed))
+    Process.unlink(follower)
+    Process.exit(follower, :shutdown)
+    seen
   end
 
   defp blocks(first, [a, b, c]) do

@@ -2,7 +2,7 @@
 defmodule Phoenix.Controller do
   defmacro __using__(_options), do: quote(do: import(Phoenix.Controller))
   def put_status(conn, status), do: Map.put(conn, :status, status)
-  def json(conn, body), do: {conn.status, body}
+  def json(conn, body), do: {Map.get(conn, :status, 200), body}
 end
 
 defmodule Plug.Conn do
