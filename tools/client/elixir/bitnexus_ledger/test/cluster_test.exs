@@ -6,11 +6,18 @@ defmodule BitNexusLedger.ClusterTest do
 
   defmodule Item, do: defstruct([:name])
 
+  defmodule Login do
+    @moduledoc "Stands in for a schema that reports only its fields. `password` is virtual."
+    defstruct [:user_id, password: "secret"]
+    def __schema__(:fields), do: [:user_id]
+  end
+
   defmodule Sale do
     @moduledoc "Stands in for an Ecto schema."
     defstruct [:user_id, :key, :items, :card, :customer, __meta__: {:not, :json}]
     def __schema__(:fields), do: [:user_id, :key, :items, :card]
     def __schema__(:redact_fields), do: [:card]
+    def __schema__(:associations), do: [:customer]
   end
 
   setup do
@@ -58,6 +65,14 @@ defmodule BitNexusLedger.ClusterTest do
              BitNexusLedger.transactions(user, after: :undefined, kind: :transaction)
 
     assert record["payload"] == %{"id" => "undefined", "list" => ["null", nil]}
+  end
+
+  test "keys that are added to a schema's struct take effect", %{user: user} do
+    sale = Map.merge(%Login{user_id: user}, %{key: "k", kind: :sale, total: "9.99"})
+    assert {:ok, receipt} = :ledger_server.record_transaction(sale)
+    assert {:ok, ^receipt} = :ledger_server.record_transaction(sale)
+    assert [%{"kind" => "sale", "payload" => payload}] = records(user)
+    assert payload == %{"total" => "9.99"}
   end
 
   test "a struct is recorded without its associations and redacted fields", %{user: user} do

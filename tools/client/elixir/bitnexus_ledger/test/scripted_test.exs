@@ -6,7 +6,7 @@ defmodule BitNexusLedger.ScriptedTest do
 
   defmodule User do
     @moduledoc "Stands in for an Ecto schema."
-    defstruct [:id, :password, :profile]
+    defstruct [:id, :password, :profile, :virtual_password, token: "secret"]
     def __schema__(:fields), do: [:id, :password, :profile]
     def __schema__(:redact_fields), do: [:password, :virtual_password]
   end
@@ -14,7 +14,15 @@ defmodule BitNexusLedger.ScriptedTest do
   defmodule Refund do
     @moduledoc "Stands in for an Ecto schema that redacts a field of the request."
     defstruct [:key]
-    def __schema__(_fields_or_redacted), do: [:key]
+    def __schema__(list) when list in [:fields, :redact_fields], do: [:key]
+  end
+
+  defmodule Form do
+    @moduledoc "Stands in for an Ecto schema whose `key` and `amount` are virtual."
+    defstruct [:id, :key, :amount, order: :not_loaded, __meta__: {:not, :json}]
+    def __schema__(:fields), do: [:id]
+    def __schema__(:associations), do: [:order]
+    def __schema__(:redact_fields), do: []
   end
 
   defmodule Box, do: defstruct([:content])
@@ -136,6 +144,9 @@ defmodule BitNexusLedger.ScriptedTest do
           {BitNexusLedger.reverse("order-1", %Refund{key: 1}), "key is redacted"},
           {BitNexusLedger.write(["operations"], operations: [%{void: %Refund{}}]), "redacted"},
           {BitNexusLedger.activity(%Refund{}), "key is redacted"},
+          {:ledger_server.record_transaction(%Form{key: 1}), "key is redacted or virtual"},
+          {BitNexusLedger.reverse("order-1", %Form{id: 1, amount: "1"}), "Map.take/2"},
+          {:ledger_server.record_transaction(Map.put(%Form{}, "key", 1)), ~s("key" twice)},
           {:ledger_server.record_transaction(span: 1..2), "is a Range"},
           {:ledger_server.record_transaction(%{"a" => 1, a: 2}), ~s("a" twice)}
         ] do
@@ -191,7 +202,33 @@ defmodule BitNexusLedger.ScriptedTest do
     end
   end
 
-  test "the warning about recording time has no figures, and is logged once" do
+  test "a request from a schema's struct has its added keys, and no unset virtual fields" do
+    refund = Map.put(%Form{id: "refund-1"}, :memo, "late")
+    BitNexusLedger.reverse("order-1", refund, urls: [serve([response(302, "")])])
+    assert_received {:request, request}
+    [_head, body] = String.split(request, "\r\n\r\n")
+    assert JSON.decode!(body) == %{"id" => "refund-1", "memo" => "late"}
+  end
+
+  test "an error never shows a redacted field, wherever its struct is passed" do
+    user = %User{id: 1, password: "secret"}
+
+    for value <- [user, {:ok, user}, [1, {1, 2, user}], %{user => 1}, MapSet.new([user])],
+        result <- [
+          BitNexusLedger.account(value),
+          BitNexusLedger.read(value),
+          BitNexusLedger.activity(under: value),
+          BitNexusLedger.activity(metadata: value),
+          BitNexusLedger.transfer(amount: value),
+          :ledger_server.record_transaction(a: {:ok, value}),
+          :ledger_server.record_transaction(a: Map.put(user, "virtual_password", "secret"))
+        ] do
+      assert {:error, %{type: :rejected} = error} = result
+      refute inspect(error, limit: :infinity) =~ "secret"
+    end
+  end
+
+  test "the warning about recording time has no account or figures, and is logged once" do
     :ok = Application.stop(:bitnexus_ledger)
     account = response(200, ~s({"account": "ada", "balance": "1", "notice": "It is 12.34 EUR"}))
     proof = response(200, ~s({"next": null}), "bitnexus-notice: It is 12.34 EUR\r\n")
@@ -206,6 +243,7 @@ defmodule BitNexusLedger.ScriptedTest do
 
     assert [_before, _after] = String.split(log, "by: :date")
     refute log =~ "12.34"
+    refute log =~ "ada"
   end
 
   test "a receipt is declined only by the decline of its own id" do
@@ -411,6 +449,8 @@ defmodule BitNexusLedger.ScriptedTest do
 
     Enum.random([
       {%User{id: 2, password: secret, profile: term}, %{"id" => 2, "profile" => plain}},
+      {Map.put(%User{password: secret}, Enum.random([:added, "added"]), term),
+       %{"id" => nil, "profile" => nil, "added" => plain}},
       {%Box{content: term}, %{"content" => plain}},
       {%{password: term}, %{"password" => plain}},
       {[payload: term], %{"payload" => plain}},

@@ -1,7 +1,7 @@
 defmodule BitNexusLedger.EarlierName do
   @moduledoc false
   # Runs a call with the configuration of :bitnexus, and returns a BitNexus.Error.
-  # :ledger_server looks for this module, so its name must not be one that an application can have.
+  # :ledger_server checks whether this module exists, so no application may define this name.
 
   @spec adapt(([BitNexus.option()] -> BitNexusLedger.write_result()), [BitNexus.option()]) ::
           BitNexus.write_result()

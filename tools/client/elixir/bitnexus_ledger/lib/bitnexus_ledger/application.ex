@@ -4,7 +4,7 @@ defmodule BitNexusLedger.Application do
 
   use Application
 
-  @doc "Starts the application unless it is running. If the start fails, the pools report that."
+  @doc "Starts the application unless it is running. After a failure, calls return `:unavailable`."
   @spec ensure_started() :: term()
   def ensure_started,
     do: Process.whereis(BitNexusLedger.Pools) || Application.ensure_all_started(:bitnexus_ledger)

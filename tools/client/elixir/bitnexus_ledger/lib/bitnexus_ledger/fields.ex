@@ -4,8 +4,8 @@ defmodule BitNexusLedger.Fields do
 
   alias BitNexusLedger.Error
 
-  # Replaces the value of an Ecto field with `redact: true`. No other tuple survives `plain/2`.
-  @redacted {:redacted}
+  # Replaces the value of a redacted or virtual Ecto field. No other tuple survives `plain/2`.
+  @omitted {__MODULE__, :omitted}
 
   @doc "Is true for Elixir's and Erlang's spellings of a missing value."
   defguard is_missing(value) when value in [nil, :undefined, :null]
@@ -14,8 +14,8 @@ defmodule BitNexusLedger.Fields do
   Returns a map with string keys. A missing value becomes nil, except inside the application's
   data: a payload, metadata, and the top-level fields for which `data?` returns true.
 
-  A redacted field of an Ecto schema is omitted from that data. Elsewhere it is an error, because
-  a request without its `key` or its `amount` has another meaning.
+  A redacted or virtual field of an Ecto schema is omitted from that data. Elsewhere it is an
+  error, because a request without its `key` or its `amount` has another meaning.
   """
   @spec normalize(term(), (String.t() -> boolean())) :: {:ok, map()} | {:error, Error.t()}
   def normalize(fields, data? \\ fn _name -> false end)
@@ -44,8 +44,10 @@ defmodule BitNexusLedger.Fields do
   def with_nulls(list) when is_list(list), do: Enum.map(list, &with_nulls/1)
   def with_nulls(value), do: value
 
-  defp field({name, @redacted}),
-    do: reject(name, "is redacted in its Ecto schema. To record it, pass the fields as a map")
+  defp field({name, @omitted}) do
+    advice = "Select only the request's fields with Map.take/2"
+    reject(name, "is redacted or virtual in its Ecto schema. #{advice}")
+  end
 
   defp field({name, value})
        when name in ~w(payload metadata) and not is_missing(value) and value != :json_null,
@@ -60,7 +62,7 @@ defmodule BitNexusLedger.Fields do
 
   # `undefined` and `null` stay text in data, or a retry of a write from 0.10.0 would conflict.
   defp data(%{} = object),
-    do: for({name, value} <- object, value != @redacted, into: %{}, do: {name, data(value)})
+    do: for({name, value} <- object, value != @omitted, into: %{}, do: {name, data(value)})
 
   defp data(list) when is_list(list), do: Enum.map(list, &data/1)
   defp data(atom) when is_atom(atom) and atom not in [nil, true, false], do: Atom.to_string(atom)
@@ -108,13 +110,31 @@ defmodule BitNexusLedger.Fields do
     if String.valid?(text), do: text, else: reject(path, "is not UTF-8. Use Base.encode16/1")
   end
 
-  defp plain(value, path), do: reject(path, "has no JSON form: #{inspect(value)}")
+  defp plain(@omitted, _path), do: @omitted
 
-  # Associations depend on what was preloaded, so they would make a retry conflict.
+  # The message omits the value, which can contain a secret.
+  defp plain(_value, path),
+    do: reject(path, "has no JSON form. Convert a tuple or a similar term to a map or a string")
+
+  # Associations depend on what was preloaded, so they would make a retry conflict. Keys that the
+  # caller has added to the struct are kept, as in any other struct.
   defp schema(%type{} = struct, path) do
-    stored = Map.take(struct, type.__schema__(:fields))
-    {redacted, others} = Map.split(stored, type.__schema__(:redact_fields))
-    for {name, _value} <- redacted, into: object(others, path), do: {"#{name}", @redacted}
+    ignored = [:__struct__, :__meta__ | reflect(type, :associations)]
+    virtual = Map.keys(type.__struct__()) -- (ignored ++ type.__schema__(:fields))
+    unset = for name <- virtual, Map.get(struct, name) == nil, do: "#{name}"
+
+    struct
+    |> Map.drop(ignored)
+    |> Map.merge(Map.from_keys(virtual ++ reflect(type, :redact_fields), @omitted))
+    |> object(path)
+    |> Map.drop(unset)
+  end
+
+  # A schema has no clause for a feature that it lacks, such as redaction before Ecto 3.5.
+  defp reflect(type, feature) do
+    type.__schema__(feature)
+  rescue
+    FunctionClauseError -> []
   end
 
   defp object(pairs, path) do

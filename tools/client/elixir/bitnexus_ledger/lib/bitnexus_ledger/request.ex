@@ -162,17 +162,17 @@ defmodule BitNexusLedger.Request do
     %__MODULE__{method: method, segments: segments, path: root <> path}
   end
 
-  defp new(_method, path),
-    do: reject(~s(the path must be a list such as ["accounts", "ada"], not #{inspect(path)}))
+  defp new(_method, _path), do: reject(~s(the path must be a list such as ["accounts", "ada"]))
 
   # A proxy resolves dot segments, so the request would reach another route.
-  defp segment(name) do
-    text? = is_binary(name) or is_integer(name) or is_atom(name)
-
-    if text? and not is_missing(name) and "#{name}" not in ["", ".", ".."],
-      do: "#{name}",
-      else: reject("#{inspect(name)} cannot be used as a name or an id")
+  defp segment(name) when is_binary(name) or is_integer(name) or is_atom(name) do
+    if is_missing(name) or "#{name}" in ["", ".", ".."],
+      do: reject("#{inspect(name)} cannot be used as a name or an id"),
+      else: "#{name}"
   end
+
+  # The message omits the value, which can be a struct with a secret.
+  defp segment(_other), do: reject("a name or an id must be a string, an integer or an atom")
 
   # Only a position may be nil, because dropping a filter could return other users' transfers.
   defp with_query(request, query) do
