@@ -169,7 +169,7 @@ async def test_the_fault_generator_finds_no_false_answer(repository, nodes):
 
 
 async def overload(run, timeout_s):
-    """Start more writes than two connections can serve in time, and return the calls.
+    """Start more writes than two connections can serve in time, and return each round's calls.
 
     A response that takes a twentieth of the timeout may be late for good reason, so a busy machine
     repeats the round with more time.
@@ -180,8 +180,8 @@ async def overload(run, timeout_s):
     requests = [write(run) | {"timeout_s": timeout_s} for _ in range(200)]
     calls = await asyncio.gather(*(run.call(request, timeout_s) for request in requests))
     if run.proxy.slowest_s > timeout_s / 20 and timeout_s < PATIENCE_S:
-        return await overload(run, 2 * timeout_s)
-    return calls
+        return [calls, *await overload(run, 2 * timeout_s)]
+    return [calls]
 
 
 @pytest.mark.asyncio(loop_scope="module")
@@ -189,13 +189,12 @@ async def test_an_overload_leaves_no_outcome_unknown(repository, nodes):
     async with running_driver(driver_of(repository / PACKAGE, 2)) as driver:
         run = Run(nodes, driver, ["processes"])
         async with run.proxy.listening():
-            calls = await overload(run, timeout_s=3)
+            rounds = await overload(run, timeout_s=3)
     chain = Chain()
     await chain.read(nodes.ledger)
-    assert [] == list(false_answers(chain, calls))
-    assert {"posted", "unavailable"} == {call.results[0]["outcome"] for call in calls} - {
-        "declined"
-    }
+    assert [] == list(false_answers(chain, [call for calls in rounds for call in calls]))
+    outcomes = {call.results[0]["outcome"] for call in rounds[-1]}
+    assert {"posted", "unavailable"} == outcomes - {"declined"}
 
 
 @pytest.mark.thorough

@@ -2,23 +2,34 @@ defmodule BitNexusLedger.QueueTest do
   @moduledoc "More calls than connections, against servers in this process."
   use ExUnit.Case
   import ScriptedServer
+  alias BitNexusLedger.{Config, HTTP, Request}
 
   @receipt ~s({"block_hash": "00"})
 
   # The node's `timeout_ms` shows how much time the call had left, so the load cannot distort it.
-  test "no write is first sent in the last tenth of its time, and an unsent write is unavailable" do
+  test "no queued write is sent in the last tenth of its time, and an unsent write is unavailable" do
     for seed <- 1..6 do
       :rand.seed(:exsss, seed)
       limit = Enum.random([1, 3, 8])
       service_ms = Enum.random(2..10)
       timeout_ms = Enum.random([300, 400])
-      respond = fn _request -> Process.sleep(service_ms) && response(201, @receipt) end
+
+      respond = fn
+        %{key: 0} = request -> hold(request)
+        _request -> Process.sleep(service_ms) && response(201, @receipt)
+      end
+
       urls = for _ <- 1..Enum.random(1..3), do: serve_concurrently(respond)
-      options = [urls: urls, max_connections: limit, timeout_ms: timeout_ms]
+      options = [max_connections: limit, attempt_timeout_ms: 30_000]
+      blockers = for url <- urls, _ <- 1..limit, do: start_write(0, [urls: [url]] ++ options)
+      held = for _ <- blockers, do: next_request()
       keys = for n <- 1..(2 * limit * div(timeout_ms, service_ms)), do: seed * 10_000 + n
-      results = keys |> Enum.map(&start_write(&1, options)) |> Task.await_many(:infinity)
+      calls = Enum.map(keys, &start_write(&1, [urls: urls, timeout_ms: timeout_ms] ++ options))
+      await_queue(calls)
+      for request <- held, do: send(request.server, response(201, @receipt))
+      results = Task.await_many(calls, :infinity)
       first_requests = Enum.uniq_by(requests(), & &1.key)
-      least_ms = BitNexusLedger.HTTP.node_timeout_ms(div(timeout_ms, 10))
+      least_ms = HTTP.node_timeout_ms(div(timeout_ms, 10))
       assert {seed, Enum.filter(first_requests, &(&1.timeout_ms < least_ms))} == {seed, []}
 
       unavailable = for {key, {:error, %{type: :unavailable}}} <- Enum.zip(keys, results), do: key
@@ -27,12 +38,20 @@ defmodule BitNexusLedger.QueueTest do
     end
   end
 
-  test "a refused write is not repeated in the last tenth of its time" do
-    late = fn _request -> Process.sleep(900) && problem(503, "unavailable") end
-    urls = Enum.map([late, fn _request -> response(201, @receipt) end], &serve_concurrently/1)
-    assert {_tag, error} = Task.await(start_write(1, urls: urls, timeout_ms: 1_000), :infinity)
-    assert String.contains?(error.message, hd(urls))
-    refute String.contains?(error.message, List.last(urls))
+  test "without a queue, a call fails over in the last tenth of its time" do
+    # This listener accepts nothing. A request gets no response, and a TLS handshake never ends.
+    {:ok, listener} = :gen_tcp.listen(0, ip: :loopback)
+    {:ok, port} = :inet.port(listener)
+    write = &BitNexusLedger.record_transaction([key: 1], &1)
+    read = &BitNexusLedger.read(["users"], [], &1)
+
+    calls =
+      for scheme <- ~w(http https), call <- [write, read] do
+        urls = ["#{scheme}://127.0.0.1:#{port}", serve([response(200, @receipt)])]
+        Task.async(fn -> call.(urls: urls, timeout_ms: 5_000, attempt_timeout_ms: 4_501) end)
+      end
+
+    assert [ok: _, ok: _, ok: _, ok: _] = Task.await_many(calls, :infinity)
   end
 
   test "max_connections limits the requests in flight, and the error of a queued call names it" do
@@ -51,22 +70,27 @@ defmodule BitNexusLedger.QueueTest do
     end
   end
 
-  test "a caller that runs too late returns its connection unused" do
-    options = [
-      urls: [serve_concurrently(&hold/1)],
-      max_connections: 1,
-      attempt_timeout_ms: 30_000
-    ]
-
+  test "a queued caller that runs too late returns its connection unused" do
+    url = serve_concurrently(&hold/1)
+    options = [urls: [url], max_connections: 1, attempt_timeout_ms: 30_000]
     first = start_write(1, options)
     %{server: server} = next_request()
-    late = start_write(2, [timeout_ms: 1_000] ++ options)
-    await_queue(late)
-    :erlang.suspend_process(late.pid)
+
+    [pool] =
+      for pool <- pools(), :sys.get_state(pool).endpoint.port == URI.new!(url).port, do: pool
+
+    {:ok, request} = Request.write(["transactions"], key: 2)
+    now = System.monotonic_time(:millisecond)
+    limits = %{timeout_ms: 30_000, started_at: now, send_by: now, deadline: now + 30_000}
+
+    # The pool receives the late call and the free connection before it can start a timer.
+    :sys.suspend(pool)
+    late = Task.async(fn -> HTTP.request(url, request, Config.load!(options), limits) end)
+    await_checkout(pool)
     send(server, response(201, @receipt))
-    Process.sleep(910)
-    :erlang.resume_process(late.pid)
-    assert [{:ok, _}, {:error, %{type: :unavailable}}] = Task.await_many([first, late], :infinity)
+    assert {:ok, _} = Task.await(first, :infinity)
+    :sys.resume(pool)
+    assert Task.await(late, :infinity) == {:error, :not_recorded, :queue_timeout}
 
     start_write(3, options)
     assert %{key: 3, server: ^server} = next_request()
@@ -80,9 +104,9 @@ defmodule BitNexusLedger.QueueTest do
     start_write(2, [urls: [healthy]] ++ options)
     %{server: server} = next_request()
     Process.sleep(2)
-    await_queue(start_write(3, [urls: [healthy]] ++ options))
+    await_queue([start_write(3, [urls: [healthy]] ++ options)])
     send(failing_server, problem(503, "unknown"))
-    await_queue(oldest)
+    await_queue([oldest])
     send(server, response(201, @receipt))
     assert %{key: 1} = next_request()
   end
@@ -92,14 +116,25 @@ defmodule BitNexusLedger.QueueTest do
     Task.async(fn -> BitNexusLedger.record_transaction(record, options) end)
   end
 
-  defp await_queue(task) do
+  defp await_queue([]), do: :ok
+
+  defp await_queue(tasks) do
     queued =
-      for {_, pool, _, _} <- DynamicSupervisor.which_children(BitNexusLedger.Pools),
+      for pool <- pools(),
           %{from: {caller, _}} <- :gb_trees.values(:sys.get_state(pool).waiting),
+          into: MapSet.new(),
           do: caller
 
-    if task.pid not in queued and Process.alive?(task.pid), do: await_queue(task)
+    await_queue(Enum.filter(tasks, &(&1.pid not in queued and Process.alive?(&1.pid))))
   end
+
+  defp await_checkout(pool) do
+    {:messages, messages} = Process.info(pool, :messages)
+    if not List.keymember?(messages, :"$gen_call", 0), do: await_checkout(pool)
+  end
+
+  defp pools,
+    do: for({_, pool, _, _} <- DynamicSupervisor.which_children(BitNexusLedger.Pools), do: pool)
 
   defp hold(_request), do: receive(do: (response -> response))
 

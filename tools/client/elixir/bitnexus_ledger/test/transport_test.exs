@@ -103,14 +103,29 @@ defmodule BitNexusLedger.TransportTest do
     assert {:ok, _} = BitNexusLedger.read(["users"], [], urls: [url], ca_file: ca_file)
   end
 
-  test "a body without a length is incomplete after a reset" do
-    reset = fn socket ->
-      :gen_tcp.send(socket, "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\n\r\nhalf a he")
-      :inet.setopts(socket, linger: {true, 0})
+  test "after a reset, a body without a length counts only as an error or as valid JSON" do
+    reset = fn bytes ->
+      fn socket ->
+        :gen_tcp.send(socket, "HTTP/1.1 " <> bytes)
+        :inet.setopts(socket, linger: {true, 0})
+      end
     end
 
-    url = serve([reset, response(200, "a head", "content-type: text/plain\r\n")])
+    text = "content-type: text/plain\r\n"
+    url = serve([reset.("200 OK\r\n#{text}\r\nhalf a he"), response(200, "a head", text)])
     assert {:ok, "a head"} = BitNexusLedger.read(["head"], [], urls: [url])
+
+    for {bytes, expected} <- [
+          {"401 No\r\n\r\nno", :rejected},
+          {"413 No\r\n\r\n", :rejected},
+          {~s(404 No\r\n\r\n{"type": "urn:bitnexus:problem:not-found"}), :not_found},
+          {~s(201 OK\r\n\r\n{"block_hash": "00"}), :ok},
+          {~s(201 OK\r\n\r\n{"block_hash": "0), :conflict}
+        ] do
+      url = serve([reset.(bytes), problem(409, "conflict")])
+      {tag, result} = BitNexusLedger.record_transaction(@record, urls: [url])
+      assert {bytes, if(tag == :ok, do: :ok, else: result.type)} == {bytes, expected}
+    end
   end
 
   test "over TLS, a body without a length is complete only if it is valid JSON" do

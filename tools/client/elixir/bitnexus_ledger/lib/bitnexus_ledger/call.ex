@@ -5,8 +5,8 @@ defmodule BitNexusLedger.Call do
   # Once an attempt may have recorded a write, only a result, a decline or a conflict settles the
   # outcome. Every other ending is `:unknown`, because a rejection describes only its own attempt.
   #
-  # No request is sent in the last tenth of a call's time, because a write would probably end as
-  # `:unknown`.
+  # A call that had to wait in a queue is not sent in the last tenth of its time, because a write
+  # would probably end as `:unknown`.
 
   alias BitNexusLedger.{Config, Error, HTTP, Notice, Request}
 
@@ -64,7 +64,7 @@ defmodule BitNexusLedger.Call do
   defp with_timeout(options, nil), do: options
   defp with_timeout(options, ms), do: Map.update(Map.new(options), :timeout_ms, ms, &min(&1, ms))
 
-  defp attempt(%{urls: [url | others]} = call) do
+  defp attempt(%{urls: [url | _]} = call) do
     timeout_ms = attempt_timeout_ms(call)
     slow_from = now() + HTTP.node_timeout_ms(timeout_ms)
 
@@ -95,7 +95,7 @@ defmodule BitNexusLedger.Call do
 
         call = %{
           call
-          | urls: if(action == :retry, do: others ++ [url], else: others),
+          | urls: remaining_urls(action, call.urls),
             failures: call.failures + 1,
             timeouts: call.timeouts + if(now() >= slow_from, do: 1, else: 0),
             explanation: if(explains_outage?(error), do: error, else: call.explanation),
@@ -107,8 +107,13 @@ defmodule BitNexusLedger.Call do
     end
   end
 
+  # After `:retry`, the call can return to the node. After `:skip`, waiting would not help.
+  defp remaining_urls(:retry, [url | others]), do: others ++ [url]
+  defp remaining_urls(:skip, [_url | others]), do: others
+  defp remaining_urls(:stop, _urls), do: []
+
   defp retry(call, delay_ms, error) do
-    if call.urls != [] and now() + delay_ms < send_by(call) do
+    if call.urls != [] and now() + delay_ms < deadline(call) do
       Process.sleep(delay_ms)
       attempt(call)
     else
@@ -133,7 +138,6 @@ defmodule BitNexusLedger.Call do
 
   defp finish(_call, error), do: {:error, error}
 
-  # After `:retry`, the call can return to the node. After `:skip`, waiting would not help.
   defp classify({:error, effect, {:tls_alert, {_alert, text}}}, _call),
     do: {:skip, effect, error(:unavailable, String.trim("#{text}"))}
 
@@ -141,7 +145,7 @@ defmodule BitNexusLedger.Call do
     do: {:skip, effect, error(:unavailable, "the application :bitnexus_ledger is not running")}
 
   defp classify({:error, effect, :queue_timeout}, _call),
-    do: {:skip, effect, error(:unavailable, @queue_timeout)}
+    do: {:stop, effect, error(:unavailable, @queue_timeout)}
 
   defp classify({:error, effect, reason}, _call),
     do: {:retry, effect, error(:unavailable, "request failed (#{reason})")}

@@ -6,7 +6,7 @@ defmodule BitNexusLedger.HTTP do
 
   @typedoc """
   `timeout_ms` limits the attempt, and starts when the attempt has a connection. The other fields
-  are monotonic times: the call's start, the latest time to send the request, and the call's end.
+  are monotonic times: the call's start, the latest time to send a queued call, and the call's end.
   """
   @type limits :: %{
           timeout_ms: pos_integer(),
@@ -27,15 +27,8 @@ defmodule BitNexusLedger.HTTP do
     endpoint = %{tls?: tls?, host: uri.host, port: uri.port, ca_file: config.ca_file}
     body = request.body && config.json_library.encode!(Fields.with_nulls(request.body))
 
-    # The pool's timer is not enough, because a busy VM can run the caller long after the pool.
-    exchange = fn socket ->
-      now = now()
-      timeout_ms = min(limits.timeout_ms, limits.deadline - now)
-
-      if now < limits.send_by,
-        do: exchange(socket, uri, request, body, config, timeout_ms),
-        else: {:error, :not_recorded, :queue_timeout}
-    end
+    exchange =
+      &exchange(&1, uri, request, body, config, min(limits.timeout_ms, limits.deadline - &2))
 
     if request.stream?,
       do: on_own_connection(endpoint, limits.timeout_ms, exchange),
@@ -49,7 +42,7 @@ defmodule BitNexusLedger.HTTP do
   defp on_own_connection(endpoint, timeout_ms, exchange) do
     case Socket.connect(endpoint, timeout_ms) do
       {:ok, socket} ->
-        result = exchange.(socket)
+        result = exchange.(socket, now())
         if not match?({:ok, %{body: :open}}, result), do: Socket.close(socket)
         result
 
@@ -65,11 +58,20 @@ defmodule BitNexusLedger.HTTP do
   end
 
   defp borrow(pool, limits, exchange) do
-    case Pool.checkout(pool, limits.started_at, limits.timeout_ms, limits.send_by) do
-      {:ok, lease, socket} ->
+    case Pool.checkout(pool, limits) do
+      {:ok, lease, socket, queued?} ->
         # An idle connection has nothing to read, unless the server closed it or sent stray bytes.
         open? = Socket.read(socket, 0) == {:error, :timeout}
-        result = if open?, do: exchange.(socket), else: {:error, :not_recorded, :closed}
+        now = now()
+
+        # The pool's timer is not enough, because a busy VM can run the caller long after the pool.
+        result =
+          cond do
+            queued? and now >= limits.send_by -> {:error, :not_recorded, :queue_timeout}
+            open? -> exchange.(socket, now)
+            true -> {:error, :not_recorded, :closed}
+          end
+
         Pool.checkin(lease, condition(result))
         result
 
@@ -83,6 +85,9 @@ defmodule BitNexusLedger.HTTP do
 
   defp condition({:error, :not_recorded, :queue_timeout}), do: :reusable
   defp condition({:error, _effect, _reason}), do: :failed
+
+  defp exchange(_socket, _uri, _request, _body, _config, timeout_ms) when timeout_ms <= 0,
+    do: {:error, :not_recorded, :timeout}
 
   defp exchange(socket, uri, request, body, config, timeout_ms) do
     deadline = now() + timeout_ms
@@ -121,7 +126,8 @@ defmodule BitNexusLedger.HTTP do
         {:ok, %{response | body: :open}}
 
       {200, "text/plain" <> _, %{segments: ["head"]}} ->
-        Response.read_body(response, deadline)
+        with {:ok, %{framing: :reset}} <- Response.read_body(response, deadline),
+             do: {:error, :incomplete_response}
 
       _json ->
         with {:ok, response} <- Response.read_body(response, deadline),
@@ -129,10 +135,11 @@ defmodule BitNexusLedger.HTTP do
     end
   end
 
-  # Over TLS, only a closure alert completes a body without a length (RFC 9112, section 9.8).
-  # OTP reports that alert like a reset, so only valid JSON shows that a result is complete.
-  defp require_complete(%{socket: {:ssl, _}, framing: :until_close, body: nil, status: status})
-       when status in 200..299,
+  # A reset can cut a body without a length (RFC 9112, sections 8 and 9.8), and OTP does not report
+  # a reset over TLS. A result is then complete only if it is valid JSON. An error needs no body.
+  defp require_complete(%{socket: {module, _}, framing: framing, body: nil, status: status})
+       when status in 200..299 and
+              (framing == :reset or (framing == :until_close and module == :ssl)),
        do: {:error, :incomplete_response}
 
   defp require_complete(response), do: {:ok, response}

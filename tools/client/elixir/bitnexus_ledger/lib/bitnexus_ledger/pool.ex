@@ -9,7 +9,7 @@ defmodule BitNexusLedger.Pool do
   # closing block neither the pool nor a caller.
 
   use GenServer, restart: :temporary
-  alias BitNexusLedger.Socket
+  alias BitNexusLedger.{HTTP, Socket}
 
   @max_handshakes 8
   @connect_timeout_ms 10_000
@@ -20,11 +20,14 @@ defmodule BitNexusLedger.Pool do
   @type key :: {Socket.endpoint(), pos_integer()}
   @type lease :: {pid(), reference()}
 
-  @doc "Waits for a connection until `deadline`, or until the node is silent for `patience_ms`."
-  @spec checkout(key(), integer(), pos_integer(), integer()) ::
-          {:ok, lease(), Socket.t()} | Socket.failure()
-  def checkout(key, started_at, patience_ms, deadline) do
-    GenServer.call(find_or_start(key), {:checkout, started_at, patience_ms, deadline}, :infinity)
+  @doc """
+  Waits for a connection until `deadline`, or until the node is silent for `timeout_ms`. If other
+  calls need all connections, the call is queued, and waits only until `send_by`.
+  """
+  @spec checkout(key(), HTTP.limits()) ::
+          {:ok, lease(), Socket.t(), queued? :: boolean()} | Socket.failure()
+  def checkout(key, limits) do
+    GenServer.call(find_or_start(key), {:checkout, limits}, :infinity)
   rescue
     ArgumentError -> {:error, :not_running}
   catch
@@ -67,10 +70,16 @@ defmodule BitNexusLedger.Pool do
   end
 
   @impl true
-  def handle_call({:checkout, started_at, patience_ms, deadline}, from, pool) do
-    ticket = {started_at, System.unique_integer([:monotonic])}
-    call = %{from: from, patience_ms: patience_ms, deadline: deadline}
-    Process.send_after(self(), {:expire, ticket}, min(now() + patience_ms, deadline), abs: true)
+  def handle_call({:checkout, limits}, from, pool) do
+    ticket = {limits.started_at, System.unique_integer([:monotonic])}
+    queued? = map_size(pool.leased) + :gb_trees.size(pool.waiting) >= pool.max_connections
+    deadline = if queued?, do: limits.send_by, else: limits.deadline
+    call = %{from: from, patience_ms: limits.timeout_ms, deadline: deadline, queued?: queued?}
+
+    Process.send_after(self(), {:expire, ticket}, min(now() + call.patience_ms, deadline),
+      abs: true
+    )
+
     # Earlier handshakes may hang at a frozen node behind a load balancer, so each call adds one.
     pool = if pool.idle == [], do: connect(pool), else: pool
     {:noreply, serve(%{pool | waiting: :gb_trees.insert(ticket, call, pool.waiting)})}
@@ -127,8 +136,8 @@ defmodule BitNexusLedger.Pool do
       Process.send_after(self(), {:expire, ticket}, limit, abs: true)
       pool
     else
-      queued? = now() >= call.deadline and pool.leased != %{}
-      GenServer.reply(call.from, {:error, if(queued?, do: :queue_timeout, else: :timeout)})
+      overload? = call.queued? and now() >= call.deadline and pool.leased != %{}
+      GenServer.reply(call.from, {:error, if(overload?, do: :queue_timeout, else: :timeout)})
       %{pool | waiting: :gb_trees.delete(ticket, pool.waiting)}
     end
   end
@@ -152,11 +161,12 @@ defmodule BitNexusLedger.Pool do
   end
 
   defp lend(%{idle: [connection | idle]} = pool) do
-    {_ticket, %{from: {caller, _tag} = from}, waiting} = :gb_trees.take_smallest(pool.waiting)
+    {_ticket, call, waiting} = :gb_trees.take_smallest(pool.waiting)
+    {caller, _tag} = call.from
 
     if Process.alive?(caller) do
       monitor = Process.monitor(caller)
-      GenServer.reply(from, {:ok, {self(), monitor}, connection.socket})
+      GenServer.reply(call.from, {:ok, {self(), monitor}, connection.socket, call.queued?})
       %{pool | waiting: waiting, idle: idle, leased: Map.put(pool.leased, monitor, connection)}
     else
       %{pool | waiting: waiting}

@@ -22,7 +22,7 @@ defmodule BitNexusLedger.Response do
     end
   end
 
-  @doc "Returns the next bytes of the body."
+  @doc "Returns the next bytes of the body. If a reset ends the body, `framing` becomes `:reset`."
   @spec read_part(t(), integer()) :: {:ok, binary(), t()} | {:done, t()} | Socket.failure()
   def read_part(%{framing: {:length, 0}} = response, _deadline), do: {:done, response}
 
@@ -35,9 +35,17 @@ defmodule BitNexusLedger.Response do
 
   def read_part(%{buffer: ""} = response, deadline) do
     case fill(response, deadline) do
-      {:ok, response} -> read_part(response, deadline)
-      {:error, :closed} when response.framing == :until_close -> {:done, response}
-      {:error, reason} -> {:error, reason}
+      {:ok, response} ->
+        read_part(response, deadline)
+
+      {:error, :closed} when response.framing == :until_close ->
+        {:done, response}
+
+      {:error, :econnreset} when response.framing == :until_close ->
+        {:done, %{response | framing: :reset}}
+
+      {:error, reason} ->
+        {:error, reason}
     end
   end
 

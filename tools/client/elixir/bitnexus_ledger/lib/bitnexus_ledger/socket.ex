@@ -8,7 +8,7 @@ defmodule BitNexusLedger.Socket do
   @type failure :: {:error, atom() | {:tls_alert, term()}}
 
   # Without lingering, closing never waits for a frozen node, and cancels the node's work on a read.
-  # A reset must differ from a close, because only a close completes a body without a length.
+  # A reset must differ from a close, because a reset can cut a body without a length.
   @options [
     :binary,
     active: false,
