@@ -3,6 +3,10 @@ defmodule GuideTest do
   use ExUnit.Case
   import ExUnit.CaptureLog
 
+  # Such as the results of Repo.transaction, update_all and insert!, and of an `if` without `else`.
+  @successes [:ok, {:ok, 1}, {1, nil}, %{id: 1}, nil, false, [], {}]
+  @failures [:error, {:error, :rollback}, {:error, :step, :reason, %{}}, {:unknown, %{}}]
+
   test "the application keeps its own name" do
     assert BitNexus.platform?()
   end
@@ -86,18 +90,17 @@ defmodule GuideTest do
            end) =~ "follower has stopped"
   end
 
-  test "the follower repeats only the transfer whose handler failed, however it failed" do
+  test "the follower repeats only the transfer whose handler failed, and never after a success" do
     failures = [
       fn -> raise "no such order" end,
       fn -> raise BitNexusLedger.Error, type: :conflict, message: "of the handler" end,
       fn -> throw(:thrown) end,
       fn -> GenServer.call(:missing, :request) end,
       fn -> Task.await(Task.async(fn -> exit(:linked) end)) end,
-      fn -> Process.exit(self(), :kill) end,
-      fn -> {:error, :rollback} end,
-      fn -> {:error, :step, :reason, %{}} end,
-      fn -> nil end
+      fn -> Process.exit(self(), :kill) end
     ]
+
+    failures = failures ++ for result <- @failures, do: fn -> result end
 
     pay = &%{transfer: [from: "bank", to: "shop", amount: "1", currency: :EUR, reference: &1]}
     group = [atomic: true, operations: Enum.map(~w(before bad after), pay)]
@@ -107,6 +110,15 @@ defmodule GuideTest do
       tasks = for failure <- failures, do: Task.async(fn -> follow_through(failure, index) end)
       for seen <- Task.await_many(tasks, :infinity), do: assert(seen == ~w(before bad bad after))
     end)
+
+    for result <- @successes,
+        do: assert(follow_through(fn -> result end, index) == ~w(before bad after))
+  end
+
+  test "the handler applies a repeated transfer once, and succeeds both times" do
+    for _ <- 1..2, do: assert({:ok, _} = Shop.Transfers.handle(%{"id" => "a"}))
+    assert_received {:applied, "a"}
+    refute_received {:applied, _}
   end
 
   test "the follower stops without a crash if its position file is unusable" do
@@ -117,7 +129,7 @@ defmodule GuideTest do
                {:ok, follower} = Shop.LedgerFollower.start_link({file, fn _ -> :ok end})
                monitor = Process.monitor(follower)
                assert_receive {:DOWN, ^monitor, _, _, reason} when reason in [:normal, :noproc]
-             end) =~ "follower has stopped"
+             end) =~ "follower has stopped (position file #{file})"
     end
   end
 
@@ -155,9 +167,11 @@ defmodule GuideTest do
     refute_received _
     assert %{status: 204} = call.(conn)
     assert_received %{"type" => "transfer.posted", "data" => "Zoë"}
-    assert %{status: 204} = ShopWeb.LedgerWebhook.call(conn, fn _event -> :ok end)
 
-    for result <- [{:error, :rollback}, {:error, :step, :reason, %{}}, :error, nil, false] do
+    for result <- @successes,
+        do: assert(%{status: 204} = ShopWeb.LedgerWebhook.call(conn, fn _event -> result end))
+
+    for result <- @failures do
       assert_raise RuntimeError, fn -> ShopWeb.LedgerWebhook.call(conn, fn _ -> result end) end
     end
   end
@@ -169,6 +183,7 @@ defmodule GuideTest do
           {&%{&1 | previous_hash: "other"}, "block 11 does not follow"},
           {&%{&1 | transactions: [%{user_id: "c10 "}]}, ~s(old-11-0 of user "c10 ")},
           {&%{&1 | transactions: [%{user_id: :undefined}]}, "user_id must not be nil"},
+          {&%{&1 | transactions: [%{amount: "1"}]}, "old-11-0 of user nil"},
           {&%{&1 | transactions: [%{user_id: "cluster"}]}, "reserved"},
           {&%{&1 | transactions: [%{user_id: "c10", n: 2 ** 64}]}, "payload.n"},
           {&%{&1 | hash: <<255>>}, "not UTF-8"}
@@ -194,8 +209,10 @@ defmodule GuideTest do
           &%{&1 | transactions: Enum.map(&1.transactions, fn item -> %{item | note: 1} end)}
         ],
         position <- 0..1 do
-      assert %{type: :conflict} =
+      assert %{type: :conflict, message: message} =
                catch_error(Shop.OldChain.import!(List.update_at(chain, position, change)))
+
+      assert message =~ ~r/old-#{20 + position}.* has changed/
     end
 
     assert counts(["a20", "b20", "c20", "moved"]) == [1, 1, 1, 0]
@@ -208,29 +225,29 @@ defmodule GuideTest do
     assert Enum.map(records, & &1["kind"]) == List.duplicate("transaction", 3)
   end
 
-  # Returns the references that a follower's handler receives if it fails once at "bad".
-  defp follow_through(failure, index) do
+  # Returns the references that a follower's handler receives if it runs `action` once at "bad".
+  defp follow_through(action, index) do
     test = self()
-    failures = :atomics.new(1, [])
+    runs = :atomics.new(1, [])
     file = "position-#{System.unique_integer()}.json"
     File.write!(file, JSON.encode!(%{from: index}))
 
     handle = fn %{"reference" => reference} ->
-      send(test, {:seen, reference})
-      if reference == "bad" and :atomics.add_get(failures, 1, 1) == 1, do: failure.(), else: :ok
+      if reference in ~w(before bad after), do: send(test, {:seen, reference})
+      if reference == "bad" and :atomics.add_get(runs, 1, 1) == 1, do: action.(), else: :ok
     end
 
     {:ok, follower} = Shop.LedgerFollower.start_link({file, handle})
 
-    seen =
-      for _ <- 1..4 do
-        assert_receive {:seen, reference}
-        reference
-      end
-
+    seen = seen_until_after()
     Process.unlink(follower)
     Process.exit(follower, :shutdown)
     seen
+  end
+
+  defp seen_until_after do
+    assert_receive {:seen, reference}
+    if reference == "after", do: [reference], else: [reference | seen_until_after()]
   end
 
   defp blocks(first, [a, b, c]) do

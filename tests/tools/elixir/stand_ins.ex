@@ -13,6 +13,17 @@ defmodule Plug.Conn do
   def halt(conn), do: Map.put(conn, :halted, true)
 end
 
+defmodule Shop.Repo do
+  def transaction(function), do: {:ok, function.()}
+
+  def insert_all(table, [row], on_conflict: :nothing),
+    do: {if(Process.put({table, row}, true), do: 0, else: 1), nil}
+end
+
+defmodule Shop do
+  def apply_transfer!(transfer), do: send(self(), {:applied, transfer["id"]})
+end
+
 # The application is named like the old platform, so it has its own module of this name.
 defmodule BitNexus do
   def platform?, do: true
