@@ -18,8 +18,8 @@ defmodule BitNexusLedger.ScriptedTest do
   end
 
   defmodule Form do
-    @moduledoc "Stands in for an Ecto schema whose `key` and `amount` are virtual."
-    defstruct [:id, :key, :amount, order: :not_loaded, __meta__: {:not, :json}]
+    @moduledoc "Stands in for an Ecto schema whose `key`, `amount` and `confirmed` are virtual."
+    defstruct [:id, :key, :amount, :confirmed, order: :not_loaded, __meta__: {:not, :json}]
     def __schema__(:fields), do: [:id]
     def __schema__(:associations), do: [:order]
     def __schema__(:redact_fields), do: []
@@ -202,8 +202,8 @@ defmodule BitNexusLedger.ScriptedTest do
     end
   end
 
-  test "a request from a schema's struct has its added keys, and no unset virtual fields" do
-    refund = Map.put(%Form{id: "refund-1"}, :memo, "late")
+  test "a request from a schema's struct has its added keys, and no unset or unrelated virtual field" do
+    refund = Map.put(%Form{id: "refund-1", confirmed: true}, :memo, "late")
     BitNexusLedger.reverse("order-1", refund, urls: [serve([response(302, "")])])
     assert_received {:request, request}
     [_head, body] = String.split(request, "\r\n\r\n")

@@ -6,6 +6,8 @@ defmodule BitNexusLedger.Fields do
 
   # Replaces the value of a redacted or virtual Ecto field. No other tuple survives `plain/2`.
   @omitted {__MODULE__, :omitted}
+  # A request without one of these fields succeeds, but pays twice or has another meaning.
+  @needed_fields [:id, :key, :kind, :amount]
 
   @doc "Is true for Elixir's and Erlang's spellings of a missing value."
   defguard is_missing(value) when value in [nil, :undefined, :null]
@@ -14,8 +16,8 @@ defmodule BitNexusLedger.Fields do
   Returns a map with string keys. A missing value becomes nil, except inside the application's
   data: a payload, metadata, and the top-level fields for which `data?` returns true.
 
-  A redacted or virtual field of an Ecto schema is omitted from that data. Elsewhere it is an
-  error, because a request without its `key` or its `amount` has another meaning.
+  A redacted or virtual field of an Ecto schema is omitted from that data. Elsewhere a redacted
+  field is an error, and so is a virtual `id`, `key`, `kind` or `amount`.
   """
   @spec normalize(term(), (String.t() -> boolean())) :: {:ok, map()} | {:error, Error.t()}
   def normalize(fields, data? \\ fn _name -> false end)
@@ -121,13 +123,13 @@ defmodule BitNexusLedger.Fields do
   defp schema(%type{} = struct, path) do
     ignored = [:__struct__, :__meta__ | reflect(type, :associations)]
     virtual = Map.keys(type.__struct__()) -- (ignored ++ type.__schema__(:fields))
-    unset = for name <- virtual, Map.get(struct, name) == nil, do: "#{name}"
+    needed = for name <- @needed_fields, Map.get(struct, name) != nil, do: name
 
     struct
     |> Map.drop(ignored)
     |> Map.merge(Map.from_keys(virtual ++ reflect(type, :redact_fields), @omitted))
     |> object(path)
-    |> Map.drop(unset)
+    |> Map.drop(Enum.map(virtual -- needed, &Atom.to_string/1))
   end
 
   # A schema has no clause for a feature that it lacks, such as redaction before Ecto 3.5.
