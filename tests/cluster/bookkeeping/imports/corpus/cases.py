@@ -11,6 +11,7 @@ from decimal import Decimal
 from typing import NamedTuple
 
 from tests.cluster.bookkeeping.imports import bank_files
+from tests.cluster.bookkeeping.imports.corpus import spellings
 from tests.cluster.bookkeeping.imports.corpus.files import (
     OPENING,
     Entry,
@@ -24,6 +25,7 @@ _APRIL = date(2026, 4, 1)
 _OPENING_FROM = ["--opening-from", "equity"]
 _MARKS_IN = ("Payment", "*", "Credit", "Gutschrift", "CR", "C", "+", "Refund", "x", "Y", "入金")
 _MARKS_OUT = ("-", "DR", "D", "Debit", "Belastung", "Charge", "*", "Purchase", "Af", "Lastschrift")
+_SIGNED = ("minus", "plus and minus", "DR and CR", "two columns", "two columns", "sign column")
 _NOTES = ("SPRING", "trade fair", "*", "Y", "Travel", "Deposit", "Income", "Credit", "C", "USD")
 
 
@@ -196,8 +198,103 @@ def formats(rng):
     return Case(steps, "bank", _totals([entries[0]._replace(amount=OPENING), *entries]))
 
 
+def balance_rows(rng):
+    """A statement whose balances are rows with a date and an amount. A user may skip some."""
+    layout = Layout.draw(rng, signs=rng.choice(_SIGNED), has_balance=rng.random() < 0.2)
+    entries = draw_entries(rng, draw_signs(rng, 0.3))
+    opening = rng.choice([OPENING, OPENING, Decimal("27109.05"), Decimal("-310.40")])
+    closing = opening + sum(one.amount for one in entries)
+    labels = rng.choice(spellings.BALANCE_LABELS + spellings.UNKNOWN_BALANCE_LABELS)
+    ends = [(date(2026, 3, 1), opening), (date(2026, 3, 31), closing)]
+    if not layout.has_balance and rng.random() < 0.15:  # In a T-account, both sides are equal.
+        ends[1] = (ends[1][0], -closing)
+    first, last = (
+        Entry(day, amount, spellings.decorate(rng, label, day))
+        for (day, amount), label in zip(ends, labels, strict=True)
+    )
+    shapes = [[first, *entries, last]] * 4
+    if labels in spellings.BALANCE_LABELS:  # Without the other balance, only the label is evidence.
+        shapes += [[first, *entries], [*entries, last]]
+    rows = rng.choice(shapes)
+    lines = rows[::-1] if layout.is_newest_first else rows
+    numbers = [at for at, one in enumerate(lines, 2 + 2 * layout.has_title) if one in (first, last)]
+    skipped = rng.sample(numbers, rng.choice([0, 0, 1, len(numbers)]))
+    options = [*_unsigned(layout), *_opening_options(layout)]
+    if skipped:
+        options += ["--skip-rows", ",".join(map(str, skipped))]
+    text = layout.write(rows, opening=opening, balance_rows=(first, last))
+    step = _statement(layout, entries, options)._replace(text=text)
+    opened = [entries[0]._replace(amount=opening)] if layout.has_balance else []
+    return Case([step], "bank", _totals(opened + entries), "may be a balance")
+
+
+def balance_payments(rng):
+    """A statement whose payments resemble balances, by their memos or by their amounts."""
+    layout = Layout.draw(rng, signs=rng.choice(_SIGNED))
+    entries = draw_entries(rng, draw_signs(rng, 0.3))
+    kind = rng.choice(["memo", "memo", "payout", "sum", "zero"])
+    if kind == "memo":
+        for at in rng.sample([0, 1, -1], rng.randint(1, 3)):
+            entries[at] = entries[at]._replace(memo=rng.choice(spellings.BALANCE_MEMOS))
+    elif kind == "zero":
+        label = spellings.decorate(rng, "Closing balance", entries[-1].day)
+        entries.append(Entry(entries[-1].day, Decimal("0.00"), label))
+    else:
+        total = sum(one.amount for one in entries) + (OPENING if layout.has_balance else 0)
+        memo = rng.choice(["Balance transfer", "Payout", "To savings", "Saldo fattura 12"])
+        entries.append(Entry(date(2026, 3, 31), -total if kind == "payout" else total, memo))
+    return _single(layout, entries, [], _unsigned(layout))
+
+
+def currencies(rng):
+    """A statement that states currencies for its debits and for its credits. Some may be USD."""
+    entries = draw_entries(rng, draw_signs(rng, rng.choice([0.2, 0.5, 0.8])))
+    foreign = rng.sample(entries, rng.choice([0, 0, 1, 1, 2, len(entries)]))
+    debit, debit_code, credit, credit_code = rng.choice(spellings.CURRENCY_HEADINGS)
+    order = rng.choice([(0, 1, 2, 3), (0, 1, 2, 3), (1, 0, 3, 2), (0, 2, 1, 3)])
+    unused = rng.choice([("", ""), ("", ""), ("0.00", ""), ("", "EUR")])
+    spell = rng.choice([str, str, str.lower, {"EUR": "€", "USD": "US$"}.get])
+    rows = [["Date", "Text", debit, debit_code, credit, credit_code]]
+    for one in entries:
+        used = (abs(one.amount), spell("USD" if one in foreign else "EUR"))
+        rows.append([one.day, one.memo, *(used + unused if one.amount < 0 else unused + used)])
+    text = write_csv([[*row[:2], *(row[2 + at] for at in order)] for row in rows], rng.choice(",;"))
+    columns = [str(3 + order.index(at)) for at in range(4)]
+    options = ["--debit", columns[0], "--credit", columns[2]]
+    currency = rng.choice([None, None, "=EUR", "=EUR", "none", columns[1], columns[3]])
+    options += ["--currency", currency] if currency else []
+    if len(foreign) < len(entries) and rng.random() < 0.2:
+        options += ["--where", "currency=EUR"]
+    own = [one for one in entries if one not in foreign]
+    return _after_deposit(text, options, own)._replace(warning="USD")
+
+
+def original_currencies(rng):
+    """A statement in EUR with a column for the original currency of its card payments."""
+    layout = Layout.draw(rng, signs=rng.choice(_SIGNED), has_balance=False)
+    entries = draw_entries(rng, draw_signs(rng, 0.2))
+    share, home = rng.choice([0.3, 0.6, 1]), rng.choice(["", "", "EUR"])
+    codes = [
+        rng.choice(["USD", "GBP"]) if one.amount < 0 and rng.random() < share else home
+        for one in entries
+    ]
+    amounts = [
+        layout.number(abs(one.amount) * (1 if code == "EUR" else Decimal("1.2"))) if code else ""
+        for one, code in zip(entries, codes, strict=True)
+    ]
+    amount_name, code_name = rng.choice(spellings.ORIGINAL_HEADINGS)
+    columns = [(amount_name, amounts), (code_name, codes)]
+    columns = rng.choice([columns, columns, columns[::-1], columns[1:]])
+    options = rng.choice([[], layout.options, layout.options, ["--currency", "none"]])
+    return _after_deposit(layout.write(entries, columns), [*options, *_unsigned(layout)], entries)
+
+
 FAMILIES = {
-    one.__name__: one for one in (layouts, marks, notes, lists, sequels, own_accounts, formats)
+    one.__name__: one
+    for one in (
+        *(layouts, marks, notes, lists, sequels, own_accounts, formats),
+        *(balance_rows, balance_payments, currencies, original_currencies),
+    )
 }
 SIZES = {
     "layouts": 250,
@@ -207,6 +304,10 @@ SIZES = {
     "sequels": 100,
     "own_accounts": 100,
     "formats": 40,
+    "balance_rows": 200,
+    "balance_payments": 100,
+    "currencies": 140,
+    "original_currencies": 80,
 }
 """The number of seeds of each family."""
 
@@ -219,6 +320,17 @@ def _single(layout, entries, columns, options):
 def _statement(layout, entries, options, columns=(), opening=OPENING):
     given = ["--account", "bank", "--counter-account", "shop", *layout.options, *options]
     return Step(layout.write(entries, columns, opening), given)
+
+
+def _after_deposit(text, options, entries):
+    """Return a case that imports a statement into an existing account in EUR."""
+    deposit = Entry(date(2026, 1, 5), OPENING, "Deposit")
+    step = Step(text, ["--account", "bank", "--counter-account", "shop", *options])
+    return Case([_list([deposit], []), step], "bank", _totals([deposit, *entries]))
+
+
+def _unsigned(layout):
+    return ["--unsigned", "credit"] if layout.signs == "minus" else []
 
 
 def _opening_options(layout):

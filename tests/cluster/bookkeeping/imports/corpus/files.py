@@ -60,17 +60,20 @@ class Layout(NamedTuple):
         text = f"{value:,.2f}"
         return text if self.language == "English" else text.translate(str.maketrans(",.", ".,"))
 
-    def write(self, entries, columns=(), opening=OPENING):
-        """Return a statement. Each of the further `columns` is a heading and a list of cells."""
+    def write(self, entries, columns=(), opening=OPENING, balance_rows=()):
+        """Return a statement. Each of the further `columns` is a heading and a list of cells.
+
+        The entries in `balance_rows` are not payments, and have no running balance.
+        """
         rows = []
         for entry in entries:
-            opening += entry.amount
+            opening += 0 if entry in balance_rows else entry.amount
             row = {"date": entry.day.strftime(self.dates), "memo": entry.memo}
             row |= self._amount_cells(entry.amount)
             if self.has_currency:
                 row["currency"] = "EUR"
             if self.has_balance:
-                row["balance"] = self.number(opening)
+                row["balance"] = "" if entry in balance_rows else self.number(opening)
             rows.append(row)
         names = dict(zip(_ROLES, HEADINGS[self.language].split(","), strict=True))
         header = [*(names[role] for role in rows[0]), *(name for name, _ in columns)]
