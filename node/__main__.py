@@ -9,7 +9,9 @@ import sys
 from pathlib import Path
 
 from bitnexus.node.system.signals import end_on_sigterm
+from bitnexus.node.system.standard_streams import open_missing_streams
 
+open_missing_streams()
 end_on_sigterm()
 gc.set_threshold(50_000)  # the imports create many objects, but almost no garbage
 atexit.register(gc.freeze)  # the collections at exit would take 0.1 s

@@ -11,12 +11,14 @@ import gc
 import signal
 
 from bitnexus.node.system.signals import default_action, end_on_sigterm
+from bitnexus.node.system.standard_streams import open_missing_streams
 
 _COLLECTED_OBJECTS = 50_000
 """Garbage is collected rarely, because modules and file imports create few reference cycles."""
 
 
 def main() -> None:
+    open_missing_streams()
     end_on_sigterm()
     handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if handles_sigint:  # a background job of a script ignores SIGINT

@@ -9,7 +9,9 @@ out of the process list and out of the API server's audit log.
 from __future__ import annotations
 
 from bitnexus.node.system.signals import end_on_sigterm
+from bitnexus.node.system.standard_streams import open_missing_streams
 
+open_missing_streams()
 end_on_sigterm()
 
 import argparse

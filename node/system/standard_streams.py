@@ -1,0 +1,26 @@
+"""Replaces the standard streams that a process lacks with the null device.
+
+If descriptor 0, 1 or 2 is closed, the next file or socket gets its number. Output would then be
+written into that file, and libuv aborts the process when it closes such a descriptor. Entry points
+import this module before their slow imports, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Final
+
+_STDERR: Final = 2
+
+
+def open_missing_streams() -> None:
+    """Open the null device for each missing standard stream, also for child processes."""
+    # `open` returns the lowest free descriptor, so it never replaces an open descriptor.
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
+        os.set_inheritable(descriptor, True)  # noqa: FBT003 - the argument is positional only
+    os.close(descriptor)
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            stream = open(os.devnull, mode, encoding="utf-8", errors="backslashreplace")  # noqa: PTH123, SIM115 - open until the process exits
+            setattr(sys, name, stream)
