@@ -38,6 +38,15 @@ _JAPANESE: Final = {
     "euc_jp": rb"(?:[\xa4\xa5][\xa1-\xf6]|\xa1\xbc){2}",
 }
 """The byte sequences that are typical of Japanese text in each encoding."""
+_DOUBLE_BYTE: Final = {
+    # Korean text is valid GB18030 too, but Chinese text has characters beyond the Hangul of cp949.
+    "cp949": (b"\xb0\xa1", b"\xc8\xfe"),
+    "gb18030": (b"\xb0\xa1", b"\xd7\xf9"),
+    "cp950": (b"\xa4\x40", b"\xc6\x7e"),
+}
+"""The range of the common characters in the Korean and the two Chinese encodings."""
+_WHOLE_WORD: Final = re.compile(r"[^\x00-\x7f]{2}|(?<![a-zA-Z])[^\x00-\x7f](?![a-zA-Z])")
+"""Does not match the single accented letters of a Latin script."""
 _SAMPLE_BYTES: Final = 1 << 16
 _SHOWN_READINGS: Final = 4
 _SHOWN_CHARACTERS: Final = 12
@@ -139,21 +148,29 @@ class _Decoder:
         where = f"line {line}: byte 0x{data[start]:02x}"
         if self._is_named or self._encoding != UTF_8:
             return TextFileError(f"{where} is not valid {self._encoding}", is_encoding=True)
-        if japanese := _japanese(data[data.rfind(b"\n", 0, start) + 1 :][:_SAMPLE_BYTES]):
+        rest = data[data.rfind(b"\n", 0, start) + 1 :][:_SAMPLE_BYTES]
+        asian = _chinese_or_korean(rest)
+        if (japanese := _japanese(rest)) and not (asian and japanese[0] == "cp932"):
             name, sample = japanese
             detail = f"{where} is not UTF-8 text. It appears to be Japanese: {sample!r} in {name}"
             return TextFileError(detail, is_encoding=True, likely=(name,))
         around = data[max(0, start - _SHOWN_CHARACTERS) : start + _SHOWN_CHARACTERS]
         around = max(around.splitlines(), key=lambda part: not part.isascii())
-        readings = "; ".join(
-            f"{text.strip()!r} in {'/'.join(names)}" for text, names in _readings(around).items()
+        asian |= dict([japanese] if japanese else [])
+        shown = [f"{text!r} in {name}" for name, text in asian.items()]
+        shown += (
+            f"{text.strip()!r} in {'/'.join(names)}"
+            for text, names in _readings(around).items()
+            if asian.keys().isdisjoint(names)
         )
+        readings = "; ".join(shown)
         detail = f"{where} is not UTF-8 text. The text around it reads {readings}"
         # Latin scripts have single accented letters, and other scripts have whole words.
-        likely = ("cp1252", "cp1250")
+        likely: tuple[str, ...] = ("cp1252", "cp1250")
         if re.search(rb"[\x80-\xff]{4}", around):
             is_cyrillic = re.search(rb"[\xe0-\xff]{3}", around)
             likely = ("cp1251", "gb18030") if is_cyrillic else ("gb18030", "cp1251")
+        likely = tuple(dict.fromkeys([*asian, *likely]))
         return TextFileError(detail, is_encoding=True, likely=likely)
 
 
@@ -170,8 +187,30 @@ def _japanese(data: bytes) -> tuple[str, str] | None:
             one.encode("cp932", "replace") > b"\x98\x72" for one in foreign if one < "\uff00"
         )
         if re.search(words, data) and rare <= len(foreign) // 10:
-            return name, text[text.index(foreign[0]) :][:_SHOWN_CHARACTERS].splitlines()[0]
+            return name, _first_words(text)
     return None
+
+
+def _chinese_or_korean(data: bytes) -> dict[str, str]:
+    """Return the first words in each such encoding that gives mostly common characters."""
+    found = {}
+    for name, (first, last) in _DOUBLE_BYTE.items():
+        try:
+            text = codecs.getincrementaldecoder(name)().decode(data)
+        except UnicodeDecodeError:
+            continue
+        letters = [one for one in text if one.isalpha() and not one.isascii()]
+        common = sum(first <= one.encode(name) <= last for one in letters)
+        # Traditional characters are rare in GB18030, whereas Korean text has only Hangul.
+        is_common = common == len(letters) if name == "cp949" else 4 * common > len(letters)
+        if letters and is_common and _WHOLE_WORD.search(text):
+            found[name] = _first_words(text)
+    return found
+
+
+def _first_words(text: str) -> str:
+    start = next(at for at, one in enumerate(text) if not one.isascii())
+    return text[start:][:_SHOWN_CHARACTERS].splitlines()[0]
 
 
 def _readings(part: bytes) -> dict[str, list[str]]:

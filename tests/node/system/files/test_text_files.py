@@ -1,6 +1,7 @@
 """Text files in common encodings are recognized, or refused with the cause."""
 
 import io
+import random
 
 import pytest
 
@@ -65,3 +66,39 @@ def test_error_in_a_later_chunk_reports_its_line(monkeypatch):
     monkeypatch.setattr("bitnexus.node.system.files.text._READ_BYTES", 5)
     with pytest.raises(TextFileError, match="line 7: "):
         list(utf8_chunks(io.BytesIO(b"abc\n" * 6 + b"\xff\n")))
+
+
+WORDS = {
+    "gb18030": "交易日期 摘要 交易金额 余额 币种 对方户名 工资 房租 转账 手续费 限额 借方 贷方",
+    "cp950": "交易日期 帳務日期 摘要 支出金額 存入金額 餘額 備註 薪資 房租 轉帳 手續費",
+    "cp949": "거래일자 적요 출금액 입금액 잔액 거래점 급여 월세 이체 수수료",
+    "cp932": "日付 摘要 お支払金額 お預り金額 残高 給与 家賃 ﾌﾘｺﾐｶﾞｸ ｶｰﾄﾞ ﾃﾞﾝｷ",
+}
+
+
+@pytest.mark.parametrize("encoding", WORDS)
+def test_east_asian_text_is_shown_in_its_encoding(encoding):
+    rng = random.Random(encoding)
+    for _ in range(300):
+        words = rng.sample(WORDS[encoding].split(), rng.randint(3, 6))
+        text = rng.choice(["", "Date,Text\n2026-03-02,", "No;"]) + ",".join(words) + "\n"
+        with pytest.raises(TextFileError) as caught:
+            decode_text(text.encode(encoding))
+        assert encoding in caught.value.likely, text
+        assert f"{','.join(words)[:12]!r} in {encoding}" in str(caught.value), text
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"),
+    [
+        ("Größe;Gebühr;Überweisung", "cp1252"),
+        ("Libellé;Crédit;Débit", "cp1252"),
+        ("Částka;Příští splátka", "cp1250"),
+        ("Дата;Сумма;Описание", "cp1251"),
+    ],
+)
+def test_european_text_is_not_taken_for_east_asian_text(text, encoding):
+    with pytest.raises(TextFileError) as caught:
+        decode_text(text.encode(encoding))
+    assert caught.value.likely[0] in {"cp1252", encoding}
+    assert encoding in str(caught.value)
